@@ -1,3 +1,9 @@
-"""All that clients and operators use: the API process, the steward and the `trilith` command."""
+"""The API process, the steward, the supervisor of a host, and the `trilith` command.
+
+Each folder imports only the folders before it: runtime, core, protocols, client, steward, operator, edge, host,
+migration, cli. The modules in this folder compose the API process. docs/architecture.md describes them all.
+"""
 
 import cluster  # noqa: F401 - before trio, so that trio imports less
+
+__path__.append(f"{__path__[0]}/legacy")  # `python -m api.backup` finds api/legacy/backup

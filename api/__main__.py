@@ -40,9 +40,9 @@ import_with({one: import_lazily(one) for one in _LAZY} | {one: UnusedModule(one)
 
 # ruff: noqa: E402 - these imports need Quart
 from api.process import open_ports, run_role
-from api.server.connection_limits import tls_context
-from api.server.kept_ports import restart_if_kept
-from api.server.lifetime import tune_process
+from api.runtime.server.connection_limits import tls_context
+from api.runtime.server.kept_ports import restart_if_kept
+from api.runtime.server.lifetime import tune_process
 from cluster.config import ApiConfig, Config, load
 from cluster.errors import Refused, Unavailable
 from cluster.exit_codes import RoleExit

@@ -12,63 +12,46 @@ from typing import Any
 import trio
 from quart import Blueprint
 
-from api.access.authorizer import Authorizer
-from api.access.bearer import Authenticator
-from api.access.key_uses import KeyUses
-from api.access.keyring import Keyring
-from api.admission.places import WAIT_S, Places
-from api.admission.rates import RateLimiter
 from api.browsers import Browsers
-from api.console.address import ConsoleAddress
-from api.console.console import console_blueprint, is_console, port_error
-from api.console.gate import Gate
-from api.console.issuers import IssuerSignIn
-from api.console.links import Links
-from api.console.offers import Offers
-from api.console.passwords import PasswordSignIn
-from api.console.roles import Roles
-from api.console.sessions import Sessions
-from api.console.traffic import Traffic, traffic_blueprint
-from api.console.zips.downloads import Zips
-from api.data.buffers import BufferPool
-from api.data.nodes import Nodes
-from api.data.reader import Reader
-from api.data.space import METADATA_SHARE
-from api.data.writer import Writer
-from api.declarations.routes import declarations_blueprint
-from api.events.notifications.buckets import Notifications
-from api.events.notifications.targets import Targets
-from api.http.counters import RequestCounters
-from api.http.messages import Handler, Request, Response
-from api.http.networks import is_public
-from api.http.ports import PortName
-from api.iam.composition import compose_iam
-from api.iam.external_users import ExternalUsers
-from api.iam.ldap.users import LdapUsers
+from api.core.access.authorizer import Authorizer
+from api.core.access.bearer import Authenticator
+from api.core.access.key_uses import KeyUses
+from api.core.access.keyring import Keyring
+from api.core.data.buffers import BufferPool
+from api.core.data.nodes import Nodes
+from api.core.data.reader import Reader
+from api.core.data.space import METADATA_SHARE
+from api.core.data.writer import Writer
+from api.core.events.notifications.buckets import Notifications
+from api.core.events.notifications.targets import Targets
+from api.core.kms.administration import KeyAdministration
+from api.core.kms.object_keys import ObjectKeys
+from api.core.kms.problems import KeyProblems
+from api.core.kms.service import KeyService
+from api.core.operations.access_control import build_access_control
+from api.core.operations.inventory.inventories import Inventories
+from api.core.operations.jobs.jobs import Jobs
+from api.core.operations.operations import Operations
+from api.core.operations.permissions.accounts import Accounts
+from api.core.operations.permissions.bucket_access import BucketAccess
+from api.core.operations.permissions.links import Links as SharedLinks
+from api.core.operations.users import Users
 from api.key_files import KeyUpdates
-from api.kms.administration import KeyAdministration
-from api.kms.object_keys import ObjectKeys
-from api.kms.problems import KeyProblems
-from api.kms.service import KeyService
-from api.minio.admin.dialect import AdminDialect
-from api.minio.admin.request import Components
-from api.native.cursors import Cursors
-from api.native.dialect import compose_native
-from api.native.errors import error_response
-from api.native.inventory import InventoryHandlers
-from api.native.jobs import JobHandlers
-from api.native.links import LinkHandlers
-from api.operations.access_control import build_access_control
-from api.operations.inventory.inventories import Inventories
-from api.operations.jobs.jobs import Jobs
-from api.operations.operations import Operations
-from api.operations.permissions.accounts import Accounts
-from api.operations.permissions.bucket_access import BucketAccess
-from api.operations.permissions.links import Links as SharedLinks
-from api.operations.users import Users
 from api.operator.access import access_blueprint
 from api.operator.app import SUBJECTS, operator_app
 from api.operator.classes import classes_blueprint
+from api.operator.console.address import ConsoleAddress
+from api.operator.console.console import console_blueprint, is_console, port_error
+from api.operator.console.gate import Gate
+from api.operator.console.issuers import IssuerSignIn
+from api.operator.console.links import Links
+from api.operator.console.offers import Offers
+from api.operator.console.passwords import PasswordSignIn
+from api.operator.console.roles import Roles
+from api.operator.console.sessions import Sessions
+from api.operator.console.traffic import Traffic, traffic_blueprint
+from api.operator.console.zips.downloads import Zips
+from api.operator.declarations.routes import declarations_blueprint
 from api.operator.edges import edges_blueprint
 from api.operator.health import Health, PortApp, health_blueprint
 from api.operator.history import History, history_blueprint
@@ -77,6 +60,8 @@ from api.operator.maintenance.routes import maintenance_blueprint
 from api.operator.metrics.handler import Metrics, metrics_blueprint
 from api.operator.metrics.reader import metrics_reader
 from api.operator.metrics.siblings import Siblings
+from api.operator.minio.admin.dialect import AdminDialect
+from api.operator.minio.admin.request import Components
 from api.operator.openapi import openapi_blueprint
 from api.operator.process import Process
 from api.operator.quotas import quotas_blueprint
@@ -85,29 +70,44 @@ from api.operator.status.handler import Status, status_blueprint
 from api.operator.status.host_checks import SurveyedHost
 from api.operator.status.logs import logs_blueprint
 from api.operator.targets import notifications_blueprint, targets_blueprint
-from api.operator.trace import trace_blueprint
+from api.operator.trace.routes import trace_blueprint
 from api.operator.users import users_blueprint
-from api.origin.addresses import own_listener
-from api.origin.calls import POLLED, RegisterCalls
-from api.origin.chunks import Chunks
-from api.origin.gate import EdgeGate
-from api.origin.registry import Registry
-from api.origin.tickets import Tickets
-from api.replication.examination import check_route, examine
+from api.protocols.iam.composition import compose_iam
+from api.protocols.iam.external_users import ExternalUsers
+from api.protocols.iam.ldap.users import LdapUsers
+from api.protocols.origin.addresses import own_listener
+from api.protocols.origin.calls import POLLED, RegisterCalls
+from api.protocols.origin.chunks import Chunks
+from api.protocols.origin.gate import EdgeGate
+from api.protocols.origin.registry import Registry
+from api.protocols.origin.tickets import Tickets
+from api.protocols.rest.cursors import Cursors
+from api.protocols.rest.dialect import compose_native
+from api.protocols.rest.errors import error_response
+from api.protocols.rest.inventory import InventoryHandlers
+from api.protocols.rest.jobs import JobHandlers
+from api.protocols.rest.links import LinkHandlers
+from api.protocols.s3.auth.authentication import SignatureAuthentication
+from api.protocols.s3.composition import S3, compose_s3
+from api.protocols.s3.formats.regions import Regions
+from api.protocols.s3.signed_calls import SignedCalls
+from api.protocols.s3.visits import Visits
+from api.protocols.s3.website import WebsiteDialect
 from api.router import Router
-from api.s3.auth.authentication import SignatureAuthentication
-from api.s3.composition import S3, compose_s3
-from api.s3.formats.regions import Regions
-from api.s3.signed_calls import SignedCalls
-from api.s3.visits import Visits
-from api.s3.website import WebsiteDialect
-from api.server.audit_log import AuditLog
-from api.server.connection_limits import Connections, ErrorResponse
-from api.server.failed_logins import FailedLogins
-from api.server.forwarded import TrustedProxies
-from api.server.port import ObjectPort
-from api.server.request_limit import RequestLimit
-from api.server.request_log import request_ids
+from api.runtime.admission.rates import RateLimiter
+from api.runtime.admission.request_slots import WAIT_S, Places
+from api.runtime.http.counters import RequestCounters
+from api.runtime.http.messages import Handler, Request, Response
+from api.runtime.http.networks import is_public
+from api.runtime.http.ports import PortName
+from api.runtime.server.audit_log import AuditLog
+from api.runtime.server.connection_limits import Connections, ErrorResponse
+from api.runtime.server.failed_logins import FailedLogins
+from api.runtime.server.forwarded import TrustedProxies
+from api.runtime.server.port import ObjectPort
+from api.runtime.server.request_limit import RequestLimit
+from api.runtime.server.request_log import request_ids
+from api.steward.replication.examination import check_route, examine
 from cluster.config import Config
 from cluster.identity import Credentials, NodeIdentity
 from cluster.memory import memory_budget

@@ -8,16 +8,16 @@ from urllib.parse import urlsplit
 
 from hypercorn.typing import HTTPScope
 
-from api.access.call import Call
-from api.access.principal import ANONYMOUS
-from api.http.messages import Handler, Request, Response, parse_query
-from api.http.ports import PortName
-from api.http.sandbox import sandbox_for
-from api.operations.buckets import Buckets
-from api.operations.names import may_exist
+from api.core.access.call import Call
+from api.core.access.principal import ANONYMOUS
+from api.core.operations.buckets import Buckets
+from api.core.operations.names import may_exist
+from api.protocols.s3.auth.signature import is_signed
+from api.protocols.s3.protocol.address import PathStyleHost, bucket_of_host, host_name
 from api.router import Router
-from api.s3.auth.signature import is_signed
-from api.s3.protocol.address import PathStyleHost, bucket_of_host, host_name
+from api.runtime.http.messages import Handler, Request, Response, parse_query
+from api.runtime.http.ports import PortName
+from api.runtime.http.sandbox import sandbox_for
 from cluster.config import S3Config
 from cluster.errors import Refused, suppress_refused
 from metaraft.protocol.bucket_snapshots import SUFFIX

@@ -1,4 +1,5 @@
-"""Runs an extra process (`api.extras`): serves the connections that the first process passes, and reports to it."""
+"""Runs an extra process (`api.operator.extras`): serves the connections that the first process passes, and reports to
+it."""
 
 import math
 import os
@@ -13,16 +14,16 @@ import structlog
 import trio
 
 from api.app import Apps, compose
-from api.extras.counts import Counts
-from api.extras.messages import OF_PUBLIC_PORT, PASSED_MAX, REPORT_S, Reply, Report, Setup, receive, send
+from api.operator.extras.counts import Counts
+from api.operator.extras.messages import OF_PUBLIC_PORT, PASSED_MAX, REPORT_S, Reply, Report, Setup, receive, send
 from api.operator.metrics.process import ProcessMetrics
 from api.operator.metrics.siblings import TIMEOUT_S
 from api.process import GRACEFUL_SHARE, start_services
-from api.server.certificates import Certificate
-from api.server.lifetime import begin_shutdown, tune_process
-from api.server.server import serve
-from api.server.sockets import Arrival, Listener
-from api.workers.worker import run_workers
+from api.runtime.server.certificates import Certificate
+from api.runtime.server.lifetime import begin_shutdown, tune_process
+from api.runtime.server.server import serve
+from api.runtime.server.sockets import Arrival, Listener
+from api.runtime.workers.worker import run_workers
 from cluster.errors import Refused, TrilithError
 from cluster.exit_codes import RoleExit
 from cluster.identity import load_identity

@@ -9,10 +9,10 @@ from functools import partial
 
 import trio
 
-from api.access.keyring import Keyring
-from api.native.cursors import Cursors
-from api.workers.states import WorkerStates
-from api.workers.worker import Worker, note_error, run_workers
+from api.core.access.keyring import Keyring
+from api.protocols.rest.cursors import Cursors
+from api.runtime.workers.states import WorkerStates
+from api.runtime.workers.worker import Worker, note_error, run_workers
 from cluster.config import Config
 from cluster.errors import Refused, TrilithError
 from cluster.identity import Credentials, read_cluster_keys, read_credentials

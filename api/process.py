@@ -12,26 +12,26 @@ from functools import partial
 
 import trio
 
-from api.access.call import Call
-from api.access.principal import Principal
-from api.admission.rates import BURST_S
 from api.app import Apps, compose
-from api.data.relay import Topic
-from api.data.worker_reports import publish_workers
-from api.extras.load import wait_until_busy
-from api.host_sync.follower import HostSync
-from api.host_sync.restarts import is_outdated, wait_until_outdated
-from api.host_sync.sharing import RENEWAL_CHECK_S, renew_certificate
-from api.host_sync.turns import STEADY_S, wait_for_turn
+from api.core.access.call import Call
+from api.core.access.principal import Principal
+from api.core.data.relay import Topic
+from api.core.data.worker_reports import publish_workers
+from api.operator.extras.load import wait_until_busy
 from api.operator.status.hosts import joining_address
-from api.server.certificates import Certificate
-from api.server.kept_ports import close_unused, keep_ports, restart_if_kept, was_restarted
-from api.server.lifetime import await_signal, begin_shutdown
-from api.server.public_port import closed_port, open_public_port
-from api.server.server import serve
-from api.server.sockets import Listener, address_of, bind
-from api.trace.recorder import Recorder
-from api.workers.worker import Worker, run_workers
+from api.operator.trace.recorder import Recorder
+from api.runtime.admission.rates import BURST_S
+from api.runtime.server.certificates import Certificate
+from api.runtime.server.kept_ports import close_unused, keep_ports, restart_if_kept, was_restarted
+from api.runtime.server.lifetime import await_signal, begin_shutdown
+from api.runtime.server.public_port import closed_port, open_public_port
+from api.runtime.server.server import serve
+from api.runtime.server.sockets import Listener, address_of, bind
+from api.runtime.workers.worker import Worker, run_workers
+from api.steward.host_sync.follower import HostSync
+from api.steward.host_sync.restart_order import STEADY_S, wait_for_turn
+from api.steward.host_sync.restarts import is_outdated, wait_until_outdated
+from api.steward.host_sync.sharing import RENEWAL_CHECK_S, renew_certificate
 from cluster.config import ApiConfig, Config
 from cluster.errors import suppress_refused
 from cluster.exit_codes import RoleExit
@@ -134,8 +134,8 @@ async def run_api(
     async def follow_load() -> None:
         nonlocal extras
         cores = await wait_until_busy(apps.connections)
-        from api.extras.counts import Counts  # a server at rest saves their memory
-        from api.extras.pool import Pool
+        from api.operator.extras.counts import Counts  # a server at rest saves their memory
+        from api.operator.extras.pool import Pool
 
         if not stopping.is_set():
             counts = Counts(apps.counters, apps.connections, apps.rates)
@@ -201,7 +201,7 @@ async def _start_periodic_work(services: trio.Nursery, apps: Apps, config: Confi
     for sampler in (apps.traffic, apps.events):
         services.start_soon(sampler.run)
     if config.alerts.webhook:
-        from api.alerts.announcer import announce  # a cluster without a webhook saves its memory
+        from api.operator.alerts.announcer import announce  # a cluster without a webhook saves its memory
 
         services.start_soon(announce, config, apps.nodes, apps.status.read, apps.process.bucket_made)
     services.start_soon(apps.limit_requests)

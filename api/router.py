@@ -12,7 +12,7 @@ request without credentials goes to the native dialect if it has one of that dia
 Transactions belong to the native dialect however they are authenticated. No bucket can have their path.
 
 A request to the host of a website goes to that website, unless it has a signature. A request with the
-token of a link goes to `api.s3.visits`.
+token of a link goes to `api.protocols.s3.visits`.
 """
 
 from collections.abc import Awaitable, Mapping
@@ -20,15 +20,15 @@ from typing import Protocol
 
 from hypercorn.typing import HTTPScope
 
-from api.http.messages import Request, Response
-from api.iam.dialect import is_query_request
-from api.minio.admin.dialect import AdminDialect
-from api.native.routes import TRANSACTIONS
-from api.operations.permissions.links import PARAMETER
-from api.s3.auth.signature import is_signed
-from api.s3.formats.multipart_form import is_form
-from api.s3.protocol.address import bucket_of_host
-from api.s3.website import WebsiteDialect
+from api.core.operations.permissions.links import PARAMETER
+from api.operator.minio.admin.dialect import AdminDialect
+from api.protocols.iam.dialect import is_query_request
+from api.protocols.rest.routes import TRANSACTIONS
+from api.protocols.s3.auth.signature import is_signed
+from api.protocols.s3.formats.multipart_form import is_form
+from api.protocols.s3.protocol.address import bucket_of_host
+from api.protocols.s3.website import WebsiteDialect
+from api.runtime.http.messages import Request, Response
 from cluster.errors import TrilithError
 
 _NATIVE_SCHEMES = frozenset({"basic", "bearer", "trilith"})

@@ -16,7 +16,7 @@ import msgspec
 import trio
 
 from api.cli.options import Size
-from api.terminal import print_json, reporting_errors, say, unwrap_interrupt
+from api.client.terminal import print_json, reporting_errors, say, unwrap_interrupt
 from chaos.bench import (
     access_checks,
     against_limits,

@@ -15,7 +15,7 @@ import click
 import msgspec
 import trio
 
-from api.terminal import print_json, say, unwrap_interrupt
+from api.client.terminal import print_json, say, unwrap_interrupt
 from chaos.combined import run as combined
 from chaos.crash.search import Recording, search
 from chaos.faults import clocks, disk_errors, full_disks, kills, partitions, pauses

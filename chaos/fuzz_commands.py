@@ -13,7 +13,7 @@ import click
 import msgspec
 import trio
 
-from api.terminal import say, unwrap_interrupt
+from api.client.terminal import say, unwrap_interrupt
 from chaos.fault_commands import drawn_seed
 from chaos.fuzz.frames import FrameFuzzer
 from chaos.fuzz.minio_drives import DriveFuzzer

@@ -14,7 +14,7 @@ from typing import Any
 import click
 import msgspec
 
-from api.terminal import say
+from api.client.terminal import say
 from chaos.sim import (
     campaign,
     line_coverage,

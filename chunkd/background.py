@@ -11,11 +11,11 @@ from itertools import batched
 import msgspec
 
 from chunkd.protocol import messages
+from chunkd.protocol.budget_timeout import WAIT_SHARE, part_of
 from chunkd.protocol.chunk_format import PIECE_BYTES, invalid
 from chunkd.protocol.client import ChunkClient
 from chunkd.protocol.hash_lists import HashLists
 from chunkd.protocol.host_ceiling import Direction, host_ceiling
-from chunkd.protocol.patience import WAIT_SHARE, part_of
 from chunkd.protocol.pieces import piece_buffer
 from chunkd.requests import check_disk, chunk_name, chunk_names, covered_range, decode
 from chunkd.store.seen_revisions import Name

@@ -16,8 +16,8 @@ from contextlib import asynccontextmanager, contextmanager
 
 import trio
 
+from chunkd.protocol.budget_timeout import BEGIN_SHARE, WAIT_SHARE, give_up_at, part_of
 from chunkd.protocol.host_ceiling import Direction
-from chunkd.protocol.patience import BEGIN_SHARE, WAIT_SHARE, give_up_at, part_of
 from cluster.errors import Unavailable
 from cluster.idle import may_sleep
 from cluster.limits import CHUNK_BYTES

@@ -13,15 +13,15 @@ import trio
 from chunkd.background import BackgroundTransfers
 from chunkd.pollers import Pollers
 from chunkd.protocol import messages
+from chunkd.protocol.budget_timeout import WAIT_SHARE, part_of
 from chunkd.protocol.messages import Method
-from chunkd.protocol.patience import WAIT_SHARE, part_of
 from chunkd.relay import Relay
 from chunkd.requests import check_disk, chunk_name, chunk_names, decode, space_of
-from chunkd.short_flag import ShortFlag
-from chunkd.store.short_chunks import ShortChunks
 from chunkd.store.store import Store
+from chunkd.store.under_replicated import ShortChunks
 from chunkd.threads import Threads
 from chunkd.transfers import Transfers
+from chunkd.under_replicated_flag import ShortFlag
 from chunkd.upkeep import Upkeep
 from chunkd.verifier import Verifier
 from cluster.config import Address, ChunkdConfig, Config, address

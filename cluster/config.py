@@ -164,7 +164,7 @@ class S3Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=
       presign URLs and forms.
     * `trusted_proxies` lists the addresses and networks whose `X-Forwarded-For` gives the address of a client.
     * `public_url` is the URL at which browsers reach the object port.
-    * `public_listen` is an address at which the object port also serves, with TLS (`api.server.public_port`).
+    * `public_listen` is an address at which the object port also serves, with TLS (`api.runtime.server.public_port`).
     * `public_operator` opens the operator port, with the console, in the same way.
     * `new_buckets` is `acls` if new buckets accept ACLs, also public ones. With `policies`, only policies grant access.
     * `new_bucket_encryption` names the key that encrypts the objects of new buckets; `default` means SSE-S3.
@@ -202,7 +202,8 @@ class AuditConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
 
 
 class AlertsConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True, omit_defaults=True):
-    """The URL that gets the problems of the status (`api.alerts`), in the form of the audit log's `webhook`."""
+    """The URL that gets the problems of the status (`api.operator.alerts`), in the form of the audit log's
+    `webhook`."""
 
     webhook: str = ""
 

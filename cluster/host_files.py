@@ -10,7 +10,7 @@ from typing import NamedTuple
 COPY_FILE = "cluster.copy"
 """Has a second copy of the small files in each folder of a server."""
 MINIO_CONFIG_FILE = "minio-config.json"
-"""Has what `mc admin config` has set (`api.minio.config.stored`)."""
+"""Has what `mc admin config` has set (`api.operator.minio.config.stored`)."""
 RETIRED_FILE = "credentials.retired"
 """Has a hash of each secret that `trilith key rotate-root` has replaced, so that no variable brings one back."""
 APPLIED_VARIABLES_FILE = "variables.applied"
@@ -36,7 +36,7 @@ class HostFile(NamedTuple):
     is_set_aside: bool = False
     """A recovery moves the file away, because the new cluster must not use it."""
     shared_as: str = ""
-    """The item by which all hosts share the file (`api.host_sync.items`). Its files are written in the table's
+    """The item by which all hosts share the file (`api.steward.host_sync.items`). Its files are written in the table's
     order."""
 
 

@@ -1,4 +1,4 @@
-"""Tells the chunk daemons of this host that reports of missing replicas are lost (`chunkd.short_flag`)."""
+"""Tells the chunk daemons of this host that reports of missing replicas are lost (`chunkd.under_replicated_flag`)."""
 
 from contextlib import suppress
 from functools import partial

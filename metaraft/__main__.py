@@ -30,8 +30,8 @@ from cluster.rpc.catch_up import catch_up
 from cluster.tasks import leaves
 from cluster.work_folder import server_folders
 from metaraft.backup.restore import prepare_from
-from metaraft.mending.start import is_lone, mended_files, note_start, note_stop, request_mending
 from metaraft.raft.log import LostEntries
+from metaraft.repair.start import is_lone, mended_files, note_start, note_stop, request_mending
 from metaraft.server.crash_marker import check_last_crash, note_crash
 from metaraft.server.member import Member
 from metaraft.server.membership_sync import SlotLost, SlotRemoved

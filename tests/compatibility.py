@@ -14,32 +14,32 @@ from typing import NamedTuple
 
 import pytest
 
-from api.http.messages import Request, Response, parse_query
-from api.s3.dialect import S3Dialect
-from api.s3.protocol import operations
-from api.s3.protocol.address import resolve
-from api.s3.protocol.operation import Operation, Target
-from api.s3.protocol.operations import OPERATIONS
-from api.s3.protocol.routing import route
+from api.protocols.s3.dialect import S3Dialect
+from api.protocols.s3.protocol import operations
+from api.protocols.s3.protocol.address import resolve
+from api.protocols.s3.protocol.operation import Operation, Target
+from api.protocols.s3.protocol.operations import OPERATIONS
+from api.protocols.s3.protocol.routing import route
+from api.runtime.http.messages import Request, Response, parse_query
 from cluster.errors import TrilithError
 
 PAGE = Path(__file__).resolve().parent.parent / "docs" / "compatibility.md"
 TESTS = (
-    "tests/api/s3",
-    "tests/api/classes/test_s3.py",
+    "tests/api/protocols/s3",
+    "tests/api/core/classes/test_s3.py",
     "tests/api/cli/objects/test_lost_content.py",
-    "tests/api/encryption/test_defaults.py",
-    "tests/api/encryption/test_matrix.py",
-    "tests/api/encryption/test_requests.py",
-    "tests/api/events/notifications/test_buckets.py",
-    "tests/api/kms/test_rights.py",
-    "tests/api/kms/test_service.py",
-    "tests/api/replication/test_rules.py",
-    "tests/api/replication/test_sending.py",
+    "tests/api/core/encryption/test_defaults.py",
+    "tests/api/core/encryption/test_matrix.py",
+    "tests/api/core/encryption/test_requests.py",
+    "tests/api/core/events/notifications/test_buckets.py",
+    "tests/api/core/kms/test_permissions.py",
+    "tests/api/core/kms/test_service.py",
+    "tests/api/steward/replication/test_rules.py",
+    "tests/api/steward/replication/test_sending.py",
     "tests/security",
 )
 MARKERS = "not long and not probe and not clients"
-HOSTILE = "tests/api/s3/test_hostile.py"
+HOSTILE = "tests/api/protocols/s3/test_hostile.py"
 
 GROUPS = {
     "properties": operations._METADATA,
@@ -75,11 +75,11 @@ Some implemented operations differ from Amazon S3:
   [replication](replication.md#set-rules-with-s3-clients) is a target that an operator has added to the cluster.
   EventBridge, `ReplicationTime` and `ReplicaModifications` are refused.
 
-`make compatibility` generates this page from `api/s3/protocol/operations.py` and from a run of the tests, so do not
-edit it. The page lists a parameter or a header only if a passing test has sent it in a successful request. It lists an
-error only if a passing test has received it. Each operation is also tested with hostile input, in
-`tests/api/s3/test_hostile.py`. The headers and errors that all operations share, for signatures, authorization and
-limits, have separate tests and are not listed."""
+`make compatibility` generates this page from `api/protocols/s3/protocol/operations.py` and from a run of the tests,
+so do not edit it. The page lists a parameter or a header only if a passing test has sent it in a successful request.
+It lists an error only if a passing test has received it. Each operation is also tested with hostile input, in
+`tests/api/protocols/s3/test_hostile.py`. The headers and errors that all operations share, for signatures,
+authorization and limits, have separate tests and are not listed."""
 
 
 class Sent(NamedTuple):

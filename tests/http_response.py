@@ -6,7 +6,7 @@ from typing import Any, NamedTuple
 import msgspec
 from botocore.credentials import Credentials
 
-from api.s3.protocol import xml
+from api.protocols.s3.protocol import xml
 
 
 class HttpResponse(NamedTuple):

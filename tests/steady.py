@@ -16,7 +16,7 @@ import pytest
 import trio
 import trio.testing
 
-from api.server.lifetime import tune_process
+from api.runtime.server.lifetime import tune_process
 
 STEP_S = 0.05
 """The most that the clock advances between two readings, besides trio's wait for I/O: half a heartbeat of Raft."""

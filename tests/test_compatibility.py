@@ -4,8 +4,8 @@ import re
 
 import pytest
 
-from api.s3.protocol.operation import Operation
-from api.s3.protocol.operations import OPERATIONS
+from api.protocols.s3.protocol.operation import Operation
+from api.protocols.s3.protocol.operations import OPERATIONS
 from tests.compatibility import HOSTILE, PAGE, Coverage, Sent, gaps, page, parameters_of
 
 GET = Operation(
@@ -18,8 +18,8 @@ GET = Operation(
 )
 OF_GET = frozenset({"versionId"}), frozenset({"range", "x-amz-meta-*"})
 EVERYTHING = [
-    ("tests/api/s3/test_a.py", Sent("Get", *OF_GET, 200, "")),
-    ("tests/api/s3/test_b.py", Sent("Get", frozenset(), frozenset(), 404, "NoSuchKey")),
+    ("tests/api/protocols/s3/test_a.py", Sent("Get", *OF_GET, 200, "")),
+    ("tests/api/protocols/s3/test_b.py", Sent("Get", frozenset(), frozenset(), 404, "NoSuchKey")),
     (HOSTILE, Sent("Get", frozenset(), frozenset(), 400, "InvalidArgument")),
 ]
 
@@ -75,7 +75,10 @@ def test_what_no_test_covers_is_a_gap(left_out: int, missing: list[str]) -> None
 
 
 def test_refused_and_hostile_requests_do_not_cover_parameters_and_headers() -> None:
-    refused = [("tests/api/s3/test_a.py", Sent("Get", *OF_GET, 404, "NoSuchKey")), (HOSTILE, EVERYTHING[0][1])]
+    refused = [
+        ("tests/api/protocols/s3/test_a.py", Sent("Get", *OF_GET, 404, "NoSuchKey")),
+        (HOSTILE, EVERYTHING[0][1]),
+    ]
     assert list(Coverage(GET, refused).missing()) == ["success", "versionId", "range", "x-amz-meta-*"]
 
 

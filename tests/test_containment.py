@@ -13,12 +13,12 @@ from api.host import waiting_port
 from api.host.joining.autojoin import WaitingPort
 from api.host.joining.exchange import InvitationServer, connected, fingerprint, make_context
 from api.host.joining.protocol import Joined, Noted, Token
-from api.minio.takeover import steps as takeover
+from api.migration.minio.takeover import steps as takeover
 from api.operator.metrics.siblings import Siblings
-from api.s3.protocol.long_responses import LongResponses
-from api.server import server as http_server
-from api.server.connection_limits import ClientGone, Connections
-from api.server.sockets import bind
+from api.protocols.s3.protocol.long_responses import LongResponses
+from api.runtime.server import server as http_server
+from api.runtime.server.connection_limits import ClientGone, Connections
+from api.runtime.server.sockets import bind
 from cluster.config import UnixAddress
 from cluster.containment import contain
 from cluster.errors import OutcomeUnknown, Unavailable
@@ -32,7 +32,7 @@ from metaraft.rows.cold_pages import ColdPages
 from metaraft.server.member import Member
 from metaraft.storage.applier import DiskFailed
 from tests.api.edge.running_edge import running_edge
-from tests.api.server.local_server import BOTH, GET, edge, read_to_end
+from tests.api.runtime.server.local_server import BOTH, GET, edge, read_to_end
 from tests.api.whole_cluster import running_cluster
 from tests.cluster.rpc.connection_pair import running, short_folder
 from tests.cluster.rpc.service import soon

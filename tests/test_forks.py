@@ -10,7 +10,7 @@ import pytest
 
 from chaos.harness.local_cluster import LocalCluster
 from tests import forks
-from tests.patience import patient
+from tests.long_timeouts import patient
 from tests.probe.conftest import folder  # noqa: F401 - a fixture
 
 pytestmark = pytest.mark.probe

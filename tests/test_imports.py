@@ -5,6 +5,7 @@ import re
 from collections.abc import Iterator
 from functools import cache
 from graphlib import CycleError, TopologicalSorter
+from importlib.util import find_spec
 from itertools import pairwise
 from pathlib import Path
 
@@ -23,10 +24,14 @@ TOPS: dict[str, tuple[str, ...]] = {
 """Which of our packages each top-level package may import, with all packages below them. Tests may import everything,
 and nothing imports them."""
 
-COMMAND_LINE = "api.cli"
-"""The top floor of `api`. It may import everything below it, and only `chaos` and the tests import it."""
+API_ORDER = ("runtime", "core", "protocols", "client", "steward", "operator", "edge", "host", "migration", "cli")
+"""The folders of `api`. Each may import only those before it."""
 
-LAYERS = """
+COMMAND_LINE = "api.cli"
+
+LAYERS = f"""
+{" < ".join(f"api.{folder}" for folder in API_ORDER)}
+api.operator < api < api.testing < api.legacy
 cluster < cluster.local < cluster.node_keys < cluster.rpc < cluster.tracing
 metaraft.raft < metaraft.journal, metaraft.protocol
 metaraft.protocol.command_and_query < metaraft.protocol.iam < metaraft.protocol
@@ -37,75 +42,10 @@ metaraft.journal, metaraft.state, metaraft.query < metaraft.storage < metaraft.s
 metaraft.state < metaraft.check < metaraft.recovery
 metaraft.query, metaraft.state < metaraft.query.dispatch < metaraft.storage
 metaraft.backup < metaraft.mirror < metaraft.rebuild < metaraft.recovery, metaraft.server < metaraft
-metaraft.server < metaraft.mending < metaraft
+metaraft.server < metaraft.repair < metaraft
 metaraft.query < metaraft.direct < metaraft.storage
 metaraft.storage < metaraft.members
 chunkd.protocol < chunkd.store < chunkd
-api.http < api.encryption < api.access, api.data
-api.http, api.outbound, api.workers < api.server
-api.data, api.server < api.trace < api.operator
-api.http < api.admission < api.access, api.server
-api.data.coding, api.workers < api.data
-api.operations < api.operations.transactions < api.native, api.s3.protocol
-api.data < api.host_sync < api.operator, api.steward
-api.openapi < api.native
-api.access.policies, api.workers < api.access
-api.http < api.operations.lifecycle
-api.http, api.workers < api.feed < api.events, api.operations
-api.native < api.origin < api.operator
-api.edge, api.origin, api.server < api.edge.upstream < api.edge.cache
-api.edge.cache < api.edge.public < api.edge.server
-api.operator.metrics, api.s3.protocol < api.edge.server
-api.outbound < api.events.senders < api.events
-api.events, api.operations < api.events.notifications < api.operator, api.s3.protocol, api.steward
-api.access, api.data < api.operations < api.native, api.s3.protocol, api.steward
-api.http < api.operations.lifecycle, api.operations.replication < api.operations
-api.access, api.encryption, api.outbound < api.kms < api.operations
-api.operations < api.operations.settings < api.operations.permissions < api.native, api.s3.protocol
-api.native, api.server < api.operator < api.operator.status < api.operator.metrics < api
-api.s3.protocol < api.s3.auth, api.s3.formats < api.s3.permissions < api.s3.buckets, api.s3.objects < api.s3
-api.s3.formats < api.s3.settings < api.s3.buckets
-api.s3.objects < api.s3.minio < api.s3
-api.operations, api.s3.auth < api.iam.protocol < api.iam.entities < api.iam.sts < api.iam
-api.iam.entities < api.iam.external < api.iam.sts
-api.iam.sts < api.iam.ldap < api.iam.external_users < api.iam, api.operator.status, api.steward
-api.data < api.steward.repair < api.steward
-api.operations, api.steward.repair < api.steward.rewrites < api.steward
-api.native < api.console.zips < api.console
-api.console, api.s3 < api
-api.operator.metrics < api.extras < api
-api.operations.permissions < api.operations.jobs < api.native, api.steward
-api.operations.jobs < api.operator.status
-api.operations.jobs < api.operations.inventory < api.native, api.s3.protocol, api.steward
-api.admin.disks, api.operator < api.operator.maintenance < api
-api.native, api.outbound, api.s3.auth, api.s3.formats < api.client
-api.client, api.events, api.s3.formats < api.replication < api.steward, api
-api.client, api.iam, api.operator, api.server < api.console
-api.operator.status < api.alerts < api
-api.iam, api.operator, api.replication, api.s3.settings < api.declarations < api
-api.steward < api.admin < api.admin.check < api.admin.disks < api.admin.hosts
-api.iam, api.minio.config, api.operator.metrics < api.minio.admin < api < api.testing
-api.client < api.terminal < api.admin.session, api.backup, api.declarations.file
-api.admin < api.admin.session
-api.admin.check < api.backup
-api.declarations < api.declarations.file
-api.admin.session, api.operator < api.host
-api.backup, api.host < api.recovery
-api.admin.hosts, api.recovery < api.admin.local < api.host.joining
-api.client, api.events.notifications, api.operator, api.s3.settings < api.importing < api.minio.users
-api.minio.config < api.minio.users
-api.minio.admin, api.minio.users, api.s3.minio < api.minio.drives
-api.client, api.minio.admin < api.minio.admin.client
-api.declarations, api.minio.admin.client, api.minio.users < api.exporting < api.cli
-api.host, api.minio.config < api.minio.server
-api.minio.drives, api.minio.server < api.minio.takeover < api.minio.server.run
-api.alerts, api.declarations.file, api.host.joining, api.minio, api.minio.server.run < api.cli.shell < api.cli
-api.cli < api.cli.bucket_snapshots < api.cli.objects, api.cli.jobs
-api.cli < api.cli.check, api.cli.declarations, api.cli.importing, api.cli.monitoring, api.cli.users
-api.cli.objects, api.edge.server < api.cli.edge < api.cli.local
-api.cli.local < api.cli.disks, api.cli.hosts, api.cli.metadata, api.cli.minio_server, api.cli.settings
-api.cli.users < api.cli.events
-api.cli.declarations, api.cli.importing < api.cli.exporting
 chaos.harness < chaos.load < chaos.faults
 chaos.harness < chaos.bench, chaos.fuzz
 chaos.sim.oracle < chaos.sim.cluster < chaos.sim.faults < chaos.sim.unguarded < chaos.sim
@@ -116,23 +56,15 @@ chaos.crash < chaos.sim.machine < chaos.sim
 chaos.combined, chaos.sim < chaos.sim.whole
 chaos.bench, chaos.combined, chaos.crash, chaos.faults, chaos.fuzz, chaos.sim < chaos
 """
-"""`a < b`: b may import a and all that a may import. Other imports between packages of the same top-level folder are
-refused, so there is no cycle. A subfolder that is not named here belongs to the layer of its parent."""
+"""`a < b`: b may import a and all that a may import. Other imports between these packages are refused. A subfolder that
+is not named here belongs to the layer of its parent, and may import its siblings as long as they form no cycle."""
 
 PYSYNCOBJ = ("metaraft.raft", "chaos.sim")
 
-ON_A_HOST = (
-    COMMAND_LINE,
-    "api.admin.local",
-    "api.admin.session",
-    "api.backup",
-    "api.host",
-    "api.recovery",
-    "api.testing",
-)
+ON_A_HOST = (COMMAND_LINE, "api.host", "api.testing")
 """These work on the folders of members and disks, and so may import all of `metaraft` and `chunkd`."""
 
-USING_CLICK = (COMMAND_LINE, "api.client", "api.terminal", "chaos")
+USING_CLICK = (COMMAND_LINE, "api.client", "chaos")
 
 COMMAND_AS_PROGRAM = re.compile(
     r'"api\.cli\b[\w.:]*"|"-m",\s*"trilith"|(?<!shlex.join\()\[\s*("trilith"|program\(\)|.*with_name\("trilith"\))'
@@ -143,23 +75,27 @@ RUNNING_THE_COMMAND = (COMMAND_LINE, "chaos", "api.host.__main__")
 """The entry point of a detached supervisor executes `trilith up` when another release is installed."""
 
 RELEASED_PROGRAMS = (
-    "api.backup",
-    "api.backup.requested",
-    "api.cli.check.counters",
-    "api.cli.declarations",
-    "api.cli.main",
+    *("api.admin.local", "api.admin.local.check", "api.admin.local.counters", "api.backup", "api.backup.requested"),
+    *("api.cli.check.counters", "api.cli.declarations", "api.cli.main", "api.declarations.file", "api.host"),
 )
 """Running processes of earlier releases start these modules with `python -m`, beside the roles."""
 
 READING_LIKE_MINIO = (
-    *("api.s3", "api.iam", "api.minio.admin", "api.browsers", "api.server.forwarded", "api.operations.inventory"),
-    "api.declarations.inventories",  # checks a rule as the request of S3 does
+    *(
+        "api.protocols.s3",
+        "api.protocols.iam",
+        "api.operator.minio.admin",
+        "api.browsers",
+        "api.runtime.server.forwarded",
+        "api.core.operations.inventory",
+    ),
+    "api.operator.declarations.inventories",  # checks a rule as the request of S3 does
     "api.app",  # passes the setting to the handlers of requests
     *("cluster.local.first_layout", "cluster.local.setup"),  # read the files of releases that stated no layout
 )
 """`s3.like_minio` chooses how a request is understood and answered. It decides nothing about a host or about TLS."""
 
-DIALECTS = ("api.native", "api.s3")
+DIALECTS = ("api.protocols.rest", "api.protocols.s3")
 """They never import each other: what both need belongs to the operations."""
 
 JUNK_DRAWERS = frozenset({"utils", "util", "common", "helpers", "helper", "manager", "managers"})
@@ -295,19 +231,45 @@ def violations(root: Path) -> list[str]:
                 if reason := violation(importer, module):
                     found.append(f"{importer}:{line} imports {module}: {reason}")
             if not within(importer, RUNNING_THE_COMMAND) and COMMAND_AS_PROGRAM.search(path.read_text("utf-8")):
-                found.append(f"{importer} runs the command; call a function, or add a task to api.workers.tasks")
+                found.append(
+                    f"{importer} runs the command; call a function, or add a task to api.runtime.workers.tasks"
+                )
     return found
 
 
 def cycle(root: Path) -> list[str]:
     """Modules that import each other in a circle, also inside functions or under TYPE_CHECKING; empty if none do."""
     paths = [path for top in TOPS if top != "tests" for path in sorted((root / top).rglob("*.py"))]
-    graph = {module_name(root, path): [module for _, module in imported(root, path)] for path in paths}
+    return cycle_in({module_name(root, path): {module for _, module in imported(root, path)} for path in paths})
+
+
+def cycle_in(graph: dict[str, set[str]]) -> list[str]:
     try:
         TopologicalSorter(graph).prepare()
     except CycleError as error:
         return error.args[1]
     return []
+
+
+def folder_cycle(root: Path) -> list[str]:
+    """Sibling folders, at any depth, whose modules import each other in a circle; empty if there are none."""
+    graph: dict[str, set[str]] = {}
+    for path in (path for top in TOPS if top != "tests" for path in sorted((root / top).rglob("*.py"))):
+        importer = path.parent.relative_to(root).parts
+        for _, module in imported(root, path):
+            parts = tuple(module.split("."))
+            depth = 1 + sum(importer[:end] == parts[:end] for end in range(1, len(importer) + 1))
+            if depth <= len(importer) and depth <= len(parts) and root.joinpath(*parts[:depth]).is_dir():
+                graph.setdefault(".".join(importer[:depth]), set()).add(".".join(parts[:depth]))
+    return cycle_in(graph)
+
+
+def program_source(module: str) -> str:
+    """The source that `python -m MODULE` runs."""
+    spec = find_spec(module)
+    if spec.submodule_search_locations:
+        spec = find_spec(f"{module}.__main__")
+    return Path(spec.origin).read_text("utf-8")
 
 
 def test_all_imports_follow_the_rules() -> None:
@@ -322,7 +284,7 @@ def test_only_the_handlers_of_requests_read_the_dialect() -> None:
         for module, source in sources.items()
         if any(isinstance(node, ast.Attribute) and node.attr == "like_minio" for node in ast.walk(ast.parse(source)))
     }
-    assert "api.s3.dialect" in readers
+    assert "api.protocols.s3.dialect" in readers
     assert [module for module in readers if not within(module, READING_LIKE_MINIO)] == []
 
 
@@ -333,9 +295,10 @@ def test_each_module_that_the_product_starts_is_a_program() -> None:
     }
     assert "api.host" in started
     for module in (*started, *RELEASED_PROGRAMS):
-        path = ROOT.joinpath(*module.split("."))
-        file = path / "__main__.py" if path.is_dir() else path.with_suffix(".py")
-        assert 'if __name__ == "__main__":' in file.read_text("utf-8"), module
+        source = program_source(module)
+        assert 'if __name__ == "__main__":' in source, module
+        for target in re.findall(r'run_module\("([\w.]+)"', source):
+            assert 'if __name__ == "__main__":' in program_source(target), target
 
 
 def test_the_layers_have_no_cycle() -> None:
@@ -344,6 +307,23 @@ def test_the_layers_have_no_cycle() -> None:
 
 def test_no_modules_import_each_other() -> None:
     assert cycle(ROOT) == []
+
+
+def test_no_folders_import_each_other() -> None:
+    assert folder_cycle(ROOT) == []
+
+
+def test_a_cycle_between_folders_is_found_although_no_modules_form_one(tmp_path: Path) -> None:
+    sources = {"a/high": "import api.core.b.low", "a/low": "", "b/deep/high": "from api.core.a import low", "b/low": ""}
+    for name, source in sources.items():
+        (path := tmp_path / "api/core" / f"{name}.py").parent.mkdir(parents=True, exist_ok=True)
+        path.write_text(source)
+    assert cycle(tmp_path) == []
+    assert set(folder_cycle(tmp_path)) == {"api.core.a", "api.core.b"}
+
+
+def test_the_tests_have_the_folders_of_api() -> None:
+    assert {path.parent.name for path in ROOT.glob("tests/api/*/__init__.py")} == set(API_ORDER)
 
 
 @pytest.mark.parametrize(
@@ -376,14 +356,14 @@ def test_all_packages_are_checked() -> None:
         ("cluster/local/create.py", "import click"),
         ("metaraft/members/replace.py", "from click import echo"),
         ("chunkd/adopt.py", "import click"),
-        ("api/admin/disks/add.py", "import click"),
-        ("api/admin/disks/add.py", "from rich.progress import Progress"),
-        ("api/admin/disks/add.py", "from api.cli.output import say"),
-        ("api/admin/disks/add.py", "from metaraft.check.references import compare"),
-        ("api/admin/disks/add.py", "from chunkd.prepare import prepare_replacement"),
+        ("api/operator/admin/disks/add.py", "import click"),
+        ("api/operator/admin/disks/add.py", "from rich.progress import Progress"),
+        ("api/operator/admin/disks/add.py", "from api.cli.output import say"),
+        ("api/operator/admin/disks/add.py", "from metaraft.check.references import compare"),
+        ("api/operator/admin/disks/add.py", "from chunkd.prepare import prepare_replacement"),
         ("api/app.py", "from api.cli import main"),
         ("api/host/run.py", "from api.cli import main"),
-        ("api/importing/run.py", "import click"),
+        ("api/migration/importing/run.py", "import click"),
         ("api/steward/new_members.py", 'line = [sys.executable, "-P", "-m", "api.cli.main", "member"]'),
         ("api/host/run.py", 'line = [sys.executable, "-m", "trilith", "up"]'),
         ("api/host/run.py", 'subprocess.run([program(), "up"])'),
@@ -400,14 +380,15 @@ def test_all_packages_are_checked() -> None:
         ("api/app.py", "import metaraft"),
         ("api/app.py", "from chunkd.store.store import Store"),
         ("api/app.py", "import chaos.bench.throughput"),
-        ("api/native/objects.py", "from api.s3.protocol.xml import encode"),
-        ("api/native/objects.py", "from ..s3 import xml"),
-        ("api/s3/protocol/xml.py", "from api import native"),
+        ("api/protocols/rest/objects.py", "from api.protocols.s3.protocol.xml import encode"),
+        ("api/protocols/rest/objects.py", "from ..s3 import xml"),
+        ("api/protocols/s3/protocol/xml.py", "from api.protocols import rest"),
         ("chaos/load/load.py", "from tests.disks import Disk"),
         ("metaraft/state/machine.py", "import marshal"),
         ("chaos/load/load.py", "importlib.import_module('shelve')"),
         ("metaraft/rows/lmdb.py", "from metaraft.storage.database import Store"),
-        ("api/data/writer.py", "from api.operations import objects"),
+        ("api/core/data/writer.py", "from api.protocols.s3 import dialect"),
+        ("api/operator/admin/action.py", "from api.host.backup import add"),
         ("tests/test_a.py", "from tests.test_b import shared"),
         ("tests/shared.py", "from tests import (\n    test_b,\n)"),
         ("api/utils.py", ""),
@@ -418,8 +399,8 @@ def test_a_violation_is_found(tmp_path: Path, file: str, source: str) -> None:
     for module in (
         "metaraft/storage/database.py",
         "chunkd/protocol/chunk_format.py",
-        "api/s3/protocol/xml.py",
-        "api/native/objects.py",
+        "api/protocols/s3/protocol/xml.py",
+        "api/protocols/rest/objects.py",
         "api/cli/main.py",
         "tests/test_b.py",
         file,
@@ -441,7 +422,7 @@ def test_a_violation_is_found(tmp_path: Path, file: str, source: str) -> None:
             "api/app.py",
             "from metaraft.protocol.client import MetaClient\nfrom chunkd.protocol import node\nimport trio",
         ),
-        ("api/native/objects.py", "from api.operations.objects import put"),
+        ("api/protocols/rest/objects.py", "from api.core.operations.objects import put"),
         ("chaos/load/load.py", "import api.app, metaraft.journal.journal"),
     ],
 )

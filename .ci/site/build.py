@@ -39,7 +39,7 @@ def add_assets(docs):
     mermaid = node_modules("mermaid") / "node_modules/@mermaid-js/tiny"
     shutil.copy(mermaid / "dist/mermaid.tiny.js", assets / "mermaid.js")
     shutil.copy(mermaid / "LICENSE", assets / "mermaid-LICENSE.txt")
-    for file in ("api/console/static/icon.svg", ".ci/site/site.css", ".ci/site/copy.js"):
+    for file in ("api/operator/console/static/icon.svg", ".ci/site/site.css", ".ci/site/copy.js"):
         shutil.copy(ROOT / file, assets)
     for page in docs.rglob("*.md"):
         if "```mermaid" in (text := page.read_text("utf-8")):

@@ -1,6 +1,6 @@
 """Words for how far the replication of a bucket is behind."""
 
-from api.operations.replication.states import LinkState
+from api.core.operations.replication.states import LinkState
 from cluster.text import human_bytes, plural
 
 

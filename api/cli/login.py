@@ -14,7 +14,7 @@ from api.cli.grammar import Verbs
 from api.cli.options import TEXT, json_option, yes_option
 from api.cli.output import confirm, print_json, say, table
 from api.client import profiles
-from api.client.authority import fetch_authority
+from api.client.certificate_authority import fetch_authority
 from api.client.endpoint import Access, checked_keys, profile_in_use, require_endpoints, with_environment_keys
 from api.client.http import Client
 from api.client.ports import find_port, read_ports

@@ -72,7 +72,7 @@ class _Commands(click.Group):
         return super().parse_args(ctx, args)
 
     def invoke(self, ctx: click.Context) -> object:
-        from api.terminal import reporting_errors
+        from api.client.terminal import reporting_errors
         from cluster.errors import Refused
         from cluster.linux import report_refused_calls_as_missing
 

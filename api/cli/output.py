@@ -1,4 +1,4 @@
-"""Output of the commands: text or JSON on standard output, and messages on standard error (`api.terminal`)."""
+"""Output of the commands: text or JSON on standard output, and messages on standard error (`api.client.terminal`)."""
 
 import contextlib
 import sys
@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 import click
 
 from api.client.progress import shown
-from api.terminal import exit_code, meter, print_json, say
+from api.client.terminal import exit_code, meter, print_json, say
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.exit_codes import CommandExit
 from cluster.text import human_bytes, plural

@@ -1,4 +1,4 @@
-"""Prints what an action of `api.admin` does, and asks its questions."""
+"""Prints what an action of `api.operator.admin` does, and asks its questions."""
 
 import functools
 from collections.abc import Callable
@@ -6,11 +6,11 @@ from collections.abc import Callable
 import click
 from msgspec.structs import replace
 
-from api.admin.action import Observer, Plan
-from api.admin.schema import DiskOutcome
 from api.cli.options import json_option
 from api.cli.output import confirm, print_json, say
 from api.client.progress import shown
+from api.operator.admin.action import Observer, Plan
+from api.operator.admin.schema import DiskOutcome
 
 
 class Printer(Observer):

@@ -6,7 +6,7 @@ import click
 
 from api.cli.options import Size
 from api.client.progress import shown
-from api.native.schema import RATE_BYTES_MIN, QuotaEntry, RateLimits
+from api.protocols.rest.schema import RATE_BYTES_MIN, QuotaEntry, RateLimits
 from cluster.text import human_bytes, plural
 
 _NONE = 0

@@ -11,7 +11,7 @@ import click
 
 from api.cli.output import say
 from api.client.progress import shown
-from api.http.timestamps import iso_time, parse_iso_ms
+from api.runtime.http.timestamps import iso_time, parse_iso_ms
 from cluster.errors import Refused
 from cluster.text import parse_seconds
 

@@ -9,7 +9,7 @@ from api.cli.options import NamedCluster, uses_object_port
 from api.cli.output import print_json
 from api.client.http import decode
 from api.client.progress import shown
-from api.native.transactions_schema import PATH, TransactionDone
+from api.protocols.rest.transactions_schema import PATH, TransactionDone
 from cluster.text import plural
 
 

@@ -11,7 +11,7 @@ from api.client import listings, objects
 from api.client.encryption import is_as_asked
 from api.client.http import PIECE_BYTES, Client
 from api.client.names import Name, as_folder
-from api.native.schema import ObjectEntry
+from api.protocols.rest.schema import ObjectEntry
 from cluster.errors import Refused, suppress_refused
 from cluster.limits import MIB
 

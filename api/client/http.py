@@ -29,9 +29,9 @@ import msgspec
 from api.client.endpoint import Access, how_to_start
 from api.client.failover import Server, connect_any, limit_sending, note_failure
 from api.client.signing import Signer
-from api.http.signatures import ENCRYPTED, SCHEME, TAG_BYTES, RequestKey
-from api.native.schema import ErrorBody
-from api.outbound.retry_after import retry_after_s
+from api.protocols.rest.schema import ErrorBody
+from api.runtime.http.signatures import ENCRYPTED, SCHEME, TAG_BYTES, RequestKey
+from api.runtime.outbound.retry_after import retry_after_s
 from cluster.backoff import Backoff
 from cluster.errors import Corrupt, OutcomeUnknown, Refused, TrilithError, Unavailable, suppress_refused
 from cluster.outside_proxy import Proxy

@@ -6,7 +6,7 @@ from urllib.parse import quote
 
 from api.client.http import Client, decode
 from api.client.paths import bucket_path
-from api.native.inventory_schema import InventoryEntry, InventoryList, ReportEntry, ReportStarted
+from api.protocols.rest.inventory_schema import InventoryEntry, InventoryList, ReportEntry, ReportStarted
 from cluster.errors import Refused, suppress_refused
 
 POLL_S = 0.25

@@ -6,8 +6,16 @@ from typing import Protocol
 from api.client.http import Client, decode
 from api.client.names import Name
 from api.client.paths import bucket_path, uploads_path
-from api.http.content_check import CHECK_CONTENT
-from api.native.schema import BucketEntry, BucketPage, ObjectEntry, ObjectPage, UploadEntry, UploadPage, VersionPage
+from api.protocols.rest.schema import (
+    BucketEntry,
+    BucketPage,
+    ObjectEntry,
+    ObjectPage,
+    UploadEntry,
+    UploadPage,
+    VersionPage,
+)
+from api.runtime.http.content_check import CHECK_CONTENT
 
 LIST_PAGE = 1000
 

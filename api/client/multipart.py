@@ -24,7 +24,7 @@ from api.client.parts import ATTEMPTS, JOBS, Sender, Upload, etag_of_parts, part
 from api.client.paths import bucket_path, upload_path, uploads_path
 from api.client.progress import Meter
 from api.client.resume_state import ResumeFile, State
-from api.native.schema import PartEntry, QuotaList, UploadEntry, UploadMetadata
+from api.protocols.rest.schema import PartEntry, QuotaList, UploadEntry, UploadMetadata
 from cluster.errors import Corrupt, OutcomeUnknown, Refused, TrilithError, suppress_refused
 from cluster.limits import MIB
 

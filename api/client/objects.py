@@ -20,7 +20,7 @@ from api.client.http import ATTEMPTS, Client, Response, decode
 from api.client.names import Name
 from api.client.paths import bucket_path, copy_headers, object_path, version_query
 from api.client.progress import Meter
-from api.http.content_check import CHECK_CONTENT
+from api.runtime.http.content_check import CHECK_CONTENT
 from cluster.disk import sync_file
 from cluster.errors import Corrupt, Refused, Unavailable
 

@@ -18,7 +18,7 @@ from api.client.http import PIECE_BYTES, Client, Response, decode
 from api.client.names import Name
 from api.client.paths import part_path
 from api.client.progress import Meter
-from api.native.schema import PartEntry
+from api.protocols.rest.schema import PartEntry
 from cluster.errors import Corrupt, Refused
 from cluster.limits import GIB, MIB, UPLOAD_PARTS_MAX
 

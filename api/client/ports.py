@@ -9,7 +9,7 @@ from urllib.parse import urlsplit
 
 from api.client.endpoint import Access, find, find_remote
 from api.client.http import ATTEMPTS, Client, decode, status_of
-from api.http.ports import PORTS_PATH, PortName, PortsDocument
+from api.runtime.http.ports import PORTS_PATH, PortName, PortsDocument
 from cluster.errors import Corrupt, Refused, TrilithError, Unavailable
 from cluster.ports import join_listen
 

@@ -5,7 +5,7 @@ from urllib.parse import quote, urlsplit
 
 from api.client.endpoint import Access
 from api.client.names import Name
-from api.s3.auth.signer import presign
+from api.protocols.s3.auth.signer import presign
 from cluster.errors import Refused
 
 _DEFAULT_PORTS = {"http": 80, "https": 443}

@@ -8,7 +8,7 @@ import msgspec
 from api.client import objects
 from api.client.http import Client
 from api.client.names import Name
-from api.native.transactions_schema import PATH, AnyOperation, DeleteOperation, Transaction
+from api.protocols.rest.transactions_schema import PATH, AnyOperation, DeleteOperation, Transaction
 from cluster.errors import Refused
 from metaraft.protocol.commands.transactions import OPERATIONS_MAX
 

@@ -16,9 +16,9 @@ from urllib.parse import quote, unquote, urlencode
 
 from api.client.endpoint import Access
 from api.client.http import Client, Response
-from api.s3.auth.signer import DEFAULT_REGION, sign_headers
-from api.s3.protocol import xml
-from api.s3.protocol.errors import LOCKED
+from api.protocols.s3.auth.signer import DEFAULT_REGION, sign_headers
+from api.protocols.s3.protocol import xml
+from api.protocols.s3.protocol.errors import LOCKED
 from cluster.errors import Corrupt, OutcomeUnknown, Refused, TrilithError, Unavailable
 
 _ERROR_BYTES_MAX = 64 * 1024

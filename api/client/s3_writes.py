@@ -9,10 +9,10 @@ from urllib.parse import quote, urlencode
 
 from api.client.http import Response, status_of
 from api.client.s3 import S3Client, path_of
-from api.http.timestamps import parse_iso_ms
-from api.s3.formats.locks import BYPASS, HOLD, MODE, UNTIL, write_hold, write_retention
-from api.s3.formats.originals import KEEPS_ORIGINALS, lack_in
-from api.s3.protocol import xml
+from api.protocols.s3.formats.locks import BYPASS, HOLD, MODE, UNTIL, write_hold, write_retention
+from api.protocols.s3.formats.originals import KEEPS_ORIGINALS, lack_in
+from api.protocols.s3.protocol import xml
+from api.runtime.http.timestamps import parse_iso_ms
 from cluster.errors import Corrupt, Refused, Unavailable
 from cluster.limits import GIB, MIB, UPLOAD_PARTS_MAX
 from metaraft.protocol.locks import Lock, Retention

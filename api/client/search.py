@@ -7,8 +7,8 @@ from api.client.http import Client, decode
 from api.client.listings import LIST_PAGE, objects
 from api.client.names import Name
 from api.client.paths import bucket_path
-from api.http.timestamps import iso_time, parse_iso_ms
-from api.native.schema import SearchPage
+from api.protocols.rest.schema import SearchPage
+from api.runtime.http.timestamps import iso_time, parse_iso_ms
 from cluster.errors import Refused
 from metaraft.protocol.search import Filter, Matcher
 

@@ -1,4 +1,4 @@
-"""Signs the requests of one client (`api.http.signatures`), and adapts to each server's clock and release.
+"""Signs the requests of one client (`api.runtime.http.signatures`), and adapts to each server's clock and release.
 
 A server of release 0.2.0 or earlier needs the secret key itself. Without TLS, anybody on the way can claim to be such a
 server. So the secret key then goes only to the cluster of a folder on this host, or where the user has allowed it.
@@ -10,7 +10,7 @@ import time
 from email.message import Message
 
 from api.client.endpoint import Access, say_once
-from api.http.signatures import CHALLENGE, SECRET_SUFFIX, SERVER_TIME, Claim, Content, RequestKey
+from api.runtime.http.signatures import CHALLENGE, SECRET_SUFFIX, SERVER_TIME, Claim, Content, RequestKey
 from cluster.errors import Refused
 
 SEND_SECRET = "TRILITH_SEND_SECRET"  # noqa: S105 - the name of a variable

@@ -1,1 +1,1 @@
-"""The edge: a cache near the readers of a cluster. `api.origin` has the side of the cluster."""
+"""The edge: a cache near the readers of a cluster. `api.protocols.origin` has the side of the cluster."""

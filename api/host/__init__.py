@@ -1,1 +1,1 @@
-"""The host, the fifth role: `run.run` starts and watches the other roles of one machine, as a `HostSpec` says."""
+"""Work on the files of one host: the supervisor that runs its roles, local administration, backup and recovery."""

@@ -3,9 +3,9 @@
 import os
 import sys
 
+from api.client.terminal import reporting_errors
 from api.host.run import run
 from api.host.spec import APPLY_VARIABLE, HostSpec
-from api.terminal import reporting_errors
 from cluster.linux import report_refused_calls_as_missing
 
 

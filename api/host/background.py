@@ -15,10 +15,10 @@ import trio
 
 from api.client.endpoint import local
 from api.client.http import Client, decode
+from api.client.terminal import say
 from api.host.folders.folder_set import HANG_S
 from api.host.foreground import READY_S
 from api.host.spec import APPLY_VARIABLE, HostSpec
-from api.terminal import say
 from cluster.config import FILE_NAME, load
 from cluster.disk import free_bytes
 from cluster.errors import Refused, TrilithError, Unavailable

@@ -17,10 +17,10 @@ from msgspec.structs import replace
 
 from api.client.endpoint import local
 from api.client.http import Client, decode
+from api.client.terminal import say
 from api.host import readiness
 from api.host.folders.folder_set import FolderSet
 from api.host.folders.monitor import SCAN_S, FolderMonitor
-from api.terminal import say
 from cluster.config import FILE_NAME, Config, UnixAddress, address
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.exit_codes import CommandExit
@@ -116,7 +116,7 @@ class _HostAddress:
 
 type Next = Literal["stop", "restart", "execute"]
 """What the host does after its roles have ended. `restart` starts them again, with another address or from a work
-folder. `execute` runs a server's command line anew, which SIGUSR2 asks for (`api.minio.admin.service`)."""
+folder. `execute` runs a server's command line anew, which SIGUSR2 asks for (`api.operator.minio.admin.service`)."""
 
 
 async def run(

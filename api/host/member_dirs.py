@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from api.terminal import say
+from api.client.terminal import say
 from cluster.config import Config, MemberConfig
 from cluster.disk import Disk, sync_directory
 from cluster.errors import Refused

@@ -9,8 +9,8 @@ from dataclasses import replace
 import msgspec
 import trio
 
-from api.host_sync.new_address import publish
-from api.host_sync.registration import own_gate
+from api.steward.host_sync.new_address import publish
+from api.steward.host_sync.registration import own_gate
 from cluster.config import ChunkdConfig, Config, TcpAddress, address
 from cluster.errors import Refused, TrilithError
 from cluster.identity import operator_identity, operator_name

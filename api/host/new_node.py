@@ -15,7 +15,7 @@ from pathlib import Path
 
 import msgspec
 
-from api.host_sync.registration import require_authority
+from api.steward.host_sync.registration import require_authority
 from chunkd.prepare import prepare_first_disk
 from cluster.config import CHUNK_DAEMON, ChunkdConfig, Config, MemberConfig, TcpAddress, UnixAddress, address, invalid
 from cluster.errors import Refused

@@ -1,4 +1,4 @@
-"""Waits until the API processes and stewards of all hosts use changed settings (`api.host_sync.restarts`).
+"""Waits until the API processes and stewards of all hosts use changed settings (`api.steward.host_sync.restarts`).
 
 A process counts only if it has found its settings current after its host got the change. So the wait is also right if
 a host had the value already, or if the restarts of an earlier change are still going on.
@@ -8,11 +8,11 @@ import time
 
 import trio
 
-from api.admin.session import operate
-from api.data.nodes import Nodes
-from api.data.worker_reports import ClusterWorkers, read_workers
-from api.host_sync.turns import ROUND_S, STALLED_S
-from api.terminal import say
+from api.client.terminal import say
+from api.core.data.nodes import Nodes
+from api.core.data.worker_reports import ClusterWorkers, read_workers
+from api.host.session import operate
+from api.steward.host_sync.restart_order import ROUND_S, STALLED_S
 from cluster.config import Config
 from cluster.errors import OutcomeUnknown
 from cluster.local.hints import status

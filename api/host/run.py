@@ -16,11 +16,11 @@ from pathlib import Path
 import trio
 
 from api.client import known_clusters
+from api.client.terminal import say
 from api.host import foreground
 from api.host.first_start import advice_for_clients, create_locked, root_key
 from api.host.folders.folder_set import FolderSet
 from api.host.spec import HostSpec
-from api.terminal import say
 from cluster.config import FILE_NAME, Config, load, role_of
 from cluster.errors import Refused, TrilithError, suppress_refused
 from cluster.identity import read_credentials
@@ -84,7 +84,7 @@ def open_folders(spec: HostSpec, create: Callable[[FolderSet], object] | None = 
 def apply_at_start(file: str, config: Config, endpoints: Endpoints) -> None:
     """Apply a file of `trilith apply` in a process of its own, because the supervisor would keep megabytes of modules.
     That process prints the outcome. Raises Refused (NotApplied) if it fails."""
-    line = [sys.executable, "-P", "-m", "api.declarations.file", file, config.base, endpoints.operator]
+    line = [sys.executable, "-P", "-m", "api.operator.declarations.file", file, config.base, endpoints.operator]
     if subprocess.run(line, stdin=subprocess.DEVNULL, check=False).returncode:  # noqa: S603 - our own module
         raise Refused("NotApplied", f"{file} could not be applied; see above")
 
@@ -133,7 +133,7 @@ def _run_with_restarts(
 def _stop_requested_work(folder: Path) -> None:
     """A check or a restore outlives its API process, and would keep the drive of a stopped host busy."""
     if any((folder / RUN_NAME).glob("requested-*")):
-        from api.admin.requested_work import KINDS, RequestedWork  # slow to import
+        from api.operator.admin.requested_work import KINDS, RequestedWork  # slow to import
 
         for kind in KINDS:
             RequestedWork(load(folder / FILE_NAME), kind).stop()

@@ -1,4 +1,4 @@
-"""What commands do so that a change on this host reaches all hosts (`api.host_sync`)."""
+"""What commands do so that a change on this host reaches all hosts (`api.steward.host_sync`)."""
 
 from collections.abc import Mapping
 from functools import partial
@@ -6,13 +6,13 @@ from functools import partial
 import msgspec
 import trio
 
-from api.admin.session import operate
-from api.data.nodes import Nodes
+from api.client.terminal import say
+from api.core.data.nodes import Nodes
 from api.host.restarts import Restarts
-from api.host_sync.items import read_item, write_items
-from api.host_sync.registration import SyncState, own_gate, read_sync_state, register_keys, require_authority
-from api.host_sync.sharing import apply_shared, defer, late_hosts, opened, own_recipient, share
-from api.terminal import say
+from api.host.session import operate
+from api.steward.host_sync.items import read_item, write_items
+from api.steward.host_sync.registration import SyncState, own_gate, read_sync_state, register_keys, require_authority
+from api.steward.host_sync.sharing import apply_shared, defer, late_hosts, opened, own_recipient, share
 from cluster.config import Config
 from cluster.errors import OutcomeUnknown, Unavailable
 from cluster.identity import make_node_certificate, speaks_tcp

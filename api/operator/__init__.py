@@ -1,1 +1,1 @@
-"""The operator API: status, health checks, metrics, users, keys, targets, storage classes and edges."""
+"""Administration of a running cluster: the operator API with status and metrics, the console, and alerts."""

@@ -17,26 +17,26 @@ from typing import Any
 
 from quart import Blueprint, ResponseReturnValue, jsonify
 
-from api.access.call import Call
-from api.access.check import Check
-from api.access.identities import identity_of
-from api.access.new_policies import parse_new
-from api.access.policies.actions import ACTIONS, PAST_ACTIONS, action_of, matching_actions
-from api.access.policies.condition_keys import provider_of
-from api.access.policies.decision import Caller
-from api.access.policies.document import Policy, parse
-from api.access.policies.faults import PolicyFault
-from api.access.policies.lint import lint
-from api.access.policies.statements import Kind
-from api.access.principal import ANONYMOUS, Context, Principal
-from api.http.messages import parse_query
-from api.native.bodies import read_whole
-from api.native.headers import known_parameters
-from api.openapi.operations import described
-from api.operations.commits import read
-from api.operations.permissions.bucket_access import POLICY_BODY_BYTES_MAX, BucketAccess
+from api.core.access.call import Call
+from api.core.access.check import Check
+from api.core.access.identities import identity_of
+from api.core.access.new_policies import parse_new
+from api.core.access.policies.actions import ACTIONS, PAST_ACTIONS, action_of, matching_actions
+from api.core.access.policies.condition_keys import provider_of
+from api.core.access.policies.decision import Caller
+from api.core.access.policies.document import Policy, parse
+from api.core.access.policies.faults import PolicyFault
+from api.core.access.policies.lint import lint
+from api.core.access.policies.statements import Kind
+from api.core.access.principal import ANONYMOUS, Context, Principal
+from api.core.operations.commits import read
+from api.core.operations.permissions.bucket_access import POLICY_BODY_BYTES_MAX, BucketAccess
 from api.operator.adapter import request
 from api.operator.schema import Explanation, PolicyChecked
+from api.protocols.rest.bodies import read_whole
+from api.protocols.rest.headers import known_parameters
+from api.runtime.http.messages import parse_query
+from api.runtime.openapi.operations import described
 from cluster.errors import Refused
 from cluster.oidc import OidcConfig
 from metaraft.protocol.client import AccessMetadata, Metadata

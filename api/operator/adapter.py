@@ -1,4 +1,4 @@
-"""Runs a Quart application behind `api.server.port`, which keeps the limits and the logs of both ports.
+"""Runs a Quart application behind `api.runtime.server.port`, which keeps the limits and the logs of both ports.
 
 Quart's own ASGI adapter is not used. It reads the whole request body into memory before authentication, and its
 timeouts cut long transfers. Here a body is read only when a view asks for it, with that view's limit.
@@ -21,12 +21,12 @@ from quart_trio.wrappers import TrioRequest, TrioResponse
 from werkzeug.datastructures import Headers
 from werkzeug.routing import BaseConverter, MapAdapter, RuleFactory
 
-from api.access.authority import Authority
-from api.access.call import Call
-from api.access.principal import ANONYMOUS, Context, common_facts
-from api.http.messages import Request, Response, parse_query
-from api.http.signatures import ENCRYPTED, RequestKey
-from api.native.headers import known_parameters
+from api.core.access.authorization_state import Authority
+from api.core.access.call import Call
+from api.core.access.principal import ANONYMOUS, Context, common_facts
+from api.protocols.rest.headers import known_parameters
+from api.runtime.http.messages import Request, Response, parse_query
+from api.runtime.http.signatures import ENCRYPTED, RequestKey
 
 ANY_METHOD = ["*"]
 """The `methods` of a route that accepts every method."""

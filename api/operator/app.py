@@ -9,12 +9,12 @@ from collections.abc import Awaitable, Callable, Iterable
 from quart import Blueprint
 from werkzeug.exceptions import MethodNotAllowed, NotFound
 
-from api.access.administrators import Administrators
-from api.access.bearer import Authenticator
-from api.http.messages import Request
-from api.native.errors import error_response, no_route
-from api.openapi.operations import ANY_KEY, operation_of
+from api.core.access.administrators import Administrators
+from api.core.access.bearer import Authenticator
 from api.operator.adapter import AdaptedQuart, OperatorResponse, request, to_quart
+from api.protocols.rest.errors import error_response, no_route
+from api.runtime.http.messages import Request
+from api.runtime.openapi.operations import ANY_KEY, operation_of
 from cluster.errors import TrilithError
 
 type Subjects = dict[bytes, tuple[bytes, ...]]

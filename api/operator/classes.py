@@ -5,8 +5,8 @@ from typing import Annotated
 import msgspec
 from quart import Blueprint, ResponseReturnValue
 
-from api.openapi.operations import described
 from api.operator.users import begin, read_body
+from api.runtime.openapi.operations import described
 from cluster.config import CODING, Config
 from cluster.errors import Refused
 from metaraft.protocol.client import Metadata

@@ -5,16 +5,16 @@ from collections.abc import Awaitable, Callable
 import trio
 from quart import Blueprint, ResponseReturnValue, jsonify
 
-from api.openapi.operations import described
-from api.operations.commits import commit
+from api.core.operations.commits import commit
 from api.operator.adapter import NO_STORE
 from api.operator.schema import StatusFacts
 from api.operator.users import begin, read_body
-from api.origin.addresses import ORIGINS_MAX, Listener, check_origin, own_certificates, token_origins
-from api.origin.facts import edge_facts
-from api.origin.registry import read_edges
-from api.origin.schema import EdgeAdded, EdgeList, NewEdge
-from api.origin.token import Token, digest_of, new_secret
+from api.protocols.origin.addresses import ORIGINS_MAX, Listener, check_origin, own_certificates, token_origins
+from api.protocols.origin.facts import edge_facts
+from api.protocols.origin.registry import read_edges
+from api.protocols.origin.schema import EdgeAdded, EdgeList, NewEdge
+from api.protocols.origin.token import Token, digest_of, new_secret
+from api.runtime.openapi.operations import described
 from cluster.config import Config
 from cluster.errors import Refused
 from metaraft.protocol.calls import MetaCalls

@@ -11,7 +11,7 @@ from contextlib import suppress
 import msgspec
 import trio
 
-from api.operations.bucket_pages import read_all_buckets, usage_by_name
+from api.core.operations.bucket_pages import read_all_buckets, usage_by_name
 from api.operator.kept_file import KeptFile
 from api.operator.schema import GrowthFacts, StatusFacts
 from cluster.config import Config

@@ -15,7 +15,7 @@ fails gets 503, with the reason in a header. Checks are neither counted as reque
 in progress, so a busy process still passes them.
 
 The certificate of the cluster's authority for clients (`cluster.local.public`) and the numbers of the ports
-(`api.http.ports`) are served in the same way.
+(`api.runtime.http.ports`) are served in the same way.
 """
 
 import os
@@ -31,16 +31,16 @@ from quart import Blueprint, Response, request
 from quart.wrappers.base import ClientDisconnectedError
 from quart_trio import QuartTrio
 
-from api.data.nodes import Nodes
-from api.http import messages
-from api.http.ports import PORTS_PATH, PortName, PortsDocument
-from api.native.errors import error_response
+from api.core.data.nodes import Nodes
 from api.operator.adapter import LazyMap
 from api.operator.process import Process
-from api.server.exchanges import Exchange, asgi_send
-from api.server.port import ObjectPort
-from api.server.public_port import closed_port
-from api.server.request_log import RequestLog
+from api.protocols.rest.errors import error_response
+from api.runtime.http import messages
+from api.runtime.http.ports import PORTS_PATH, PortName, PortsDocument
+from api.runtime.server.exchanges import Exchange, asgi_send
+from api.runtime.server.port import ObjectPort
+from api.runtime.server.public_port import closed_port
+from api.runtime.server.request_log import RequestLog
 from cluster.config import Config
 from cluster.errors import TrilithError
 from cluster.local.endpoints import FAILED_FILE, STARTING_FILE

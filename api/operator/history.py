@@ -13,8 +13,8 @@ import msgspec
 import trio
 from quart import Blueprint, ResponseReturnValue
 
-from api.openapi.operations import described
 from api.operator.schema import RepairFacts, StatusFacts
+from api.runtime.openapi.operations import described
 from cluster.idle import doze, idle_since
 
 STEP_S = 5

@@ -1,17 +1,17 @@
-"""Named keys on the operator port, as JSON (`api.kms.schema`)."""
+"""Named keys on the operator port, as JSON (`api.core.kms.schema`)."""
 
 from copy import replace
 
 from quart import Blueprint, ResponseReturnValue, jsonify
 
-from api.http.messages import parse_query
-from api.kms.administration import KeyAdministration
-from api.kms.names import KEEP_CLUSTER_KEY
-from api.kms.schema import KeyChangeBody, NamedKeyEntry, NamedKeyList, NewKeyBody
-from api.native.errors import error_response
-from api.openapi.operations import described
+from api.core.kms.administration import KeyAdministration
+from api.core.kms.names import KEEP_CLUSTER_KEY
+from api.core.kms.schema import KeyChangeBody, NamedKeyEntry, NamedKeyList, NewKeyBody
 from api.operator.adapter import NO_STORE, request, to_quart
 from api.operator.users import begin, read_body
+from api.protocols.rest.errors import error_response
+from api.runtime.http.messages import parse_query
+from api.runtime.openapi.operations import described
 from cluster.errors import Refused
 from cluster.limits import Limits
 

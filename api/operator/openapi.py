@@ -5,9 +5,9 @@ from typing import Any
 
 from quart import Blueprint, Quart, ResponseReturnValue, current_app, jsonify
 
-from api.native.schema import ErrorBody
-from api.openapi.document import Json, Route, document
-from api.openapi.operations import ANY_KEY, described, operation_of
+from api.protocols.rest.schema import ErrorBody
+from api.runtime.openapi.document import Json, Route, document
+from api.runtime.openapi.operations import ANY_KEY, described, operation_of
 
 _TEXT = "Administers a Trilith cluster. It is served on the operator port, by default 9001."
 

@@ -6,8 +6,8 @@ from collections.abc import Callable
 
 import trio
 
-from api.http.ports import PortName
 from api.operator.schema import ApiFacts
+from api.runtime.http.ports import PortName
 from cluster.config import ApiConfig
 from cluster.ports import parse_listen
 
@@ -27,7 +27,7 @@ class Process:
         self._connections = connections
         self.bucket_made = trio.Event()
         self.extras: list[tuple[int, int]] = []
-        """The requests and the connections of each extra process (`api.extras`)."""
+        """The requests and the connections of each extra process (`api.operator.extras`)."""
 
     def facts(self) -> ApiFacts:
         """The current state."""

@@ -2,13 +2,13 @@
 
 from quart import Blueprint, ResponseReturnValue, jsonify
 
-from api.native.descriptions import quota_entry, rate_limits
-from api.native.quotas import quota_command, rates_command
-from api.native.schema import QuotaChange, QuotaList, RateLimits
-from api.openapi.operations import described
-from api.operations.quotas import Quotas
+from api.core.operations.quotas import Quotas
 from api.operator.adapter import NO_STORE
 from api.operator.users import begin, read_body
+from api.protocols.rest.descriptions import quota_entry, rate_limits
+from api.protocols.rest.quotas import quota_command, rates_command
+from api.protocols.rest.schema import QuotaChange, QuotaList, RateLimits
+from api.runtime.openapi.operations import described
 from cluster.limits import Limits
 
 

@@ -8,10 +8,10 @@ from typing import Any, Literal, Self
 
 import msgspec
 
-from api.access.rights import Grant, Right
-from api.native.schema import QuotaEntry, RateLimits
-from api.operations.replication.states import LinkState
-from api.origin.schema import EdgeFacts
+from api.core.access.permissions import Grant, Right
+from api.core.operations.replication.states import LinkState
+from api.protocols.origin.schema import EdgeFacts
+from api.protocols.rest.schema import QuotaEntry, RateLimits
 from chunkd.protocol.messages import PackUsage, VerifierStatus
 from cluster.errors import Kind
 from cluster.volumes import Capacity
@@ -413,7 +413,8 @@ class EncryptionFacts(msgspec.Struct):
 
 
 class NotificationFacts(msgspec.Struct):
-    """The notifications to one target, over its `buckets`. `api.events.notifications.schema.Delivery` has the rest."""
+    """The notifications to one target, over its `buckets`. `api.core.events.notifications.schema.Delivery` has the
+    rest."""
 
     target: str
     buckets: int

@@ -2,7 +2,7 @@
 
 from quart import Blueprint, ResponseReturnValue
 
-from api.openapi.operations import described
+from api.runtime.openapi.operations import described
 from cluster.config import Config
 from cluster.local.shown_settings import shown_settings
 

@@ -2,9 +2,9 @@
 
 from quart import Blueprint, ResponseReturnValue, jsonify
 
-from api.events.notifications.buckets import Notifications
-from api.events.notifications.rules import Rule
-from api.events.notifications.schema import (
+from api.core.events.notifications.buckets import Notifications
+from api.core.events.notifications.rules import Rule
+from api.core.events.notifications.schema import (
     MovedList,
     NewTarget,
     Replay,
@@ -16,11 +16,11 @@ from api.events.notifications.schema import (
     TargetList,
     Tested,
 )
-from api.events.notifications.targets import Targets
-from api.events.targets import queue_arn
-from api.openapi.operations import described
+from api.core.events.notifications.targets import Targets
+from api.core.events.targets import queue_arn
 from api.operator.adapter import NO_STORE, request
 from api.operator.users import begin, read_body
+from api.runtime.openapi.operations import described
 from cluster.errors import Refused
 from cluster.limits import Limits
 

@@ -22,19 +22,13 @@ import time
 import msgspec
 from quart import Blueprint, ResponseReturnValue, jsonify
 
-from api.access.call import Call
-from api.access.external import LDAP_PATH, is_stand_in, shown_in
-from api.access.identities import user_arn
-from api.access.rights import POLICY_NAME, Grant, Rights, rights_in, rights_of
-from api.http.messages import parse_query
-from api.http.timestamps import iso_time, parse_iso_ms
-from api.native.bodies import read_whole
-from api.native.descriptions import quota_entry, rate_limits
-from api.native.headers import idempotency_key, page_limit
-from api.openapi.operations import described
-from api.operations.commits import read
-from api.operations.quotas import all_quotas
-from api.operations.users import NewKey, NewUser, Users
+from api.core.access.call import Call
+from api.core.access.external import LDAP_PATH, is_stand_in, shown_in
+from api.core.access.identities import user_arn
+from api.core.access.permissions import POLICY_NAME, Grant, Rights, rights_in, rights_of
+from api.core.operations.commits import read
+from api.core.operations.quotas import all_quotas
+from api.core.operations.users import NewKey, NewUser, Users
 from api.operator.adapter import NO_STORE, request
 from api.operator.schema import (
     DetailedUserEntry,
@@ -47,6 +41,12 @@ from api.operator.schema import (
     UserEntry,
     UserPage,
 )
+from api.protocols.rest.bodies import read_whole
+from api.protocols.rest.descriptions import quota_entry, rate_limits
+from api.protocols.rest.headers import idempotency_key, page_limit
+from api.runtime.http.messages import parse_query
+from api.runtime.http.timestamps import iso_time, parse_iso_ms
+from api.runtime.openapi.operations import described
 from cluster.errors import Refused, TrilithError
 from cluster.identity import Credentials
 from cluster.limits import LIST_LIMIT_MAX, Limits

@@ -1,1 +1,1 @@
-"""The steward: workers for garbage collection, orphans, repair, rewrites, lifecycle and deliveries."""
+"""The steward: the process that runs repair, garbage collection, lifecycle, replication and other background work."""

@@ -1,11 +1,11 @@
 """The access control of a steward that acts with the rights of a client."""
 
-from api.access.authorizer import Authorizer
-from api.access.keyring import Keyring
-from api.iam.external_users import ExternalUsers
-from api.kms.service import KeyService
-from api.operations.access_control import build_access_control
-from api.s3.formats.regions import Regions
+from api.core.access.authorizer import Authorizer
+from api.core.access.keyring import Keyring
+from api.core.kms.service import KeyService
+from api.core.operations.access_control import build_access_control
+from api.protocols.iam.external_users import ExternalUsers
+from api.protocols.s3.formats.regions import Regions
 from cluster.config import Config
 from cluster.errors import Refused
 from cluster.identity import Credentials, random_credentials, read_credentials

@@ -1,4 +1,4 @@
-"""Starts scheduled backups, each as a process of its own (`api.backup.__main__`).
+"""Starts scheduled backups, each as a process of its own (`api.host.backup.__main__`).
 
 Every steward does this, with or without the lease, because a folder may exist on only one host. The metadata gives a
 run to the first host that starts it, and a run whose host is lost expires (`metaraft.state.backups`).
@@ -12,7 +12,7 @@ from functools import partial
 
 import trio
 
-from api.workers.worker import Worker
+from api.runtime.workers.worker import Worker
 from cluster.config import Config
 from cluster.local.hosts import own_host
 from cluster.log import get_logger
@@ -87,7 +87,7 @@ class ScheduledBackups:
         assert record.schedule is not None
         if late_s >= delay_s(record, host_name(self._config)):
             words = (self._config.base, record.destination, str(record.schedule.keep))
-            command = [sys.executable, "-P", "-m", "api.backup", *words]
+            command = [sys.executable, "-P", "-m", "api.host.backup", *words]
             subprocess.check_output(command, stderr=subprocess.STDOUT, errors="replace", preexec_fn=end_with_parent())  # noqa: S603 - ourselves
 
 

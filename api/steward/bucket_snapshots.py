@@ -8,9 +8,9 @@ from functools import partial
 
 import trio
 
+from api.runtime.workers.throttle import throttled
+from api.runtime.workers.worker import Worker
 from api.steward.lifecycle import SLEEP_PER_COMMAND
-from api.workers.throttle import throttled
-from api.workers.worker import Worker
 from cluster.errors import suppress_refused
 from cluster.limits import Timings
 from metaraft.protocol.calls import MetaCalls

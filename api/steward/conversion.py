@@ -9,9 +9,9 @@ need new files are only queued here, for `api.steward.rewrites`.
 from collections.abc import Callable
 from functools import partial
 
-from api.data.nodes import Nodes
-from api.workers.throttle import throttled
-from api.workers.worker import Worker
+from api.core.data.nodes import Nodes
+from api.runtime.workers.throttle import throttled
+from api.runtime.workers.worker import Worker
 from cluster.limits import Timings
 from cluster.log import get_logger
 from metaraft.protocol.calls import MetaCalls

@@ -11,9 +11,9 @@ from contextlib import suppress
 
 import trio
 
-from api.data.layout import grouped
-from api.data.nodes import Nodes
-from api.data.space import disks_in_use
+from api.core.data.layout import grouped
+from api.core.data.nodes import Nodes
+from api.core.data.space import disks_in_use
 from cluster.errors import TrilithError, suppress_refused
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.commands.disks import ChangeDisk

@@ -11,9 +11,9 @@ from functools import partial
 
 import trio
 
-from api.data.nodes import Nodes, NodeState
+from api.core.data.nodes import Nodes, NodeState
+from api.runtime.workers.worker import Worker
 from api.steward.disk_facts import align_disks
-from api.workers.worker import Worker
 from chunkd.protocol.failure_detector import DOWN_S
 from cluster.errors import suppress_refused
 from cluster.limits import Timings

@@ -9,8 +9,8 @@ from functools import partial
 
 import trio
 
-from api.feed.watch import read_feeds
-from api.workers.worker import Worker
+from api.core.feed.watch import read_feeds
+from api.runtime.workers.worker import Worker
 from cluster.limits import Limits, Timings
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import TimedMetadata

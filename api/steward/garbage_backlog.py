@@ -11,8 +11,8 @@ from operator import itemgetter
 
 import trio
 
-from api.workers.states import GarbageState, WorkerStates
-from api.workers.throttle import throttled
+from api.runtime.workers.states import GarbageState, WorkerStates
+from api.runtime.workers.throttle import throttled
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.queries.chunks import CountGarbage
 

@@ -42,15 +42,15 @@ from functools import partial
 import msgspec
 import trio
 
-from api.data.nodes import Nodes
-from api.data.space import disks_in_use
-from api.operations.lifecycle.stored import RulesCache
+from api.core.data.nodes import Nodes
+from api.core.data.space import disks_in_use
+from api.core.operations.lifecycle.stored import RulesCache
+from api.runtime.workers.throttle import throttled
+from api.runtime.workers.worker import Worker, note_postponed, note_round
 from api.steward.garbage_backlog import Backlog
 from api.steward.garbage_queues import ALL_DISKS, DeletionQueues, Skipped, send_horizon
 from api.steward.garbage_round import Rest, Round, Tally
 from api.steward.horizon import SAMPLES, Horizon, period_s
-from api.workers.throttle import throttled
-from api.workers.worker import Worker, note_postponed, note_round
 from cluster.errors import Corrupt, Refused, suppress_refused
 from cluster.idle import idle_since, is_asleep
 from cluster.limits import Timings

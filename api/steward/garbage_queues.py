@@ -12,10 +12,10 @@ from typing import NamedTuple
 
 import trio
 
-from api.data.nodes import Nodes
+from api.core.data.nodes import Nodes
+from api.runtime.workers.worker import note_error
 from api.steward.garbage_backlog import Backlog
 from api.steward.garbage_round import Rest, Round
-from api.workers.worker import note_error
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import TrilithError, suppress_refused
 from cluster.limits import Timings

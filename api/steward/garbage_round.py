@@ -5,8 +5,8 @@ from collections.abc import Awaitable, Callable, Hashable
 import msgspec
 import trio
 
-from api.workers.throttle import SLEEP_PER_STEP
-from api.workers.worker import note_progress
+from api.runtime.workers.throttle import SLEEP_PER_STEP
+from api.runtime.workers.worker import note_progress
 from cluster.errors import TrilithError
 
 

@@ -6,7 +6,7 @@ revision at about that time.
 
 The shorter time applies only to revisions that were sampled after the disk became nearly full. Writers see the same
 status of the disk. So they have the whole shorter time to renew the chunks that they stored earlier
-(`api.data.pending_chunks`).
+(`api.core.data.pending_chunks`).
 """
 
 from bisect import bisect_right

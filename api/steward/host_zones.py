@@ -13,11 +13,11 @@ from functools import partial
 
 import msgspec
 
-from api.data.coding.bucket_schemes import schemes_in_use
-from api.data.layout import grouped
-from api.data.nodes import Nodes
-from api.data.space import disks_in_use, host_of_disk
-from api.workers.worker import Worker
+from api.core.data.coding.bucket_schemes import schemes_in_use
+from api.core.data.layout import grouped
+from api.core.data.nodes import Nodes
+from api.core.data.space import disks_in_use, host_of_disk
+from api.runtime.workers.worker import Worker
 from cluster.limits import Timings
 from cluster.log import get_logger
 from metaraft.protocol.calls import MetaCalls

@@ -8,9 +8,9 @@ from functools import partial
 
 import trio
 
-from api.data.reader import Reader
-from api.data.writer import Writer
-from api.workers.worker import Worker, note_progress
+from api.core.data.reader import Reader
+from api.core.data.writer import Writer
+from api.runtime.workers.worker import Worker, note_progress
 from cluster.config import Config
 from cluster.sealing import Sealer
 from metaraft.protocol.calls import MetaCalls

@@ -5,8 +5,8 @@ from functools import partial
 
 import trio
 
-from api.data.readability import Readability
-from api.workers.worker import Worker
+from api.core.data.readability import Readability
+from api.runtime.workers.worker import Worker
 from cluster.config import Config
 from cluster.sealing import Sealer
 from metaraft.protocol.calls import MetaCalls
@@ -33,7 +33,7 @@ async def _step(
     found = await MetaCalls(meta, config.timings).read_or(ListJobs(), JobsFound(()))
     note_inventory(found.inventory_due_ms)
     if jobs := [*found.jobs]:
-        from api.steward.job_turns import JobTurns  # imported late: most stewards never need access control
+        from api.steward.job_batches import JobTurns  # imported late: most stewards never need access control
 
         turns = JobTurns(config, meta, sealer, readability)
         while jobs := [job for job in jobs if await turns.turn(job, epoch)]:

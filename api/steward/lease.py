@@ -10,8 +10,8 @@ from dataclasses import dataclass, field
 
 import trio
 
-from api.workers.states import WorkerStates
-from api.workers.worker import Worker, run_workers
+from api.runtime.workers.states import WorkerStates
+from api.runtime.workers.worker import Worker, run_workers
 from cluster.errors import Refused, TrilithError, suppress_refused
 from cluster.idle import doze, idle_since, is_idle
 from cluster.limits import Timings

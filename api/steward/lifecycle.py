@@ -19,10 +19,10 @@ from functools import partial
 import msgspec
 import trio
 
-from api.operations.lifecycle.scan import divide, next_step
-from api.operations.lifecycle.stored import RulesCache, due_scans
-from api.workers.throttle import throttled
-from api.workers.worker import Worker, note_error
+from api.core.operations.lifecycle.scan import divide, next_step
+from api.core.operations.lifecycle.stored import RulesCache, due_scans
+from api.runtime.workers.throttle import throttled
+from api.runtime.workers.worker import Worker, note_error
 from cluster.errors import Corrupt, Refused
 from cluster.limits import KIB, Timings
 from cluster.log import get_logger

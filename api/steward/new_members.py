@@ -8,7 +8,7 @@ from pathlib import Path
 
 import trio
 
-from api.workers.tasks import PrepareMember, run_task
+from api.runtime.workers.tasks import PrepareMember, run_task
 from cluster.config import Config, address
 from cluster.errors import TrilithError
 from cluster.idle import doze

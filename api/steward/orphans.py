@@ -28,12 +28,12 @@ from itertools import batched, islice
 
 import trio
 
-from api.data.layout import grouped
-from api.data.locations import find_replicas
-from api.data.nodes import Nodes
+from api.core.data.layout import grouped
+from api.core.data.locations import find_replicas
+from api.core.data.nodes import Nodes
+from api.runtime.workers.throttle import throttled
+from api.runtime.workers.worker import Worker, note_error
 from api.steward.horizon import full_s, period_s
-from api.workers.throttle import throttled
-from api.workers.worker import Worker, note_error
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import TrilithError
 from cluster.idle import is_asleep

@@ -9,17 +9,17 @@ from functools import partial
 
 import trio
 
-from api.data.buffers import BufferPool
-from api.data.nodes import Nodes
-from api.data.reader import Reader
-from api.data.space import PAUSE_POLL_S
-from api.data.writer import Writer
-from api.events.notifications.delivery import Deliveries
-from api.host_sync.follower import HostSync
-from api.host_sync.restarts import wait_until_outdated
-from api.kms.object_keys import ObjectKeys
-from api.kms.service import KeyService
-from api.operations.object_reads import Reads
+from api.core.data.buffers import BufferPool
+from api.core.data.nodes import Nodes
+from api.core.data.reader import Reader
+from api.core.data.space import PAUSE_POLL_S
+from api.core.data.writer import Writer
+from api.core.events.notifications.delivery import Deliveries
+from api.core.kms.object_keys import ObjectKeys
+from api.core.kms.service import KeyService
+from api.core.operations.object_reads import Reads
+from api.runtime.workers.states import WorkerStates
+from api.runtime.workers.worker import Worker, note_paused, run_workers
 from api.steward.backups import ScheduledBackups
 from api.steward.bucket_snapshots import SnapshotTending
 from api.steward.cluster_keys import FileSealer
@@ -28,6 +28,8 @@ from api.steward.down_disks import DownDisks
 from api.steward.feed_trimming import FeedTrimming
 from api.steward.garbage_collector import GarbageCollector
 from api.steward.horizon import Horizon, full_s, period_s
+from api.steward.host_sync.follower import HostSync
+from api.steward.host_sync.restarts import wait_until_outdated
 from api.steward.host_zones import merging_worker
 from api.steward.inventory import InventoryReports
 from api.steward.jobs import jobs_worker
@@ -37,14 +39,12 @@ from api.steward.new_members import start_new_members
 from api.steward.orphans import OrphanSweep
 from api.steward.removed_disks import report_removed_disks
 from api.steward.repair.reconciler import Reconciler
-from api.steward.replication import replication_worker
+from api.steward.replication.worker import replication_worker
 from api.steward.rewrapping import Rewrapping
 from api.steward.rewrites.content import StoredContent
 from api.steward.rewrites.worker import rewriting_worker
 from api.steward.stale_mirrors import remove_stale_mirrors
 from api.steward.subscriptions import Subscriptions
-from api.workers.states import WorkerStates
-from api.workers.worker import Worker, note_paused, run_workers
 from cluster.config import Config, StewardConfig
 from cluster.errors import TrilithError
 from cluster.exit_codes import RoleExit

@@ -4,8 +4,8 @@ from contextlib import suppress
 
 import trio
 
-from api.data.nodes import Nodes
-from api.data.space import was_removed
+from api.core.data.nodes import Nodes
+from api.core.data.space import was_removed
 from cluster.config import Config
 from cluster.errors import TrilithError
 from cluster.idle import doze

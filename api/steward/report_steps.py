@@ -11,23 +11,23 @@ from dataclasses import dataclass
 
 import trio
 
-from api.data.reader import Reader
-from api.data.writer import Writer
-from api.http.conditions import NO_CONDITION
-from api.http.digests import ExpectedDigests
-from api.http.messages import WholeBody
-from api.kms.object_keys import ObjectKeys
-from api.operations.buckets import Buckets
-from api.operations.commits import Commits
-from api.operations.inventory.configuration import decode_configuration
-from api.operations.inventory.files import Lines, data_name, manifest_name, manifests, md5_of
-from api.operations.inventory.rights import encryption_of, require_report
-from api.operations.jobs.actors import Acting, act_as, decode_actor
-from api.operations.objects import Objects
-from api.operations.values import Description, NewObject
-from api.s3.protocol.checksums import HEADERS
+from api.core.data.reader import Reader
+from api.core.data.writer import Writer
+from api.core.kms.object_keys import ObjectKeys
+from api.core.operations.buckets import Buckets
+from api.core.operations.commits import Commits
+from api.core.operations.inventory.configuration import decode_configuration
+from api.core.operations.inventory.files import Lines, data_name, manifest_name, manifests, md5_of
+from api.core.operations.inventory.permissions import encryption_of, require_report
+from api.core.operations.jobs.actors import Acting, act_as, decode_actor
+from api.core.operations.objects import Objects
+from api.core.operations.values import Description, NewObject
+from api.protocols.s3.protocol.checksums import HEADERS
+from api.runtime.http.conditions import NO_CONDITION
+from api.runtime.http.digests import ExpectedDigests
+from api.runtime.http.messages import WholeBody
+from api.runtime.workers.throttle import throttled
 from api.steward.access_control import access_control
-from api.workers.throttle import throttled
 from cluster.config import Config
 from cluster.errors import Refused, TrilithError, suppress_refused
 from cluster.limits import MIB

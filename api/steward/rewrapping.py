@@ -6,15 +6,15 @@ and finds only what is left.
 
 import trio
 
-from api.access.call import Call
-from api.access.principal import Principal
-from api.kms.material import opens
-from api.kms.registry import read_keys
-from api.kms.service import KeyService
-from api.kms.vault import version_in
-from api.kms.vault_notes import add_samples, notes_of
-from api.workers.throttle import throttled
-from api.workers.worker import Worker, note_error, note_postponed
+from api.core.access.call import Call
+from api.core.access.principal import Principal
+from api.core.kms.material import opens
+from api.core.kms.registry import read_keys
+from api.core.kms.service import KeyService
+from api.core.kms.vault import version_in
+from api.core.kms.vault_state import add_samples, notes_of
+from api.runtime.workers.throttle import throttled
+from api.runtime.workers.worker import Worker, note_error, note_postponed
 from cluster.errors import Corrupt, TrilithError
 from cluster.limits import Timings
 from cluster.log import get_logger

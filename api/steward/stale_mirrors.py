@@ -9,7 +9,7 @@ from pathlib import Path
 
 import trio
 
-from api.data.nodes import Nodes
+from api.core.data.nodes import Nodes
 from cluster.config import Config
 from cluster.errors import TrilithError
 from cluster.keep_marks import clear_marks

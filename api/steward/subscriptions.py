@@ -4,9 +4,9 @@ from functools import partial
 
 import trio
 
-from api.feed.follower import Follower, OpenHandler
-from api.feed.watch import SUBSCRIPTIONS, FeedWatch
-from api.workers.worker import Worker, note_error, note_round
+from api.core.feed.follower import Follower, OpenHandler
+from api.core.feed.watch import SUBSCRIPTIONS, FeedWatch
+from api.runtime.workers.worker import Worker, note_error, note_round
 from cluster.errors import TrilithError
 from cluster.idle import doze
 from cluster.limits import Timings

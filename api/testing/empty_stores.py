@@ -23,12 +23,12 @@ import lmdb
 import trio
 
 import api.__main__  # noqa: F401 - imports Quart without its unused parts
-from api.access.call import Call
-from api.access.principal import Principal
 from api.app import Apps, compose
+from api.core.access.call import Call
+from api.core.access.principal import Principal
 from api.process import Ports, start_services
-from api.server.server import serve
-from api.server.sockets import Listener, address_of, bind
+from api.runtime.server.server import serve
+from api.runtime.server.sockets import Listener, address_of, bind
 from chunkd.server import ChunkServer
 from chunkd.store import layout
 from chunkd.store.store import Store

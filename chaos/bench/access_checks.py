@@ -9,9 +9,9 @@ from pathlib import Path
 import msgspec
 import trio
 
-from api.access.rights import POLICY_NAME
-from api.admin.action import connected
 from api.client.endpoint import Access
+from api.core.access.permissions import POLICY_NAME
+from api.operator.admin.action import connected
 from chaos.bench.servers import Servers
 from chaos.bench.throughput import Operation, Target, content, getter, send, send_json, timed
 from chaos.harness.local_cluster import LocalCluster

@@ -12,7 +12,7 @@ from pathlib import Path
 import msgspec
 import trio
 
-from api.admin.action import connected
+from api.operator.admin.action import connected
 from chaos.bench.listings import write_objects
 from chaos.bench.servers import Servers
 from chaos.bench.throughput import duration_s, send

@@ -7,7 +7,7 @@ from functools import partial
 
 import trio
 
-from api.data.nodes import Nodes
+from api.core.data.nodes import Nodes
 from chaos.bench.throughput import Target, content, for_each, send
 from chaos.harness.local_cluster import LocalCluster
 from chaos.harness.processes import Roles

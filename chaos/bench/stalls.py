@@ -20,7 +20,7 @@ from typing import NamedTuple
 import msgspec
 import trio
 
-from api.admin.action import connected
+from api.operator.admin.action import connected
 from chaos.bench.bulk_load import BulkLoad
 from chaos.bench.large_database import SnapshotReader, leader_slot
 from chaos.bench.machine_limits import slowest_sync_s

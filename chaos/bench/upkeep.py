@@ -14,7 +14,7 @@ from typing import Self
 import msgspec
 import trio
 
-from api.admin.action import connected
+from api.operator.admin.action import connected
 from chaos.bench.replicas import replace_disk, store_objects, wait_for_replicas
 from chaos.bench.stalls import HORIZON_S, WORK_S_MAX
 from chaos.bench.throughput import Target, duration_s, fetch, for_each, send

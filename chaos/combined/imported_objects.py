@@ -13,8 +13,8 @@ import msgspec
 import trio
 
 from api.client.paths import bucket_path
-from api.http.timestamps import iso_time
-from api.s3.formats.originals import ORIGINAL, original_header
+from api.protocols.s3.formats.originals import ORIGINAL, original_header
+from api.runtime.http.timestamps import iso_time
 from chaos.combined.checks import RECOVERED_S_MAX
 from chaos.combined.site import ClientSite
 from chaos.harness.http_client import Connection, ConnectionFailed, Response

@@ -11,10 +11,10 @@ from random import Random
 
 import trio
 
-from api.admin.action import Admin
-from api.admin.check.consistency import check_consistency
-from api.data.chunk_rows import read_named
-from api.data.locations import find_replicas
+from api.core.data.chunk_rows import read_named
+from api.core.data.locations import find_replicas
+from api.operator.admin.action import Admin
+from api.operator.admin.check.consistency import check_consistency
 from api.steward.repair.located import Located
 from chaos.combined.corruption import CORRUPTIONS, corrupt
 from chaos.combined.site import Site, poll

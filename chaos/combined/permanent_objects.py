@@ -10,7 +10,7 @@ import trio
 
 from api.client.names import Name
 from api.client.paths import bucket_path, object_path
-from api.data.space import disks_in_use
+from api.core.data.space import disks_in_use
 from chaos.combined.checks import RECOVERED_S_MAX
 from chaos.combined.site import Site
 from chaos.harness.http_client import Connection, ConnectionFailed

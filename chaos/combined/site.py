@@ -16,9 +16,9 @@ from typing import Protocol, Self, Unpack
 import msgspec
 import trio
 
-from api.admin.action import connected
 from api.client.endpoint import Access
-from api.data.nodes import Nodes
+from api.core.data.nodes import Nodes
+from api.operator.admin.action import connected
 from chaos.combined.corruption import Damage
 from chaos.faults.harness import Harness, RunOptions, clock_commands, running
 from chaos.harness.network import Network

@@ -12,7 +12,7 @@ import trio
 
 from api.client.names import Name
 from api.client.paths import bucket_path, object_path
-from api.native.schema import ChangeEntry, ChangePage
+from api.protocols.rest.schema import ChangeEntry, ChangePage
 from chaos.combined.checks import RECOVERED_S_MAX
 from chaos.combined.site import APIS, ClientSite
 from chaos.harness.http_client import Connection, ConnectionFailed, Response

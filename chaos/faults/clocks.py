@@ -15,7 +15,7 @@ from typing import Unpack
 
 import trio
 
-from api.native.schema import ObjectEntry
+from api.protocols.rest.schema import ObjectEntry
 from chaos.faults.harness import JUMPS_S, Extent, Harness, RunOptions, clock_commands, run_rounds, running
 from chaos.harness.members import led_by
 from chaos.harness.processes import Roles

@@ -28,7 +28,7 @@ import trio
 
 from api.client.names import Name
 from api.client.paths import object_path
-from api.terminal import unwrap_interrupt
+from api.client.terminal import unwrap_interrupt
 from chaos.faults.harness import Extent, Harness, run_rounds, running
 from chaos.harness.http_client import Connection, ConnectionFailed
 from chaos.harness.processes import Roles

@@ -11,10 +11,10 @@ from random import Random
 from typing import Literal
 from urllib.parse import quote
 
-from api.iam.entities import access_keys, account, identity_policies, policies, roles, users
-from api.iam.protocol.responses import VERSIONS
-from api.iam.sts import credentials
-from api.s3.protocol.operations import BY_NAME, OPERATIONS, Operation
+from api.protocols.iam.entities import access_keys, account, identity_policies, policies, roles, users
+from api.protocols.iam.protocol.responses import VERSIONS
+from api.protocols.iam.sts import credentials
+from api.protocols.s3.protocol.operations import BY_NAME, OPERATIONS, Operation
 
 type Login = Literal["s3", "iam", "sts", "bearer", "none"]
 

@@ -22,13 +22,13 @@ from xxhash import xxh64_intdigest
 
 from api.client.parts import etag_of_parts
 from api.client.s3 import path_of
-from api.importing.direct import VERIFIED
-from api.importing.listing import Version
-from api.importing.source_settings import read_settings
-from api.minio.drives.client import DriveClient
-from api.minio.drives.files import SYSTEM
-from api.minio.drives.users import plan_users
-from api.minio.drives.volume import Volume
+from api.migration.importing.direct import VERIFIED
+from api.migration.importing.listing import Version
+from api.migration.importing.source_settings import read_settings
+from api.migration.minio.drives.client import DriveClient
+from api.migration.minio.drives.files import SYSTEM
+from api.migration.minio.drives.users import plan_users
+from api.migration.minio.drives.volume import Volume
 from chaos.fuzz.damage import damage
 from chaos.fuzz.run import Sent
 from cluster.errors import UNDECODABLE, Corrupt, TrilithError, suppress_refused

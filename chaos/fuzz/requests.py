@@ -17,8 +17,8 @@ from urllib.parse import quote_from_bytes, urlsplit
 import trio
 
 from api.client.endpoint import Access
-from api.http.messages import parse_headers
-from api.s3.auth.signing_key import iso
+from api.protocols.s3.auth.signing_key import iso
+from api.runtime.http.messages import parse_headers
 from chaos.fuzz.damage import cut, damage, shorter
 from chaos.fuzz.examples import Example, document_example, encoded_policy, form_fields, random_example
 from chaos.fuzz.run import ANSWER_S, BATCH, Sent

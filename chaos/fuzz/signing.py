@@ -9,8 +9,8 @@ from collections.abc import Mapping
 from functools import lru_cache
 
 from api.client.endpoint import Access
-from api.s3.auth.canonical_request import canonical_headers, canonical_paths, canonical_queries
-from api.s3.auth.signing_key import (
+from api.protocols.s3.auth.canonical_request import canonical_headers, canonical_paths, canonical_queries
+from api.protocols.s3.auth.signing_key import (
     ALGORITHM,
     EMPTY_SHA256,
     Scope,

@@ -11,8 +11,8 @@ import msgspec
 from api.client import paths
 from api.client.endpoint import Access
 from api.client.names import Name
-from api.native.schema import ObjectPage
-from api.s3.protocol.errors import STATUS
+from api.protocols.rest.schema import ObjectPage
+from api.protocols.s3.protocol.errors import STATUS
 from chaos.harness.http_client import Connection, Response
 
 _LATE_ERROR = re.compile(rb"<\?xml[^>]*>\s*<Error>\s*<Code>(\w+)")

@@ -6,7 +6,7 @@ import msgspec
 
 from api.client.endpoint import Access
 from api.client.paths import bucket_path
-from api.native.schema import ObjectEntry, ObjectPage
+from api.protocols.rest.schema import ObjectEntry, ObjectPage
 from chaos.harness.http_client import Connection, ConnectionFailed
 
 

@@ -13,13 +13,13 @@ PARTS = {
     "journal": ("metaraft/journal/*.py",),
     "storage": ("metaraft/storage/*.py",),
     "RPC": ("cluster/rpc/*.py",),
-    "data path": ("api/data/**/*.py",),
+    "data path": ("api/core/data/**/*.py",),
     "steward": ("api/steward/**/*.py",),
     "mirrors": ("metaraft/mirror/*.py",),
-    "mending": ("metaraft/mending/*.py",),
-    "backup": ("api/backup/*.py", "metaraft/backup/*.py"),
-    "recovery": ("api/recovery/*.py", "metaraft/recovery/**/*.py"),
-    "S3": ("api/s3/**/*.py",),
+    "mending": ("metaraft/repair/*.py",),
+    "backup": ("api/host/backup/*.py", "metaraft/backup/*.py"),
+    "recovery": ("api/host/recovery/*.py", "metaraft/recovery/**/*.py"),
+    "S3": ("api/protocols/s3/**/*.py",),
 }
 
 _ROOT = Path(__file__).parents[2]

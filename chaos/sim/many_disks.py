@@ -12,8 +12,8 @@ from contextlib import asynccontextmanager, contextmanager
 import msgspec
 import trio
 
-from api.data.nodes import Nodes
-from api.data.writer import Stored
+from api.core.data.nodes import Nodes
+from api.core.data.writer import Stored
 from api.steward.garbage_collector import GarbageCollector
 from api.steward.garbage_round import Tally
 from api.steward.horizon import Horizon

@@ -10,7 +10,7 @@ from random import Random
 import msgspec
 import trio
 
-from api.data.nodes import Nodes
+from api.core.data.nodes import Nodes
 from api.steward.process import maintain
 from api.steward.repair.repair import COMMIT_S
 from chaos.sim.chunks.clock import VirtualClock

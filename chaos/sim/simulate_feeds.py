@@ -7,11 +7,11 @@ from functools import partial
 import trio
 from msgspec.structs import replace
 
+from api.runtime.workers.worker import run_workers
 from api.steward.feed_trimming import FeedTrimming
 from api.steward.lease import StewardLease
 from api.steward.lifecycle import Expiration
 from api.steward.subscriptions import Subscriptions
-from api.workers.worker import run_workers
 from chaos.sim.chunks.metadata import MetadataClient
 from chaos.sim.chunks.world import TIMINGS, Process
 from chaos.sim.cluster.transcript import Transcript

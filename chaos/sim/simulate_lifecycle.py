@@ -8,10 +8,10 @@ from unittest.mock import patch
 import trio
 from msgspec.structs import replace
 
-from api.operations.lifecycle import scan
+from api.core.operations.lifecycle import scan
+from api.runtime.workers.worker import run_workers
 from api.steward.lease import StewardLease
 from api.steward.lifecycle import Expiration
-from api.workers.worker import run_workers
 from chaos.sim.chunks.clock import VirtualClock
 from chaos.sim.chunks.metadata import MetadataClient
 from chaos.sim.chunks.world import TIMINGS, Process, World

@@ -17,7 +17,7 @@ from unittest.mock import patch
 import trio
 from msgspec.structs import replace
 
-from api.data.writer import Stored
+from api.core.data.writer import Stored
 from api.steward.process import maintain
 from api.steward.repair import scanner
 from chaos.sim.chunks.client import SimulatedClient

@@ -12,9 +12,10 @@ from unittest.mock import patch
 import trio
 from msgspec.structs import replace
 
-from api.data.buffers import BufferPool
-from api.data.nodes import Nodes
-from api.data.writer import Writer
+from api.core.data.buffers import BufferPool
+from api.core.data.nodes import Nodes
+from api.core.data.writer import Writer
+from api.runtime.workers.worker import Worker, run_workers
 from api.steward.bucket_snapshots import SnapshotTending
 from api.steward.conversion import BucketConversion
 from api.steward.garbage_collector import GarbageCollector
@@ -24,7 +25,6 @@ from api.steward.orphans import OrphanSweep
 from api.steward.repair.reconciler import Reconciler
 from api.steward.rewrites import version
 from api.steward.rewrites.worker import rewriting_worker
-from api.workers.worker import Worker, run_workers
 from chaos.sim.bucket_snapshots.invariants import SnapshotState
 from chaos.sim.bucket_snapshots.workload import SnapshotWorkload
 from chaos.sim.chunks.client import SimulatedClient

@@ -14,12 +14,12 @@ import trio
 from outcome import Error, Outcome
 
 from chunkd.protocol import messages
+from chunkd.protocol.budget_timeout import BEGIN_SHARE, no_budget, part_of
 from chunkd.protocol.cached_files import CachedFiles
 from chunkd.protocol.chunk_format import PIECE_BYTES, cover, first_wrong, invalid, whole_blocks
 from chunkd.protocol.hash_lists import HashLists
 from chunkd.protocol.host_ceiling import Direction, host_ceiling
 from chunkd.protocol.messages import ChunkStat, Method, NodeStatus, ReplicaFile, Verdict, WorkerReport
-from chunkd.protocol.patience import BEGIN_SHARE, no_budget, part_of
 from chunkd.protocol.pieces import (
     ChunkSource,
     GivenBytes,

@@ -15,7 +15,7 @@ from typing import Literal
 
 import trio
 
-from chunkd.protocol.patience import no_budget
+from chunkd.protocol.budget_timeout import no_budget
 from cluster.config import Config
 from cluster.log import get_logger
 

@@ -11,7 +11,7 @@
     quarantine/             corrupt replicas, `N-ID`; readable block by block until a good one replaces them
     mirrors/                mirrors of the metadata, which members write (`cluster.mirror_folders`)
     scrub                   how far the verification of all replicas has come; may be lost
-    short                   empty; exists while chunks may have too few replicas (`chunkd.short_flag`)
+    short                   empty; exists while chunks may have too few replicas (`chunkd.under_replicated_flag`)
     trash/HOUR/             deleted chunk files, `N-ID`; HOUR is the hour of deletion, counted from 1970
 
 Empty folders may be missing, because some programs do not copy them.

@@ -1,4 +1,5 @@
-"""Gives this host another address, in its own files. `api.host_sync.new_address` then tells the cluster. Blocking.
+"""Gives this host another address, in its own files. `api.steward.host_sync.new_address` then tells the cluster.
+Blocking.
 
 The change is recorded first (`cluster.local.hosts.AddressChange`), and each start applies the record until the cluster
 knows it. So a kill at any point needs no more than the next start. Ports, keys and folders stay as they are.

@@ -1,4 +1,4 @@
-"""What all commands know about a cluster on the folders of MinIO. `api.minio.takeover` fills that cluster.
+"""What all commands know about a cluster on the folders of MinIO. `api.migration.minio.takeover` fills that cluster.
 
 * The cluster is in `FOLDER/.trilith`. MinIO ignores that name, and no bucket can have it.
 * The section `takeover` of the configuration is written with the cluster, and never added later. Only a cluster whose

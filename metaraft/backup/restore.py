@@ -12,7 +12,8 @@
 * State time continues from the value in the rows. As usual, the first leader moves state time forward to its wall
   clock, if that clock is ahead.
 * Each subscription of a change feed keeps its cursor, and gets a gap.
-* The cluster is paused (`api.admin.check.resume`). Running and failed backups of the old cluster are forgotten.
+* The cluster is paused (`api.operator.admin.check.resume`). Running and failed backups of the old cluster are
+  forgotten.
 * The versions keep the old cluster's id in their origins, so their replicas are recognized. Each link is verified.
 * The registry of keys and the shared files are removed. The new hosts register their own keys.
 * The disks lose their addresses, so that the new cluster never connects to a host of the old one.

@@ -5,7 +5,7 @@
 * While a new base is written and verified, which may take hours, the old mirror gets all entries.
 * Mirrors are removed only once this member has a current one, or is to have none.
 * If all members are on this host and it has no other drive, the first member keeps a mirror on its own drive, for
-  `metaraft.mending`. That mirror alone is removed before its renewal if the drive has no room for both.
+  `metaraft.repair`. That mirror alone is removed before its renewal if the drive has no room for both.
 """
 
 import math
@@ -144,7 +144,7 @@ class MirrorKeeper:
         self._is_stopping = False
 
     def serve_mending(self, mended: Mended | None) -> None:
-        """For a member that starts through `metaraft.mending`: keep what that needs, and report its last work."""
+        """For a member that starts through `metaraft.repair`: keep what that needs, and report its last work."""
         self._mends, self._mended = True, mended
 
     @property

@@ -1,6 +1,6 @@
 """Finds out whether a drive has a newer state than its member, as after a return to an image of the member's drive.
 
-To the older state, the chunks of later objects are orphans. So nothing is freed (`api.data.freeing`):
+To the older state, the chunks of later objects are orphans. So nothing is freed (`api.core.data.freeing`):
 
 * while a mirror is ahead, also if its drive has gone since;
 * until each drive was read once, unless a mirror on another drive shows that the member was not set back;

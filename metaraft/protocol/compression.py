@@ -1,5 +1,5 @@
 """The values that say how chunks are compressed. docs/internals/compression-format.md specifies the format, and
-`api.data.frames` has the compressor. Members store these values and never decompress."""
+`api.core.data.frames` has the compressor. Members store these values and never decompress."""
 
 from collections.abc import Iterable
 from itertools import accumulate

@@ -1,5 +1,5 @@
 """The values that say how objects are encrypted. docs/internals/encryption-format.md specifies the format, and
-`api.encryption` has the cipher. Members store these values and cannot open them.
+`api.core.encryption` has the cipher. Members store these values and cannot open them.
 """
 
 from typing import Literal

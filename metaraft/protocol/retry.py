@@ -50,7 +50,7 @@ from metaraft.protocol.messages import (
 )
 from metaraft.protocol.model import DEFAULT_SPACE
 from metaraft.protocol.queries import AnyQuery, QueryRequest, QueryResult
-from metaraft.protocol.queries.whole_pages import FillPage
+from metaraft.protocol.queries.full_pages import FillPage
 from metaraft.protocol.results import Failed, Result
 
 ATTEMPT_S = 1.5

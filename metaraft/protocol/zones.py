@@ -7,7 +7,7 @@ Rules:
   keeps its zone in the count, so that no failure weakens the rule.
 * With three zones or more, a chunk must survive the loss of any one zone.
 * With fewer zones, each disk counts as a zone of its own. Otherwise the loss of one of two zones would stop all writes.
-  A writer still waits for both of two zones while both work (`api.data.chunk_upload`).
+  A writer still waits for both of two zones while both work (`api.core.data.chunk_upload`).
 * A scheme with a single copy survives no loss, and needs only its one disk.
 * A stripe survives a loss if k distinct fragments remain. Several fragments may share a disk while others are down.
 """

@@ -14,17 +14,17 @@ from metaraft.protocol.iam.changes import Subjects
 from metaraft.protocol.model import RepairProgress, SpaceInfo, UnderReplicated, Usage
 from metaraft.protocol.queries import QueryResult
 from metaraft.protocol.queries.bucket_snapshots import DiffBucket, GetSnapshots, ListSnapshotSummaries
+from metaraft.protocol.queries.dry_run import Rehearse, Rehearsed
 from metaraft.protocol.queries.feeds import ChangedFeedsFound, WatchFeeds
+from metaraft.protocol.queries.full_pages import FillPage, Listing, Page
 from metaraft.protocol.queries.jobs import ListJobs, ListPairs
 from metaraft.protocol.queries.node_keys import GetNodeKeys
 from metaraft.protocol.queries.quotas import GetQuotas, ListQuotas
-from metaraft.protocol.queries.rehearsal import Rehearse, Rehearsed
 from metaraft.protocol.queries.replication import GetReplication, ListBacklog, ListDifferences, ListLinks
 from metaraft.protocol.queries.rewrites import GetQueued, ListQueued, ListRewrites, SurveyBucket
 from metaraft.protocol.queries.sign_outs import GetSignOuts
 from metaraft.protocol.queries.slices import ListShares
 from metaraft.protocol.queries.targets import GetTarget, ListTargets
-from metaraft.protocol.queries.whole_pages import FillPage, Listing, Page
 from metaraft.protocol.results import Failed, refused
 from metaraft.query import (
     backups,
@@ -50,12 +50,12 @@ from metaraft.query.bucket_snapshots import (
     list_snapshot_summaries,
 )
 from metaraft.query.buckets import list_buckets
+from metaraft.query.current_time import RowsAtPresent
 from metaraft.query.frequent import FREQUENT, QueryFunction, in_bucket, or_alias, usage_of
+from metaraft.query.full_pages import fill_page
 from metaraft.query.jobs import list_jobs, list_pairs
-from metaraft.query.present_time import RowsAtPresent
 from metaraft.query.slices import list_shares
 from metaraft.query.stripes import list_codings
-from metaraft.query.whole_pages import fill_page
 from metaraft.rows.classes import all_classes
 from metaraft.rows.lookups import (
     access_changes_since,

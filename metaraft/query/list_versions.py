@@ -10,9 +10,9 @@ from metaraft.protocol.model import Bucket, Which
 from metaraft.protocol.originals import NULL
 from metaraft.protocol.queries.objects import ListedVersion, ListVersions, VersionsFound
 from metaraft.query.key_ranges import PAGE_BYTES_MAX, Span, after_key, scan_groups, span_after
+from metaraft.query.lifecycle_filter import SievedRows
 from metaraft.query.list_objects import attributes_of, decode_head
 from metaraft.query.objects import newest_version
-from metaraft.query.sieve import SievedRows
 from metaraft.rows.bucket_snapshots.versions import revision_of
 from metaraft.rows.bucket_snapshots.view import View
 from metaraft.rows.lookups import decode_version

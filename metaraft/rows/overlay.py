@@ -3,7 +3,7 @@
 import heapq
 from collections.abc import Iterator
 
-from metaraft.protocol.queries.rehearsal import RowChanges
+from metaraft.protocol.queries.dry_run import RowChanges
 from metaraft.rows.schema import Reader
 
 

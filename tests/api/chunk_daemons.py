@@ -11,11 +11,11 @@ from pathlib import Path
 import msgspec
 import trio
 
-from api.data.buffers import BufferPool
-from api.data.nodes import Nodes
-from api.data.reader import Reader
-from api.data.writer import Stored, Writer
-from api.http.digests import ExpectedDigests
+from api.core.data.buffers import BufferPool
+from api.core.data.nodes import Nodes
+from api.core.data.reader import Reader
+from api.core.data.writer import Stored, Writer
+from api.runtime.http.digests import ExpectedDigests
 from chunkd.protocol.client import ChunkClient
 from chunkd.server import ChunkServer
 from chunkd.store.layout import prepare

@@ -4,12 +4,12 @@ from collections.abc import Awaitable, Callable, Mapping
 
 import trio
 
-from api.access.authorizer import Authorizer
-from api.access.keyring import Keyring
-from api.operations.buckets import Buckets
-from api.operations.names import may_exist
-from api.operations.permissions.accounts import Accounts
-from api.operations.permissions.bucket_access import BucketAccess
+from api.core.access.authorizer import Authorizer
+from api.core.access.keyring import Keyring
+from api.core.operations.buckets import Buckets
+from api.core.operations.names import may_exist
+from api.core.operations.permissions.accounts import Accounts
+from api.core.operations.permissions.bucket_access import BucketAccess
 from cluster.errors import Refused, Unavailable
 from cluster.identity import Credentials
 from cluster.sealing import Sealer

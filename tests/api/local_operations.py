@@ -7,15 +7,15 @@ from pathlib import Path
 
 import trio
 
-from api.access.call import Call
-from api.access.principal import Principal
-from api.http.conditions import NO_CONDITION
-from api.http.digests import Digester, ExpectedDigests
-from api.http.ranges import Span
-from api.kms.object_keys import ObjectKeys
-from api.kms.service import KeyService
-from api.operations.operations import Operations
-from api.operations.values import Changes, Description, NamedPart, NewObject, ObjectToCopy, Written
+from api.core.access.call import Call
+from api.core.access.principal import Principal
+from api.core.kms.object_keys import ObjectKeys
+from api.core.kms.service import KeyService
+from api.core.operations.operations import Operations
+from api.core.operations.values import Changes, Description, NamedPart, NewObject, ObjectToCopy, Written
+from api.runtime.http.conditions import NO_CONDITION
+from api.runtime.http.digests import Digester, ExpectedDigests
+from api.runtime.http.ranges import Span
 from cluster.limits import Limits
 from cluster.sealing import Sealer
 from metaraft.protocol.model import ChecksumAlgorithm, Replicated, Upload, Which
@@ -23,7 +23,7 @@ from metaraft.protocol.queries.objects import ObjectFound
 from metaraft.rows.schema import LEVEL
 from tests.api.chunk_daemons import NOTHING_EXPECTED, ChunkDaemons, running_daemons
 from tests.api.local_metadata import FakeMetadata, authorizer_over
-from tests.api.s3.messages import Pieces
+from tests.api.protocols.s3.messages import Pieces
 from tests.replicas import replicas_below
 
 PLAIN = NewObject(Description("text/plain", {}, {}))

@@ -1,6 +1,6 @@
 """The headers of a write that keeps the id and the date of an original."""
 
-from api.s3.formats.originals import original_header
+from api.protocols.s3.formats.originals import original_header
 from metaraft.protocol.originals import Original
 
 UUID = "0b1f7e5c-93f4-4a4e-8d57-1f0e2a6c9b11"

@@ -7,8 +7,8 @@ from functools import partial
 import trio
 
 from api.client.endpoint import Access
-from api.server.server import serve
-from api.server.sockets import Listener, bind
+from api.runtime.server.server import serve
+from api.runtime.server.sockets import Listener, bind
 from tests.api.whole_cluster import ACCESS, SECRET, WholeCluster
 
 

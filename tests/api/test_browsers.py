@@ -3,8 +3,8 @@
 import pytest
 
 from cluster.config import S3Config
-from tests.api.s3.permissions.users import allow, policy, root_of, user
-from tests.api.s3.signed_client import EMPTY, code
+from tests.api.protocols.s3.permissions.users import allow, policy, root_of, user
+from tests.api.protocols.s3.signed_client import EMPTY, code
 from tests.api.whole_cluster import running_cluster
 
 PERSON = {"user-agent": "Mozilla/5.0", "host": "example.com:9000"}

@@ -11,14 +11,14 @@ import pytest
 import trio
 from click.testing import CliRunner
 
-from api.access.keyring import Keyring
-from api.access.sessions import Session, new_credentials, seal_session
 from api.cli.main import main
 from api.cli.users import cluster_key
 from api.cli.users.cluster_key import _require_level, encrypt_again
+from api.core.access.keyring import Keyring
+from api.core.access.sessions import Session, new_credentials, seal_session
 from api.key_files import KeyUpdates
-from api.native.cursors import Cursors
-from api.workers.states import WorkerStates
+from api.protocols.rest.cursors import Cursors
+from api.runtime.workers.states import WorkerStates
 from cluster.config import FILE_NAME, ApiConfig, ChunkdConfig, Config, MemberConfig, dump
 from cluster.errors import Corrupt, Refused, Unavailable
 from cluster.identity import (

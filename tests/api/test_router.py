@@ -7,19 +7,19 @@ import msgspec
 import pytest
 import trio
 
-from api.http.messages import Request, Response
+from api.protocols.s3.protocol import xml
+from api.protocols.s3.website import WebsiteDialect
 from api.router import Router
-from api.s3.protocol import xml
-from api.s3.website import WebsiteDialect
-from api.server.server import Server
+from api.runtime.http.messages import Request, Response
+from api.runtime.server.server import Server
 from cluster.errors import TrilithError
 from metaraft.protocol.commands.buckets import CreateBucket
 from metaraft.protocol.model import Replicated
-from tests.api.s3.browser_forms import CONTENT_TYPE, body, signed
-from tests.api.s3.messages import message
-from tests.api.s3.signed_client import HOST, Client
+from tests.api.protocols.s3.browser_forms import CONTENT_TYPE, body, signed
+from tests.api.protocols.s3.messages import message
+from tests.api.protocols.s3.signed_client import HOST, Client
+from tests.api.runtime.server.local_server import BOTH, edge, read_answer
 from tests.api.served_cluster import served
-from tests.api.server.local_server import BOTH, edge, read_answer
 from tests.api.whole_cluster import ACCESS, BASIC, KEY, SECRET, WholeCluster, running_cluster
 from tests.polling import PATIENCE_S
 

@@ -22,7 +22,7 @@ from cluster.errors import OutcomeUnknown, Unavailable
 from cluster.ports import free_ports
 from tests.clients.scenarios.steps import MIB
 from tests.folders import DISK, short_folder
-from tests.patience import patient
+from tests.long_timeouts import patient
 from tests.polling import block_until
 from tests.seeded import random_bytes
 

@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from cluster.ports import free_ports
-from tests.api.events.notifications.site import running_site
+from tests.api.core.events.notifications.site import running_site
 from tests.clients.proxies import REPOSITORY, bucket, is_listening, proxied, running_proxy  # noqa: F401
 from tests.driver import Http
 from tests.polling import block_until, until

@@ -16,10 +16,10 @@ from api.cli.importing import s3_command
 from api.cli.main import main
 from api.client.endpoint import Access
 from api.client.s3 import S3Client, path_of
-from api.importing import listing
-from api.importing.settings import set_versioning
-from api.importing.source import SourceClient
-from tests.api.importing.buckets import put, put_parts
+from api.migration.importing import listing
+from api.migration.importing.settings import set_versioning
+from api.migration.importing.source import SourceClient
+from tests.api.migration.importing.buckets import put, put_parts
 from tests.clients import other_stores
 from tests.clients.other_stores import ACCESS, READER, SECRET
 from tests.clients.scenarios.steps import MIB, new_name

@@ -15,7 +15,7 @@ from api.client.inventory import find_inventory, inventory_path
 from api.client.names import Name
 from api.client.paths import object_path
 from chaos.bench.listings import key_of, load
-from tests.api.inventory.site import configuration
+from tests.api.core.inventory.site import configuration
 from tests.clients.environments import environment, program
 from tests.polling import block_until
 

@@ -15,16 +15,16 @@ from click.testing import CliRunner
 from msgspec.structs import replace
 
 from api.cli.main import main
-from api.iam.ldap import directory, users
-from api.iam.ldap.directory import Directory
-from api.minio.config.settings import ldap_settings
-from api.minio.config.variables import Variables
+from api.operator.minio.config.settings import ldap_settings
+from api.operator.minio.config.variables import Variables
+from api.protocols.iam.ldap import directory, users
+from api.protocols.iam.ldap.directory import Directory
 from cluster.config import FILE_NAME, Config, S3Config, dump
 from cluster.errors import Refused, Unavailable
 from cluster.outside_proxy import OutboundConfig
 from tests.api.operator.administrators import Person, policy, root_of, statement
 from tests.api.operator.status.watched import watched
-from tests.api.s3.signed_client import Client
+from tests.api.protocols.s3.signed_client import Client
 from tests.api.whole_cluster import refused, running_cluster
 from tests.clients.slapd import ODD, PASSWORD, Slapd, group, person
 
@@ -178,7 +178,7 @@ async def test_a_user_has_the_present_policies_of_all_groups(slapd):
 async def test_a_removed_user_and_a_server_that_is_down_get_clear_refusals(slapd, monkeypatch):
     for name, seconds in (("RECHECK_S", 0), ("_LOOK_UP_S", 60)):
         monkeypatch.setattr(users, name, seconds)
-    monkeypatch.setattr("api.access.keyring.CACHE_S", 0)
+    monkeypatch.setattr("api.core.access.keyring.CACHE_S", 0)
     monkeypatch.setattr("api.operator.status.ldap.FRESH_S", 0)
     async with watched(ldap=slapd.config()) as w:
         cluster = w.cluster
@@ -198,7 +198,7 @@ async def test_a_removed_user_and_a_server_that_is_down_get_clear_refusals(slapd
 
 async def test_a_removed_user_is_refused_after_the_clock_was_set_back(slapd, monkeypatch):
     monkeypatch.setattr(users, "_LOOK_UP_S", 60)
-    monkeypatch.setattr("api.access.keyring.CACHE_S", 0)
+    monkeypatch.setattr("api.core.access.keyring.CACHE_S", 0)
     async with running_cluster(chunkds=1, ldap=slapd.config()) as cluster:
         with monkeypatch.context() as ahead:
             ahead.setattr(users, "time", SimpleNamespace(time=lambda: time.time() + 86_400))

@@ -4,13 +4,13 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from api.access.external import stand_in_name
-from api.iam.ldap import users
-from api.minio.admin import encryption
+from api.core.access.external import stand_in_name
+from api.operator.minio.admin import encryption
+from api.protocols.iam.ldap import users
 from cluster.config import S3Config
-from tests.api.minio.admin.client import Admin
 from tests.api.operator.administrators import Person, policy, root_of, statement
-from tests.api.s3.signed_client import Client
+from tests.api.operator.minio.admin.client import Admin
+from tests.api.protocols.s3.signed_client import Client
 from tests.api.whole_cluster import running_cluster
 from tests.clients.slapd import ODD, PASSWORD, Slapd, group, person
 
@@ -87,7 +87,7 @@ async def test_nobody_gains_rights_by_a_key_or_by_a_new_name(slapd):
 
 async def test_a_key_ends_with_its_user_and_needs_one_answer_of_the_directory(slapd, monkeypatch):
     monkeypatch.setattr(users, "RECHECK_S", 0)
-    monkeypatch.setattr("api.access.keyring.CACHE_S", 0)
+    monkeypatch.setattr("api.core.access.keyring.CACHE_S", 0)
     async with administered(slapd) as root:
         ann, other = [await root.service_account(targetUser=name) for name in ("ann", "007")]
         assert await ann.may("PUT")

@@ -10,7 +10,7 @@ import pytest
 
 from api.client.endpoint import Access
 from cluster.local.endpoints import ENDPOINTS_FILE, read_endpoints
-from tests.api.iam.issuer import running_issuer, token_of
+from tests.api.protocols.iam.issuer import running_issuer, token_of
 from tests.clients.environments import program
 from tests.clients.slapd import SUFFIX, Slapd
 from tests.driver import Http

@@ -16,7 +16,7 @@ from chaos.bench.listings import key_of, write_objects
 from chaos.bench.throughput import connected_to_members
 from metaraft.protocol.commands.buckets import CreateBucket
 from metaraft.protocol.model import Replicated
-from tests.api.bucket_snapshots.aliases import commit
+from tests.api.core.bucket_snapshots.aliases import commit
 from tests.clients.environments import program
 from tests.clients.minio_server import minio  # noqa: F401 (a fixture)
 from tests.clients.scenarios.steps import new_name

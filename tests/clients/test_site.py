@@ -63,7 +63,7 @@ def test_dark_mode_copying_diagrams_and_search_work_without_other_sites(site):
 
 
 def test_a_broken_anchor_fails_the_build(tmp_path):
-    for folder in ("docs", ".ci", "api/console/static"):
+    for folder in ("docs", ".ci", "api/operator/console/static"):
         shutil.copytree(ROOT / folder, tmp_path / folder)
     shutil.copy(ROOT / "mkdocs.yml", tmp_path)
     with (tmp_path / "docs" / "README.md").open("a") as index:

@@ -10,19 +10,19 @@ import httpx2
 import pytest
 import trio
 
-from api.access.call import Call
-from api.access.principal import Principal
-from api.kms import problems, vault_notes
-from api.kms import vault as client
-from api.kms.material import VaultNotes
-from api.kms.service import KeyService
-from api.outbound.tls import tls_context
+from api.core.access.call import Call
+from api.core.access.principal import Principal
+from api.core.kms import problems, vault_state
+from api.core.kms import vault as client
+from api.core.kms.material import VaultNotes
+from api.core.kms.service import KeyService
+from api.runtime.outbound.tls import tls_context
 from api.steward.rewrapping import Rewrapping
 from cluster.errors import Unavailable
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.queries.named_keys import GetNamedKey
-from tests.api.backup.site import running_site
-from tests.api.kms.keyed_cluster import Keyed, get, put, under
+from tests.api.core.kms.keyed_cluster import Keyed, get, put, under
+from tests.api.host.backup.site import running_site
 from tests.api.whole_cluster import refused, running_cluster
 from tests.clients.brokers.servers import Server
 from tests.polling import PATIENCE_S, until
@@ -291,7 +291,7 @@ async def test_a_lost_key_fails_status_check_and_reads_until_it_is_back(vault, l
             vault.call("transit/keys/pay")
         if loss.endswith("sample"):  # as an earlier release has stored the key
             meta = MetaCalls(apps.meta, timings)
-            await vault_notes._store(meta, apps.sealer, (await meta.read(GetNamedKey("pay"))).key, VaultNotes())
+            await vault_state._store(meta, apps.sealer, (await meta.read(GetNamedKey("pay"))).key, VaultNotes())
             await Rewrapping(apps.meta, apps.keys, timings).sample()
 
         assert (await findings(keyed)).startswith("degraded: the key pay cannot be used: Vault's key 'pay' does not")

@@ -10,8 +10,8 @@ import trio
 
 from api.client.endpoint import Access
 from api.client.http import Client
-from api.iam.sts.web_identity import fetch
-from api.server.audit_log import _post
+from api.protocols.iam.sts.web_identity import fetch
+from api.runtime.server.audit_log import _post
 from cluster.errors import Unavailable
 from tests.api.client.http_script import answering, scripted
 from tests.cluster.outside_server import VARIABLES, server

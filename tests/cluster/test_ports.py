@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from api.server.sockets import bind
+from api.runtime.server.sockets import bind
 from cluster.config import ApiConfig, TcpAddress, UnixAddress
 from cluster.errors import Refused
 from cluster.limits import HOST_DISKS_MAX

@@ -22,7 +22,7 @@ from cluster.process import read_pid
 from cluster.work_folder import live_folder
 from tests.driver.server import Server
 from tests.folders import short_folder
-from tests.patience import be_patient
+from tests.long_timeouts import be_patient
 from tests.polling import kill
 
 NEEDED = pytest.mark.skipif(os.getuid() != 0 or shutil.which("ip") is None, reason="namespaces need root and iproute2")

@@ -13,7 +13,7 @@ from cluster.local.public import PublicAccess, key_pin
 from cluster.ports import listens_on_all_addresses, parse_listen
 from tests.clients.environments import environment
 from tests.folders import short_folder
-from tests.patience import patient
+from tests.long_timeouts import patient
 
 pytestmark = pytest.mark.probe
 

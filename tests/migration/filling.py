@@ -5,7 +5,7 @@ import json
 import zlib
 from base64 import b64encode
 
-from api.minio.admin.encryption import decrypt, encrypt
+from api.operator.minio.admin.encryption import decrypt, encrypt
 from tests.migration.stores import KEY_NAME
 from tests.polling import block_until
 from tests.seeded import random_bytes

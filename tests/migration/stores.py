@@ -13,7 +13,7 @@ from typing import NamedTuple
 from urllib.parse import quote, urlencode
 
 from api.client.endpoint import Access
-from api.s3.auth.signer import sign_headers
+from api.protocols.s3.auth.signer import sign_headers
 from cluster.ports import free_ports
 from tests.driver import trilith
 from tests.http_response import HttpResponse

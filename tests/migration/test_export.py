@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 import pytest
 
-from api.minio.admin.encryption import encrypt
+from api.operator.minio.admin.encryption import encrypt
 from tests.clients.environments import program
 from tests.driver import TRILITH, trilith
 from tests.folders import DISK, short_folder

@@ -9,9 +9,9 @@ from click.testing import CliRunner
 from api.cli.main import main
 from api.client.endpoint import Access
 from api.client.s3 import S3Client
-from api.minio.drives.client import DriveClient
-from api.minio.drives.survey import survey
-from api.minio.drives.volume import Volume
+from api.migration.minio.drives.client import DriveClient
+from api.migration.minio.drives.survey import survey
+from api.migration.minio.drives.volume import Volume
 from cluster.config import S3Config
 from tests.api.served_cluster import served
 from tests.api.whole_cluster import ACCESS, SECRET, running_cluster

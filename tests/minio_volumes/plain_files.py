@@ -3,9 +3,9 @@
 import json
 import os
 
-from api.minio.drives.shards import Check, stored_bytes
-from api.minio.drives.users import user_files
-from api.minio.drives.volume import Volume
+from api.migration.minio.drives.shards import Check, stored_bytes
+from api.migration.minio.drives.users import user_files
+from api.migration.minio.drives.volume import Volume
 from tests.minio_volumes.volumes import VARIABLES, unpack
 
 BUCKETS = ("empty", "plain", "secret")

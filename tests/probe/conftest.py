@@ -9,7 +9,7 @@ from chaos.harness.local_cluster import LocalCluster
 from chaos.harness.processes import Roles
 from tests import folders
 from tests.driver import Http, Site
-from tests.patience import patient
+from tests.long_timeouts import patient
 from tests.polling import block_until
 
 

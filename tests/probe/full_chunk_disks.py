@@ -20,7 +20,7 @@ from chaos.harness.local_cluster import LocalCluster
 from cluster.limits import CHUNK_BYTES, MIB
 from tests.driver import Http
 from tests.http_response import HttpResponse
-from tests.patience import be_patient
+from tests.long_timeouts import be_patient
 from tests.polling import block_until
 from tests.replicas import replicas_on
 

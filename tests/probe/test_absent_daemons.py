@@ -12,7 +12,7 @@ from chaos.harness.local_cluster import LocalCluster
 from chaos.harness.processes import Roles
 from cluster.local.create import Shape
 from tests.driver import Http
-from tests.patience import patient
+from tests.long_timeouts import patient
 from tests.polling import block_until
 from tests.replicas import replicas_on
 from tests.seeded import random_bytes

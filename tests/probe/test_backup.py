@@ -16,13 +16,13 @@ from pathlib import Path
 
 import pytest
 
-from api.http.timestamps import iso_time
+from api.runtime.http.timestamps import iso_time
 from chaos.harness.local_cluster import LocalCluster
 from cluster.exit_codes import CommandExit
 from tests.driver import Http, trilith
 from tests.http_response import HttpResponse
 from tests.load import load_in_threads
-from tests.patience import be_patient, steward_stopped
+from tests.long_timeouts import be_patient, steward_stopped
 from tests.polling import block_until
 from tests.ports import move_to_own_ports
 from tests.replicas import replicas_below

@@ -15,7 +15,7 @@ import pytest
 
 from chaos.sim.machine.scheduler import WORLD
 from cluster.limits import BLOCK_BYTES, MIB
-from tests.api.s3.signed_client import CHUNKS, Client
+from tests.api.protocols.s3.signed_client import CHUNKS, Client
 from tests.calls import PRODUCT, ROOT, by_file
 from tests.driver import Site
 from tests.seeded import random_bytes

@@ -12,7 +12,7 @@ from random import Random
 
 import pytest
 
-from api.host_sync.registration import own_gate
+from api.steward.host_sync.registration import own_gate
 from cluster.config import FILE_NAME, load
 from cluster.local.hosts import ADDRESS_FILE
 from tests.driver import NEEDED, join, trilith, wait

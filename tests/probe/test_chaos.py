@@ -11,8 +11,8 @@ import pytest
 from chaos.faults import clocks, kills, partitions, pauses
 from chaos.faults.harness import Extent
 from cluster.local.create import Shape
+from tests.long_timeouts import patient
 from tests.parts import SIM_SEED
-from tests.patience import patient
 
 pytestmark = [pytest.mark.probe, pytest.mark.long, pytest.mark.seeded]
 

@@ -10,7 +10,7 @@ import pytest
 from chaos.harness.local_cluster import LocalCluster
 from cluster.limits import MIB
 from tests.driver import NEEDED, Http, wait
-from tests.patience import patient
+from tests.long_timeouts import patient
 from tests.probe.three_hosts import disks, six_disks
 from tests.replicas import stored_sizes
 

@@ -8,9 +8,9 @@ import pytest
 from chaos.harness.local_cluster import LocalCluster
 from chaos.harness.processes import Roles
 from cluster.local.create import Shape
-from tests.api.compression.compressing import MIXED, NOISE
+from tests.api.core.compression.compressing import MIXED, NOISE
 from tests.driver import Http, trilith
-from tests.patience import patient
+from tests.long_timeouts import patient
 from tests.polling import block_until
 from tests.probe.edges import EdgeProcess
 from tests.stored.releases import RELEASES, copy_program

@@ -16,7 +16,7 @@ from random import Random
 
 import pytest
 
-from api.s3.protocol import xml
+from api.protocols.s3.protocol import xml
 from chaos.harness.processes import Roles
 from tests.driver import IS_SEEDED, Http
 from tests.http_response import HttpResponse

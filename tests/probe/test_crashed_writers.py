@@ -8,9 +8,9 @@ from contextlib import ExitStack
 import pytest
 import trio
 
-from api.data.chunk_upload import ChunkUpload
-from api.data.late_acks import LateAcks
-from api.data.writer import Writer
+from api.core.data.chunk_upload import ChunkUpload
+from api.core.data.late_acks import LateAcks
+from api.core.data.writer import Writer
 from api.steward.repair.reconciler import Reconciler
 from chaos.sim.machine.programs import boot
 from chaos.sim.machine.scheduler import WORLD

@@ -13,8 +13,8 @@ from chaos.faults.disk_errors import Fault
 from chaos.faults.harness import Extent
 from chaos.harness.local_cluster import LocalCluster
 from metaraft.storage.member_folder import store_directory
+from tests.long_timeouts import patient
 from tests.metaraft.corruption import miscount_users
-from tests.patience import patient
 from tests.polling import block_until
 from tests.probe.conftest import Http
 

@@ -17,7 +17,7 @@ import pytest
 from chaos.harness.processes import Roles
 from chunkd.protocol.chunk_format import name_chunk
 from tests.driver import Http
-from tests.patience import patient
+from tests.long_timeouts import patient
 from tests.replicas import Place, Replica
 from tests.seeded import random_bytes
 

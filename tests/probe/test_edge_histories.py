@@ -16,7 +16,7 @@ from random import Random
 
 import pytest
 
-from api.origin.protocol import CALL, CLIENT, CREDENTIAL, PREFIX
+from api.protocols.origin.protocol import CALL, CLIENT, CREDENTIAL, PREFIX
 from chaos.load.contents import Contents
 from chaos.load.history import ABSENT, History
 from chaos.load.linearizability import check_key

@@ -8,11 +8,11 @@ import pytest
 
 from chaos.harness.processes import Roles
 from cluster.limits import CHUNK_BYTES
-from tests.api.encryption import reader
-from tests.api.encryption.modes import CUSTOMER, CUSTOMER_KEY, KMS_DEFAULT, OTHER_CUSTOMER, S3, b64
-from tests.api.s3.signed_client import Client
+from tests.api.core.encryption import reader
+from tests.api.core.encryption.modes import CUSTOMER, CUSTOMER_KEY, KMS_DEFAULT, OTHER_CUSTOMER, S3, b64
+from tests.api.protocols.s3.signed_client import Client
 from tests.driver import Http, trilith
-from tests.patience import patient
+from tests.long_timeouts import patient
 
 pytestmark = pytest.mark.probe
 

@@ -31,7 +31,7 @@ HOOK = """
 import os, sys, time
 
 def thread_time(state=[0, 0]):
-    if sizing := sys.modules.get("api.extras.sizing"):
+    if sizing := sys.modules.get("api.operator.extras.sizing"):
         sizing.CALM_ROUNDS = 1
     sys.modules["cluster.machine"].cores = lambda: 2
     now = time.monotonic()

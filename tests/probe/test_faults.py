@@ -23,7 +23,7 @@ from cluster.local.create import Shape
 from cluster.local.supervisor import role_command
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.queries.objects import GetObject
-from tests.patience import patient
+from tests.long_timeouts import patient
 from tests.polling import PATIENCE_S, until
 from tests.probe.conftest import Http
 from tests.replicas import replicas_on

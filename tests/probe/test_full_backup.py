@@ -12,13 +12,13 @@ from random import Random
 
 import pytest
 
-from api.backup import add
-from api.backup.connection import connect
-from api.backup.locks import Lock
-from api.backup.stores import FolderStore
 from api.client.endpoint import Access
 from api.client.s3 import S3Client
 from api.client.s3_writes import md5_header
+from api.host.backup import add
+from api.host.backup.connection import connect
+from api.host.backup.locks import Lock
+from api.host.backup.stores import FolderStore
 from api.steward.backups import ROOT
 from chaos.harness.local_cluster import LocalCluster
 from cluster.config import FILE_NAME, load
@@ -29,7 +29,7 @@ from metaraft.backup.runs import find_record
 from tests.clients.other_stores import minio
 from tests.driver import NEEDED, TRILITH, join, trilith
 from tests.load import load_in_threads
-from tests.patience import patient
+from tests.long_timeouts import patient
 from tests.polling import block_until
 from tests.replicas import replicas_below
 

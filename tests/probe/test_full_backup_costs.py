@@ -17,7 +17,7 @@ from chaos.harness.local_cluster import LocalCluster
 from cluster.limits import KIB, MIB
 from cluster.local.create import Shape
 from tests.driver import TRILITH
-from tests.patience import patient
+from tests.long_timeouts import patient
 
 pytestmark = pytest.mark.probe
 

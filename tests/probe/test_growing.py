@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 
 from api.client.endpoint import Access
-from api.minio.admin.encryption import encrypt
-from api.minio.config.stored import read_stored
+from api.operator.minio.admin.encryption import encrypt
+from api.operator.minio.config.stored import read_stored
 from cluster.config import FILE_NAME, load
 from cluster.local.public import AUTHORITY_PATH, key_pin
 from tests.driver import NEEDED, Http, join, wait

@@ -10,15 +10,15 @@ import pytest
 
 from api.cli.importing.s3_command import JOBS_DEFAULT
 from api.client.s3 import S3Client
-from api.importing.listing import keys
-from api.importing.settings import set_versioning
+from api.migration.importing.listing import keys
+from api.migration.importing.settings import set_versioning
 from chaos.harness.local_cluster import LocalCluster
 from cluster.exit_codes import CommandExit
 from cluster.local.create import Shape
 from tests import folders
-from tests.api.importing.buckets import content, put, put_parts
+from tests.api.migration.importing.buckets import content, put, put_parts
 from tests.driver import TRILITH
-from tests.patience import patient
+from tests.long_timeouts import patient
 from tests.polling import block_until
 from tests.seeded import random_bytes
 

@@ -8,7 +8,7 @@ import trio
 from chaos.bench.bulk_load import BulkLoad
 from chaos.harness.processes import Roles
 from tests.driver import Http
-from tests.patience import patient
+from tests.long_timeouts import patient
 from tests.polling import block_until
 
 pytestmark = pytest.mark.probe

@@ -14,7 +14,7 @@ from api.client.endpoint import Access
 from chaos.harness.local_cluster import LocalCluster
 from tests.driver import Http, trilith
 from tests.load import load_in_threads
-from tests.patience import be_patient
+from tests.long_timeouts import be_patient
 from tests.polling import block_until
 
 pytestmark = pytest.mark.probe

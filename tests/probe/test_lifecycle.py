@@ -6,7 +6,7 @@ import time
 import pytest
 import trio
 
-from api.admin.session import operate
+from api.host.session import operate
 from chaos.bench.bulk_load import BulkLoad
 from chaos.harness import clock_offset
 from chaos.harness.processes import Roles
@@ -14,7 +14,7 @@ from metaraft.protocol.commands.locks import SetBucketLock, SetRetention
 from metaraft.protocol.commands.steward import ConfirmClock
 from metaraft.protocol.locks import BucketLock, Retention
 from tests.driver import Http
-from tests.patience import patient
+from tests.long_timeouts import patient
 from tests.polling import block_until
 
 pytestmark = pytest.mark.probe

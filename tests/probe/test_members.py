@@ -14,7 +14,7 @@ from cluster.local.create import Shape
 from cluster.ports import free_ports
 from tests.driver import Http
 from tests.load import load_in_threads
-from tests.patience import patient
+from tests.long_timeouts import patient
 from tests.polling import block_until
 
 pytestmark = pytest.mark.probe

@@ -5,7 +5,7 @@ import trio
 
 from chaos.combined.notified_objects import NotifiedObjects
 from chaos.harness.local_cluster import LocalCluster
-from tests.patience import patient
+from tests.long_timeouts import patient
 from tests.polling import PATIENCE_S, until
 
 pytestmark = pytest.mark.probe

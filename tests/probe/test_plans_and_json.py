@@ -5,7 +5,7 @@ import subprocess
 
 import pytest
 
-from api.admin.local import disks as add
+from api.host.admin import disks as add
 from cluster.config import FILE_NAME, load
 from tests.api.cli.listed import listed_commands
 from tests.driver import Site, wait

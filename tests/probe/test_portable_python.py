@@ -11,7 +11,7 @@ import pytest
 from chaos.harness.local_cluster import LocalCluster
 from cluster.disk import Disk
 from tests.driver import Http
-from tests.patience import patient
+from tests.long_timeouts import patient
 from tests.seeded import random_bytes
 
 pytestmark = [pytest.mark.probe, pytest.mark.real_starts]

@@ -6,11 +6,11 @@ from random import Random
 
 import pytest
 
-from api.s3.protocol import xml
+from api.protocols.s3.protocol import xml
 from chaos.harness.processes import Roles
 from cluster.local.create import Shape
 from tests.driver import Http
-from tests.patience import patient
+from tests.long_timeouts import patient
 from tests.polling import block_until
 
 pytestmark = pytest.mark.probe

@@ -12,7 +12,7 @@ from cluster.exit_codes import CommandExit
 from cluster.local.create import Shape
 from cluster.local.endpoints import read_endpoints
 from tests.driver import NEEDED, Http, trilith
-from tests.patience import patient
+from tests.long_timeouts import patient
 from tests.polling import block_until
 
 pytestmark = pytest.mark.probe

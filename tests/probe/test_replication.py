@@ -22,11 +22,11 @@ import pytest
 from api.client.s3 import S3Client
 from chaos.harness.local_cluster import LocalCluster
 from cluster.limits import MIB
-from tests.api.replication.sites import ENABLED
+from tests.api.steward.replication.sites import ENABLED
 from tests.clients import other_stores
 from tests.clients.provisioning.provisioned import client
 from tests.driver import Http
-from tests.patience import patient
+from tests.long_timeouts import patient
 from tests.polling import block_until
 
 pytestmark = [pytest.mark.probe, pytest.mark.clients]

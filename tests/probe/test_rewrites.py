@@ -16,7 +16,7 @@ from chaos.harness.local_cluster import LocalCluster
 from cluster.limits import KIB, MIB
 from cluster.local.create import Shape
 from tests.driver import Http
-from tests.patience import patient
+from tests.long_timeouts import patient
 from tests.polling import PATIENCE_S, block_until
 from tests.replicas import stored_sizes
 

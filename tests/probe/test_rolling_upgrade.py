@@ -29,7 +29,7 @@ from metaraft.rows.schema import LEVEL
 from tests.driver import NEEDED, Http, trilith
 from tests.driver.real import connected_hosts
 from tests.load import load_in_threads
-from tests.patience import be_patient
+from tests.long_timeouts import be_patient
 from tests.polling import block_until
 from tests.ports import move_to_own_ports
 from tests.stored.make import IN_EUROPE

@@ -11,7 +11,7 @@ import pytest
 
 from chaos.harness.local_cluster import LocalCluster
 from tests.driver import Http, trilith
-from tests.patience import patient
+from tests.long_timeouts import patient
 from tests.polling import block_until
 
 pytestmark = pytest.mark.probe

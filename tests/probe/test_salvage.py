@@ -19,7 +19,7 @@ from cluster.local.endpoints import read_endpoints
 from cluster.ports import free_ports
 from tests import folders
 from tests.driver import Http, Running, trilith
-from tests.patience import be_patient, patient
+from tests.long_timeouts import be_patient, patient
 from tests.polling import block_until
 from tests.seeded import random_bytes
 

@@ -17,8 +17,8 @@ import pytest
 
 from api.client.endpoint import Access
 from api.client.s3 import S3Client
-from api.minio.admin.encryption import encrypt
-from api.minio.server import run as server_command
+from api.migration.minio import run_server as server_command
+from api.operator.minio.admin.encryption import encrypt
 from cluster.config import load
 from cluster.limits import MIB
 from cluster.local.endpoints import ENDPOINTS_FILE, read_endpoints
@@ -28,7 +28,7 @@ from cluster.local.supervisor import live_config
 from cluster.ports import free_ports
 from cluster.process import read_pid
 from tests.driver import Http, Site, spawn, trilith
-from tests.patience import be_patient
+from tests.long_timeouts import be_patient
 from tests.polling import block_until
 from tests.probe.servers import Server
 from tests.seeded import random_bytes

@@ -15,7 +15,7 @@ from random import Random
 import pytest
 
 from api.client.s3 import S3Client
-from api.importing import listing
+from api.migration.importing import listing
 from cluster.config import FILE_NAME, load
 from cluster.limits import KIB
 from cluster.local.settings import change_settings

@@ -8,8 +8,8 @@ import pytest
 from api.host.folders import folder as host_folder
 from cluster.limits import MIB
 from tests.driver import Site, wait
+from tests.long_timeouts import be_patient
 from tests.minio_volumes import volumes as of_minio
-from tests.patience import be_patient
 from tests.probe.servers import Server
 from tests.stored import volumes
 

@@ -12,7 +12,7 @@ import pytest
 from cluster.local.endpoints import ENDPOINTS_FILE
 from cluster.work_folder import live_folder
 from tests.driver import trilith
-from tests.patience import be_patient
+from tests.long_timeouts import be_patient
 from tests.polling import block_until
 from tests.probe.mounted_drives import Drives
 from tests.probe.servers import Server, contents, refusal

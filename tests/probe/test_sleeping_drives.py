@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from api.http.timestamps import iso_second
+from api.runtime.http.timestamps import iso_second
 from cluster.idle import NIGHT_S
 from tests.driver import Site, trilith
 from tests.probe.mounted_drives import Drives

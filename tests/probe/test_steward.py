@@ -14,7 +14,7 @@ from cluster.config import FILE_NAME, dump
 from cluster.exit_codes import RoleExit
 from cluster.local.supervisor import role_command
 from tests.driver import Http
-from tests.patience import patient, steward_stopped
+from tests.long_timeouts import patient, steward_stopped
 from tests.polling import block_until
 from tests.probe.conftest import status_text
 from tests.seeded import random_bytes

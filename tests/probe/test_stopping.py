@@ -10,10 +10,10 @@ from itertools import cycle, islice
 import pytest
 import trio
 
-from api.data.late_acks import ShortReports
-from api.data.writer import Writer
+from api.core.data.late_acks import ShortReports
+from api.core.data.writer import Writer
 from api.host.folders.monitor import FolderMonitor
-from api.minio.server import run as command
+from api.migration.minio import run_server as command
 from chaos.sim.machine.programs import boot
 from chaos.sim.machine.scheduler import WORLD
 from chaos.sim.whole.transcript import name_of

@@ -8,7 +8,7 @@ from chaos.harness.local_cluster import LocalCluster
 from cluster.tracing.spans import VARIABLES
 from tests.cluster.tracing.collector import attributes, collecting
 from tests.driver import Http
-from tests.patience import patient
+from tests.long_timeouts import patient
 
 pytestmark = pytest.mark.probe
 

@@ -18,7 +18,7 @@ from cluster.local.supervisor import RUN_NAME, STOP_SUFFIX
 from cluster.text import plural
 from metaraft.rows.schema import LEVEL
 from tests.driver import Http
-from tests.patience import be_patient
+from tests.long_timeouts import be_patient
 from tests.polling import block_until
 from tests.ports import move_to_own_ports
 from tests.probe.conftest import status_text

@@ -5,16 +5,16 @@ import time
 
 import pytest
 
-from api.backup import locks
-from api.backup.stores import FolderStore
+from api.host.backup import locks
+from api.host.backup.stores import FolderStore
 from api.operator.status import backups
 from api.steward import backups as steward
 from chaos.sim.machine.programs import boot
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import Unavailable
 from cluster.limits import MIB
-from tests.api.backup.site import flip
 from tests.api.chunk_daemons import replace_put
+from tests.api.host.backup.site import flip
 from tests.driver import Site, wait
 from tests.remedies.cases import mends
 from tests.replicas import replicas_below

@@ -15,9 +15,9 @@ from cryptography.hazmat.primitives.serialization import Encoding
 
 from api import process
 from api.host import restarts
-from api.host_sync import turns
-from api.iam.ldap.directory import Directory
 from api.operator.status import edges, ldap
+from api.protocols.iam.ldap.directory import Directory
+from api.steward.host_sync import restart_order
 from chaos.sim.machine.network import NETWORK
 from chaos.sim.machine.programs import boot
 from chaos.sim.machine.scheduler import WORLD
@@ -116,7 +116,7 @@ def test_a_steward_hangs(site):
 
 @mends("services", "a change of settings is stalled", "settings list")
 def test_a_setting_keeps_an_api_process_from_serving(site):
-    turns.STALLED_S, restarts.STALLED_S, note_healthy = 10, 25, process._note_healthy
+    restart_order.STALLED_S, restarts.STALLED_S, note_healthy = 10, 25, process._note_healthy
     site.start("--apis=2")
     process._note_healthy = hang
     assert "not in use by api-1, api-2" in site.run("settings", "set", "s3.sigv2=false", code=6)

@@ -3,12 +3,12 @@
 import dataclasses
 import time
 
-from api.data.nodes import Nodes
-from api.kms import problems
-from api.kms.vault import Expiry
+from api.core.data.nodes import Nodes
+from api.core.kms import problems
+from api.core.kms.vault import Expiry
 from api.operator.status import bucket_snapshots, jobs, lifecycle, report
+from api.runtime.workers import states, worker
 from api.steward.lease import StewardLease
-from api.workers import states, worker
 from tests.driver import KEY, hang, wait
 from tests.remedies.cases import mends
 

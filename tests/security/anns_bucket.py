@@ -2,9 +2,9 @@
 
 import json
 
-from api.s3.protocol import xml
-from tests.api.s3 import browser_forms
-from tests.api.s3.signed_client import TwoUsers
+from api.protocols.s3.protocol import xml
+from tests.api.protocols.s3 import browser_forms
+from tests.api.protocols.s3.signed_client import TwoUsers
 from tests.api.users import ANN_SECRET
 
 BOB = {"CanonicalUser": "bob-id"}

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 import trio
 
-from tests.api.s3.signed_client import TwoUsers, two_users
+from tests.api.protocols.s3.signed_client import TwoUsers, two_users
 from tests.api.served_cluster import served
 
 PIECE = 64 * 1024

@@ -16,8 +16,8 @@ from urllib.parse import urlencode
 
 import pytest
 
-from tests.api.s3 import browser_forms
-from tests.api.s3.signed_client import CHUNKS, CHUNKS_TRAILER, UNSIGNED, UNSIGNED_TRAILER, Client, session
+from tests.api.protocols.s3 import browser_forms
+from tests.api.protocols.s3.signed_client import CHUNKS, CHUNKS_TRAILER, UNSIGNED, UNSIGNED_TRAILER, Client, session
 from tests.api.whole_cluster import ACCESS, BASIC, KEY, SECRET, WholeCluster, running_cluster
 from tests.http_response import HttpResponse
 
@@ -48,7 +48,7 @@ class Sent:
         """Each request that differs in one signed byte."""
         if self.signed:
             yield from (replace(self, method=each) for each in flipped(self.method))
-            # `api.server.http1`, which these requests do not pass, refuses a target without its first slash.
+            # `api.runtime.server.http1`, which these requests do not pass, refuses a target without its first slash.
             yield from (replace(self, target=f"/{each}") for each in flipped(self.target[1:]))
         yield from (replace(self, headers=each) for each in flipped_items(self.headers))
         yield from (replace(self, body=each) for each in flipped(self.body))

@@ -1,8 +1,8 @@
 """An object in signed chunks is stored only if each of them arrives as it was signed (S10)."""
 
-from api.s3.protocol import xml
-from tests.api.s3.local_dialect import crc32
-from tests.api.s3.signed_client import ANN_DATA, SPOILED, Change, two_users
+from api.protocols.s3.protocol import xml
+from tests.api.protocols.s3.local_dialect import crc32
+from tests.api.protocols.s3.signed_client import ANN_DATA, SPOILED, Change, two_users
 
 DATA = bytes(range(256)) * 300
 CHUNKS = (DATA[:65536], DATA[65536:])

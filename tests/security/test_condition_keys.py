@@ -4,10 +4,10 @@ import json
 
 import pytest
 
-from api.server.port import TimedBody
-from tests.api.s3 import browser_forms
-from tests.api.s3.local_dialect import md5
-from tests.api.s3.signed_client import ANN_DATA, Client, TwoUsers, session, two_users
+from api.runtime.server.port import TimedBody
+from tests.api.protocols.s3 import browser_forms
+from tests.api.protocols.s3.local_dialect import md5
+from tests.api.protocols.s3.signed_client import ANN_DATA, Client, TwoUsers, session, two_users
 from tests.security.anns_bucket import BOB, ENABLED, FORM, allow, bobs_form, set_policy, statement, use_acls
 
 READER = json.dumps({"Version": "2012-10-17", "Statement": {"Effect": "Allow", "Action": "s3:Get*", "Resource": "*"}})

@@ -1,7 +1,7 @@
 """A form stores what its policy and its signer allow, and nothing else (S11)."""
 
-from tests.api.s3 import browser_forms
-from tests.api.s3.signed_client import TwoUsers, code, two_users
+from tests.api.protocols.s3 import browser_forms
+from tests.api.protocols.s3.signed_client import TwoUsers, code, two_users
 from tests.http_response import HttpResponse
 from tests.security.anns_bucket import BOB, FORM, anns_form, bobs_form, keys, set_policy, statement, use_acls
 

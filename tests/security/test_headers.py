@@ -3,10 +3,10 @@ stores nothing; and browsers can do no more with a response than it allows (S28)
 
 from collections.abc import AsyncIterator
 
-from api.s3.protocol import xml
-from tests.api.s3 import browser_forms
-from tests.api.s3.local_dialect import completion, md5
-from tests.api.s3.signed_client import ANN_DATA, TwoUsers, code, two_users
+from api.protocols.s3.protocol import xml
+from tests.api.protocols.s3 import browser_forms
+from tests.api.protocols.s3.local_dialect import completion, md5
+from tests.api.protocols.s3.signed_client import ANN_DATA, TwoUsers, code, two_users
 from tests.api.users import ANN
 from tests.api.whole_cluster import BASIC
 from tests.http_response import HttpResponse

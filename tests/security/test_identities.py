@@ -12,12 +12,12 @@ import msgspec
 import pytest
 import trio
 
-from api.access.policies.decision import decide
-from api.server.failed_logins import FailedLogins
+from api.core.access.policies.decision import decide
+from api.runtime.server.failed_logins import FailedLogins
 from cluster.config import S3Config
-from tests.api.access import requests
-from tests.api.iam.local_iam import LocalIam, Signer
-from tests.api.iam.sdk import document, running_sdk, trust
+from tests.api.core.access import requests
+from tests.api.protocols.iam.local_iam import LocalIam, Signer
+from tests.api.protocols.iam.sdk import document, running_sdk, trust
 from tests.api.users import ANN, ANN_SECRET, BOB_SECRET, add_ann_and_bob, operator, users
 from tests.api.whole_cluster import ACCESS, KEY, SECRET, WholeCluster, refused, running_cluster
 from tests.polling import until

@@ -1,7 +1,7 @@
 """Any input gets a response (S24), and none makes the server buffer or unpack without a limit (S25).
 
-`tests.api.s3.test_hostile` has the parameters, headers and bodies of each operation. Here are those that are read
-before the operation is known: of the connection and of the signature.
+`tests.api.protocols.s3.test_hostile` has the parameters, headers and bodies of each operation. Here are those that are
+read before the operation is known: of the connection and of the signature.
 """
 
 import gzip
@@ -11,11 +11,11 @@ from pathlib import Path
 
 import pytest
 
-from api.s3.protocol import xml
+from api.protocols.s3.protocol import xml
 from cluster.limits import MIB
-from tests.api.s3 import browser_forms
-from tests.api.s3.local_dialect import md5
-from tests.api.s3.signed_client import CHUNKS, UNSIGNED_TRAILER, TwoUsers, code, two_users
+from tests.api.protocols.s3 import browser_forms
+from tests.api.protocols.s3.local_dialect import md5
+from tests.api.protocols.s3.signed_client import CHUNKS, UNSIGNED_TRAILER, TwoUsers, code, two_users
 from tests.security.anns_bucket import anns_form
 from tests.security.raw_client import raw_client
 
@@ -120,20 +120,21 @@ UNPACKING = re.compile(
 
 
 UNPACKING_NOTHING_OF_CLIENTS = [
-    "api/console/files.py",
-    "api/console/zips/writer.py",
+    "api/operator/console/files.py",
+    "api/operator/console/zips/writer.py",
     "api/steward/report_steps.py",
     "chaos/combined/reported_objects.py",
-    "api/importing/hidden_keys.py",  # reads only the names in an archive from the source of an import
-    "api/minio/users/export.py",
-    "api/backup/destination.py",
-    "api/data/frames.py",
+    "api/migration/importing/hidden_keys.py",  # reads only the names in an archive from the source of an import
+    "api/migration/minio/users/export.py",
+    "api/host/backup/destination.py",
+    "api/core/data/frames.py",
 ]
 """Files of the product itself, two writers that only pack, a fault run that reads its own inventories, files that the
 operator names, and frames that the server has compressed. The last two are decompressed up to a limit."""
 
-UNPACKING_WITHIN_LIMITS = "api/s3/minio/archives.py"
-"""Reads snowball uploads, only with `s3.like_minio`. `tests/api/s3/minio/test_archives.py` checks its limits."""
+UNPACKING_WITHIN_LIMITS = "api/protocols/s3/minio/archives.py"
+"""Reads snowball uploads, only with `s3.like_minio`. `tests/api/protocols/s3/minio/test_archives.py` checks its
+limits."""
 
 
 @pytest.mark.slow

@@ -4,10 +4,10 @@ import io
 import re
 import tarfile
 
-from api.s3.protocol import xml
-from tests.api.s3 import browser_forms
-from tests.api.s3.local_dialect import md5
-from tests.api.s3.signed_client import ANN_DATA, BOB_DATA, TwoUsers, code, two_users
+from api.protocols.s3.protocol import xml
+from tests.api.protocols.s3 import browser_forms
+from tests.api.protocols.s3.local_dialect import md5
+from tests.api.protocols.s3.signed_client import ANN_DATA, BOB_DATA, TwoUsers, code, two_users
 from tests.http_response import HttpResponse
 from tests.security.anns_bucket import BOB, ENABLED, FORM, allow, anns_form, bobs_form, keys, use_acls
 

@@ -4,8 +4,8 @@ from collections.abc import Awaitable, Callable
 
 import pytest
 
-from api.access.authorizer import Authorizer
-from tests.api.s3.signed_client import TwoUsers, two_users
+from api.core.access.authorizer import Authorizer
+from tests.api.protocols.s3.signed_client import TwoUsers, two_users
 from tests.security.anns_bucket import BOB, ENABLED, set_policy, statement, use_acls
 
 SECRET = b"only for Ann"

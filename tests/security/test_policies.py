@@ -1,4 +1,4 @@
-"""A policy means what it says, or is refused (S21). Its parts are tested in `tests.api.access.policies`."""
+"""A policy means what it says, or is refused (S21). Its parts are tested in `tests.api.core.access.policies`."""
 
 import json
 import time
@@ -6,7 +6,7 @@ from urllib.parse import urlencode
 
 import pytest
 
-from tests.api.s3.signed_client import ANN_DATA, Client, TwoUsers, code, two_users
+from tests.api.protocols.s3.signed_client import ANN_DATA, Client, TwoUsers, code, two_users
 from tests.http_response import HttpResponse
 from tests.security.anns_bucket import BOB, allow, set_policy, statement
 

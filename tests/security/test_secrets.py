@@ -21,9 +21,9 @@ from cluster.identity import make_ca, make_cluster_key, make_credentials, make_n
 from cluster.local.create import Shape, create
 from cluster.sealing import Sealer
 from metaraft.protocol.queries.users import AccessKeyFound, GetAccessKey
-from tests.api.iam.sdk import ROOT, Sdk, document, running_sdk
-from tests.api.s3 import browser_forms
-from tests.api.s3.signed_client import Client
+from tests.api.protocols.iam.sdk import ROOT, Sdk, document, running_sdk
+from tests.api.protocols.s3 import browser_forms
+from tests.api.protocols.s3.signed_client import Client
 from tests.api.users import (
     ANN,
     ANN_SECRET,

@@ -1,6 +1,6 @@
 """Only this cluster makes session tokens, each for one access key and a time (S17).
 
-Tokens of OpenID Connect issuers are in `tests.api.iam.test_web_identity`.
+Tokens of OpenID Connect issuers are in `tests.api.protocols.iam.test_web_identity`.
 """
 
 import base64
@@ -14,16 +14,16 @@ import msgspec
 import pytest
 import trio
 
-from api.access.sessions import Session, open_session, seal_session
+from api.core.access.sessions import Session, open_session, seal_session
 from cluster.errors import Refused
 from cluster.identity import Credentials
 from cluster.sealing import Sealer
 from metaraft.protocol.iam.commands import ChangeAccessKey
 from metaraft.protocol.iam.queries import GetIdentity
-from tests.api.iam.local_iam import ROOT, LocalIam, Signer
-from tests.api.iam.sdk import document, trust
-from tests.api.s3 import browser_forms
-from tests.api.s3.signed_client import ANN_DATA, Client, TwoUsers, session, two_users
+from tests.api.protocols.iam.local_iam import ROOT, LocalIam, Signer
+from tests.api.protocols.iam.sdk import document, trust
+from tests.api.protocols.s3 import browser_forms
+from tests.api.protocols.s3.signed_client import ANN_DATA, Client, TwoUsers, session, two_users
 from tests.api.users import ANN_SECRET, operator
 from tests.api.whole_cluster import ACCESS, CLUSTER_KEY, SECRET
 from tests.http_response import HttpResponse

@@ -3,13 +3,13 @@
 from collections.abc import AsyncIterator
 from urllib.parse import urlencode
 
-from api.iam.protocol.responses import VERSIONS
-from api.s3.protocol.operation import Operation
-from api.s3.protocol.operations import BY_NAME, OPERATIONS
-from tests.api.s3 import browser_forms
-from tests.api.s3.example_requests import target
-from tests.api.s3.local_dialect import crc32, md5
-from tests.api.s3.signed_client import (
+from api.protocols.iam.protocol.responses import VERSIONS
+from api.protocols.s3.protocol.operation import Operation
+from api.protocols.s3.protocol.operations import BY_NAME, OPERATIONS
+from tests.api.protocols.s3 import browser_forms
+from tests.api.protocols.s3.example_requests import target
+from tests.api.protocols.s3.local_dialect import crc32, md5
+from tests.api.protocols.s3.signed_client import (
     ANN_DATA,
     CHUNKS,
     UNSIGNED_TRAILER,
@@ -18,7 +18,7 @@ from tests.api.s3.signed_client import (
     session,
     two_users,
 )
-from tests.api.s3.supported import COMMON_HEADERS
+from tests.api.protocols.s3.supported import COMMON_HEADERS
 from tests.api.whole_cluster import ACCESS
 from tests.http_response import HttpResponse
 from tests.security.anns_bucket import FORM, allow

@@ -9,11 +9,11 @@ import pytest
 import trio
 import trio.testing
 
-from api.server.connection_limits import HEAD_S, LINGER_S
+from api.runtime.server.connection_limits import HEAD_S, LINGER_S
 from cluster.limits import Limits
 from cluster.process import allow_open_files
 from tests.api.lone_process import configuration, running, status
-from tests.api.server.local_server import GET, Edge, edge, read_answer
+from tests.api.runtime.server.local_server import GET, Edge, edge, read_answer
 from tests.descriptors import watch_descriptors
 from tests.polling import until
 from tests.steady import SteadyClock

@@ -1,8 +1,8 @@
 """Copies and versions need rights of their own (S20)."""
 
-from api.s3.protocol import xml
-from tests.api.s3.local_dialect import completion, md5
-from tests.api.s3.signed_client import ANN_DATA, BOB_DATA, code, session, two_users
+from api.protocols.s3.protocol import xml
+from tests.api.protocols.s3.local_dialect import completion, md5
+from tests.api.protocols.s3.signed_client import ANN_DATA, BOB_DATA, code, session, two_users
 from tests.security.anns_bucket import BOB, ENABLED, allow, set_policy, statement, use_acls
 
 COPY = {"x-amz-copy-source": "/anns/k"}

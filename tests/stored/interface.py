@@ -28,10 +28,10 @@ from botocore.credentials import Credentials
 from api.cli.commands import PREDECESSORS
 from api.cli.grammar import Renamed
 from api.cli.main import main
-from api.iam.protocol import responses as iam_responses
-from api.native import errors as rest_errors
-from api.s3.protocol import errors as s3_errors
-from api.s3.protocol.operations import OPERATIONS
+from api.protocols.iam.protocol import responses as iam_responses
+from api.protocols.rest import errors as rest_errors
+from api.protocols.s3.protocol import errors as s3_errors
+from api.protocols.s3.protocol.operations import OPERATIONS
 from cluster.config import Config
 from cluster.errors import Corrupt, OutcomeUnknown, Refused, TrilithError, Unavailable
 from cluster.exit_codes import CommandExit, RoleExit

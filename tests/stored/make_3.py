@@ -36,7 +36,7 @@ from chaos.harness.local_cluster import LocalCluster
 from cluster.config import FILE_NAME
 from cluster.limits import MIB
 from metaraft.protocol.commands.chunks import Convert
-from tests.patience import be_patient
+from tests.long_timeouts import be_patient
 from tests.polling import PATIENCE_S, block_until
 from tests.stored import make
 from tests.stored.contents import formatted, read_contents
@@ -209,9 +209,9 @@ class Filling:
     def _take_first_steps(self) -> None:
         """Begin the conversion and the job as the steward does, which itself would not stop in the middle."""
         from api.cli.session import operate  # these are the names of dbe15e1d
-        from api.operations.jobs.running import running_jobs
+        from api.core.operations.jobs.running import running_jobs
         from api.steward.cluster_keys import FileSealer
-        from api.steward.job_turns import JobTurns
+        from api.steward.job_batches import JobTurns
 
         config = self.cluster.config
         epoch = int(re.findall(r'"epoch": (\d+)', Path(self.folder, "run/steward-1.log").read_text())[-1])

@@ -29,7 +29,7 @@ from cluster.local.endpoints import ENDPOINTS_FILE
 from cluster.ports import free_ports
 from metaraft.rows.schema import Kind
 from tests.driver import Http
-from tests.patience import be_patient
+from tests.long_timeouts import be_patient
 from tests.polling import PATIENCE_S, block_until
 from tests.stored import make, set_hashes, volumes
 from tests.stored.contents import formatted, read_contents
@@ -137,8 +137,8 @@ def _fill_level_5(filling: Filling) -> None:
 
 def _commit_level_5(filling: Filling) -> None:
     """What otherwise needs an issuer, or disks that share a drive."""
-    from api.access.external import encode_user, web_user  # these are the names of dc667c00
-    from api.admin.session import operate
+    from api.core.access.external import encode_user, web_user  # these are the names of dc667c00
+    from api.host.session import operate
     from metaraft.protocol.commands.disks import ChangeDisk
     from metaraft.protocol.iam.commands import ChangeAccessKey
 
@@ -169,8 +169,8 @@ def _commit_level_6(filling: Filling) -> None:
 
     The steward starts these only in a large cluster, and would not stop in the middle.
     """
-    from api.admin.session import operate  # these are the names of 1619e5d6
-    from api.operations.lifecycle.scan import _ScanPosition, divide
+    from api.core.operations.lifecycle.scan import _ScanPosition, divide
+    from api.host.session import operate  # these are the names of 1619e5d6
     from api.steward.lifecycle import Expiration, RulesCache
     from metaraft.protocol.calls import MetaCalls
     from metaraft.protocol.commands.lifecycle import Expire, ScanStep

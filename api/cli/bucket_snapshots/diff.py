@@ -11,7 +11,7 @@ from api.cli.shell.names import complete_bucket
 from api.client.listings import LIST_PAGE, pages
 from api.client.paths import bucket_path
 from api.client.progress import shown
-from api.native.bucket_snapshots_schema import DifferencePage
+from api.protocols.rest.bucket_snapshots_schema import DifferencePage
 
 
 @click.command(short_help="Show what has changed since a snapshot or a time.")

@@ -3,8 +3,8 @@
 from api.cli.times import EXAMPLES, read_time
 from api.client.http import Client, decode
 from api.client.paths import bucket_path
-from api.http.timestamps import iso_time
-from api.native.bucket_snapshots_schema import Past
+from api.protocols.rest.bucket_snapshots_schema import Past
+from api.runtime.http.timestamps import iso_time
 from cluster.errors import Refused
 
 

@@ -10,7 +10,7 @@ from api.cli.options import Duration
 from api.client.http import Client
 from api.client.paths import bucket_path
 from api.client.progress import shown
-from api.native.bucket_snapshots_schema import NewHistory, NewSchedules, Past, Schedule
+from api.protocols.rest.bucket_snapshots_schema import NewHistory, NewSchedules, Past, Schedule
 from cluster.errors import Refused
 from cluster.text import human_bytes, plural
 from metaraft.protocol.bucket_snapshots import LABEL

@@ -11,7 +11,7 @@ from api.cli.shell.names import complete_bucket
 from api.client.http import decode
 from api.client.paths import bucket_path
 from api.client.progress import shown
-from api.native.bucket_snapshots_schema import Alias, KeyErased, NewSnapshot, SnapshotEntry
+from api.protocols.rest.bucket_snapshots_schema import Alias, KeyErased, NewSnapshot, SnapshotEntry
 from cluster.errors import Refused
 from cluster.text import human_bytes, plural
 

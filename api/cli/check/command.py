@@ -12,10 +12,6 @@ from contextlib import contextmanager
 import click
 import msgspec
 
-from api.admin.check.lost import plan_deletion
-from api.admin.check.text import describe_objects
-from api.admin.local import check as checks
-from api.admin.schema import CHECK_EXITS, CheckOutcome, CheckRequest, LatestCheck
 from api.cli.options import TEXT, config_of, directory_argument, endpoint_option, json_option, yes_option
 from api.cli.output import confirm, print_json, say
 from api.cli.printer import Printer
@@ -25,7 +21,11 @@ from api.client.http import Client, decode
 from api.client.names import parse
 from api.client.ports import find_operator, find_remote_operator
 from api.client.progress import shown
-from api.http.timestamps import iso_second
+from api.host.admin import check as checks
+from api.operator.admin.check.lost import plan_deletion
+from api.operator.admin.check.text import describe_objects
+from api.operator.admin.schema import CHECK_EXITS, CheckOutcome, CheckRequest, LatestCheck
+from api.runtime.http.timestamps import iso_second
 from cluster.errors import Refused, Unavailable, suppress_refused
 
 POLL_S = 5.0

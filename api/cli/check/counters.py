@@ -2,7 +2,7 @@
 
 import sys
 
-from api.admin.local.counters import main
+from api.host.admin.counters import main
 
 if __name__ == "__main__":
     main(sys.argv[1])

@@ -6,13 +6,13 @@ from functools import partial
 
 import click
 
-from api.admin.check.consistency import Report, check_consistency
-from api.admin.check.text import SHOWN_MAX, name_of
-from api.admin.session import administer
-from api.backup.fill import fill_from
 from api.cli.options import config_of, directory_argument, json_option
 from api.cli.output import meter, print_json, say
 from api.client.progress import shown
+from api.host.backup.fill import fill_from
+from api.host.session import administer
+from api.operator.admin.check.consistency import Report, check_consistency
+from api.operator.admin.check.text import SHOWN_MAX, name_of
 from cluster.errors import Refused
 from cluster.exit_codes import CommandExit
 from cluster.log import quiet

@@ -2,7 +2,7 @@
 
 import sys
 
-from api.declarations.file.__main__ import main
+from api.operator.declarations.file.__main__ import main
 
 if __name__ == "__main__":
     main(*sys.argv[1:])

@@ -14,12 +14,12 @@ from api.cli.shell.names import complete_file
 from api.client.http import decode
 from api.client.ports import find_operator
 from api.client.progress import shown
-from api.declarations.file.applying import apply_file, patient_client
-from api.declarations.file.writing import toml_of, with_secrets_in
-from api.declarations.schema import Exported
+from api.operator.declarations.file.applying import apply_file, patient_client
+from api.operator.declarations.file.writing import toml_of, with_secrets_in
+from api.operator.declarations.schema import Exported
 
 if TYPE_CHECKING:
-    from api.declarations.site import Site
+    from api.operator.declarations.site import Site
 
 
 @click.command()
@@ -73,7 +73,7 @@ def export(folder: Path | None, cluster: NamedCluster, as_json: bool) -> None:
     elif cluster.endpoint is not None:
         raise click.UsageError("no port reveals secrets; run --secrets in a shell on any host of the cluster")
     else:
-        from api.declarations.export import export as read  # slow to import
+        from api.operator.declarations.export import export as read  # slow to import
 
         found = read_on_host(cluster.directory, partial(read, with_secrets=True))
         found.declaration = with_secrets_in(folder, found.declaration)
@@ -84,8 +84,8 @@ def export(folder: Path | None, cluster: NamedCluster, as_json: bool) -> None:
 
 def read_on_host[T](directory: str | None, read: "Callable[[Site], Awaitable[T]]") -> T:
     """Read the metadata with the cluster key, which only the hosts of the cluster have."""
-    from api.admin.session import operate  # these are slow to import
-    from api.declarations.site import Site
+    from api.host.session import operate  # these are slow to import
+    from api.operator.declarations.site import Site
     from cluster.identity import read_cluster_keys, read_credentials
     from cluster.sealing import Sealer
 

@@ -6,13 +6,13 @@ from typing import Any
 
 import click
 
-from api.admin.local.disks import NewDisk, add_folder, register_remote
-from api.admin.local.replace_disk import replace_disk
 from api.cli.disks.change import WEIGHT
 from api.cli.grammar import Renamed, variant
 from api.cli.local.host_options import discard_option
 from api.cli.options import config_of, dir_option, plan_option
 from api.cli.printer import Printer, takes_printer
+from api.host.admin.disks import NewDisk, add_folder, register_remote
+from api.host.admin.replace_disk import replace_disk
 
 
 @click.command(short_help="Add a chunk daemon on this host.")

@@ -7,8 +7,6 @@ from urllib.parse import quote
 import click
 from msgspec.structs import replace
 
-from api.admin.disks.requests import report_outcome
-from api.admin.schema import DiskDrain, DiskOutcome, DiskRemoval, DiskRequest, DiskSetting
 from api.cli.options import (
     TEXT,
     NamedCluster,
@@ -26,6 +24,8 @@ from api.cli.slow_requests import post_slow
 from api.client.endpoint import Access
 from api.client.ports import find_remote_operator
 from api.client.progress import shown
+from api.operator.admin.disks.requests import report_outcome
+from api.operator.admin.schema import DiskDrain, DiskOutcome, DiskRemoval, DiskRequest, DiskSetting
 
 WEIGHT = click.IntRange(0, 2**63 - 1)
 
@@ -103,7 +103,7 @@ def remove(name: str, lose_chunks: bool, plan: bool, yes: bool, cluster: NamedCl
     """
     printer.warning_prefix = "at risk"
     if "/" in name:
-        from api.admin.local.reshape import take_out  # slow to import
+        from api.host.admin.reshape import take_out  # slow to import
 
         if find_remote_operator(*cluster):
             raise click.UsageError("a folder can be taken out only by a command on its server")
@@ -117,7 +117,7 @@ def _send(cluster: NamedCluster, name: str, request: DiskRequest, printer: Print
     if remote := find_remote_operator(*cluster):
         _request_remotely(remote, name, request, printer, yes=yes)
     else:
-        from api.admin.local.disks import change_disk  # slow to import, and another machine does not need it
+        from api.host.admin.disks import change_disk  # slow to import, and another machine does not need it
 
         change_disk(config_of(cluster.directory), name, request, printer)
 

@@ -4,14 +4,14 @@ from collections.abc import Callable, Sequence
 
 import click
 
-from api.admin.action import Admin
-from api.admin.disks.change import find_disk
-from api.admin.session import administer
 from api.cli.class_table import class_table
 from api.cli.grammar import Verbs
 from api.cli.options import NamedCluster, config_of, dir_option, uses_operator_port
 from api.cli.output import print_json
 from api.client.http import decode
+from api.host.session import administer
+from api.operator.admin.action import Admin
+from api.operator.admin.disks.change import find_disk
 from api.operator.schema import StatusFacts
 from cluster.config import CODING
 from cluster.errors import Unavailable

@@ -2,13 +2,13 @@
 
 import click
 
-from api.admin.disks.listing import list_disks
-from api.admin.schema import DiskList, ListedDisk
-from api.admin.session import operate
 from api.cli.options import NamedCluster, config_of, uses_operator_port
 from api.cli.output import describe_space, print_json, table
 from api.client.http import Client, decode
 from api.client.ports import find_remote_operator
+from api.host.session import operate
+from api.operator.admin.disks.listing import list_disks
+from api.operator.admin.schema import DiskList, ListedDisk
 from cluster.text import human_bytes, human_seconds, plural
 
 

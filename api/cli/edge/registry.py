@@ -8,7 +8,7 @@ from api.cli.options import TEXT, NamedCluster, uses_operator_port
 from api.cli.output import print_json, say, table
 from api.client.http import decode
 from api.client.progress import shown
-from api.origin.schema import EdgeAdded, EdgeFacts, EdgeList, NewEdge
+from api.protocols.origin.schema import EdgeAdded, EdgeFacts, EdgeList, NewEdge
 from cluster.text import human_bytes, human_seconds
 
 _COLUMNS = ("NAME", "STATE", "ADDRESS", "HIT RATE", "SERVED", "FETCHED", "CACHE", "LAST SEEN")

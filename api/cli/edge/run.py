@@ -10,7 +10,7 @@ from urllib.parse import urlsplit
 import click
 
 from api.cli.options import Size
-from api.origin.token import Token, parse_token
+from api.protocols.origin.token import Token, parse_token
 from cluster.errors import Refused
 from cluster.limits import MIB
 from cluster.linux import require_linux
@@ -64,8 +64,8 @@ def run(
     require_linux()
     from api.edge.cache.store import Store
     from api.edge.server.process import Settings, origin_context
-    from api.server.certificates import Certificate
-    from api.server.sockets import bind
+    from api.runtime.server.certificates import Certificate
+    from api.runtime.server.sockets import bind
     from cluster.local.owner import act_as_owner
     from cluster.local.sudo import give_up_root
 
@@ -92,7 +92,7 @@ def run(
 
 
 def _token(directory: Path, file: str | None, origins: tuple[str, ...]) -> Token:
-    from api.origin.addresses import check_origin
+    from api.protocols.origin.addresses import check_origin
 
     text = "" if file else os.environ.get(VARIABLE, "")
     path = Path(file or directory / "token")
@@ -130,7 +130,7 @@ def _run(settings: "Settings") -> None:
     import trio
 
     from api.edge.server.process import run_edge
-    from api.server.lifetime import await_signal, tune_process
+    from api.runtime.server.lifetime import await_signal, tune_process
     from cluster.installed import execute_again, guard_imports
     from cluster.limits import Timings
     from cluster.log import configure, get_logger

@@ -23,8 +23,8 @@ from api.cli.output import print_json, say
 from api.client.http import Client, decode
 from api.client.progress import shown
 from api.client.value_warnings import prefix_warning, suffix_warning
-from api.events.notifications.rules import is_supported
-from api.events.notifications.schema import EVENT_WORDS, RuleEntry, RuleList, TargetEntry, default_rule_id
+from api.core.events.notifications.rules import is_supported
+from api.core.events.notifications.schema import EVENT_WORDS, RuleEntry, RuleList, TargetEntry, default_rule_id
 from cluster.errors import Refused, TrilithError
 
 _LOGIN = re.compile(r"(?<=://)[^/?#]*@")

@@ -16,9 +16,16 @@ from api.cli.output import print_json, say
 from api.cli.times import EXAMPLES, read_time
 from api.client.http import Client, decode
 from api.client.progress import shown
-from api.events.notifications.schema import WITHOUT_VERSIONING, Delivery, MovedList, TargetEntry, TargetList, Tested
-from api.http.timestamps import iso_time
-from api.operations.replication.states import LinkState
+from api.core.events.notifications.schema import (
+    WITHOUT_VERSIONING,
+    Delivery,
+    MovedList,
+    TargetEntry,
+    TargetList,
+    Tested,
+)
+from api.core.operations.replication.states import LinkState
+from api.runtime.http.timestamps import iso_time
 from cluster.errors import Refused, TrilithError
 from cluster.exit_codes import CommandExit
 from cluster.text import human_bytes, human_seconds, plural

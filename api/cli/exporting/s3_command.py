@@ -16,10 +16,10 @@ from api.cli.output import confirm, print_json, say
 from api.client.endpoint import find
 from api.client.http import status_of
 from api.client.progress import shown
-from api.exporting.identities import read_identities
-from api.exporting.run import Export, Options, Plan
-from api.importing import run as importing
-from api.s3.auth.signer import DEFAULT_REGION
+from api.migration.exporting.identities import read_identities
+from api.migration.exporting.run import Export, Options, Plan
+from api.migration.importing import run as importing
+from api.protocols.s3.auth.signer import DEFAULT_REGION
 from cluster.errors import TrilithError
 from cluster.exit_codes import CommandExit
 from cluster.text import counted, human_bytes, plural

@@ -129,7 +129,7 @@ def autojoin(directory: str | None, hosts: str, secret_file: Path, settings: Pat
     read_hosts(hosts)  # refuse a bad list and a bad secret before anything starts
     read_secret(secret_file)
     if options["apply_file"]:
-        from api.declarations.file.reading import read_declaration  # slow to import
+        from api.operator.declarations.file.reading import read_declaration  # slow to import
 
         read_declaration(options["apply_file"])
     spec = host_spec(directory_of(directory), options | {name: options[name] or None for name in _LISTENS})

@@ -4,14 +4,14 @@ from functools import partial
 
 import click
 
-from api.admin.hosts.removal_plan import RemovalPlan
-from api.admin.local.voters import plan_removal_of_host, remove_host
-from api.admin.session import operate
 from api.cli.options import config_of, dir_option, json_option, plan_option, yes_option
 from api.cli.output import confirm, print_json, say
 from api.cli.printer import Printer
+from api.host.admin.voters import plan_removal_of_host, remove_host
 from api.host.first_start import stale_url_advice
-from api.host_sync.registration import rotation_advice
+from api.host.session import operate
+from api.operator.admin.hosts.removal_plan import RemovalPlan
+from api.steward.host_sync.registration import rotation_advice
 from cluster.local.hints import status
 from cluster.local.hosts import own_host
 

@@ -11,11 +11,11 @@ from api.cli.output import print_json
 from api.client.endpoint import find
 from api.client.ports import find_operator
 from api.client.progress import shown
-from api.minio.config.variables import Variables
-from api.minio.users.creation import Creation
-from api.minio.users.export import Export, read_export
-from api.minio.users.in_force import stated_ldap
-from api.minio.users.plan import UserPlan
+from api.migration.minio.users.creation import Creation
+from api.migration.minio.users.export import Export, read_export
+from api.migration.minio.users.in_force import stated_ldap
+from api.migration.minio.users.plan import UserPlan
+from api.operator.minio.config.variables import Variables
 from cluster.exit_codes import CommandExit
 
 

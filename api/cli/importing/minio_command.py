@@ -16,17 +16,17 @@ from api.cli.output import say
 from api.client.endpoint import Access, existing_directory, find
 from api.client.ports import find_operator
 from api.client.progress import shown
-from api.importing.report import Report
-from api.importing.run import Options, Plan, plan_import
-from api.minio.drives.client import source_of
-from api.minio.drives.listed import Listings
-from api.minio.drives.survey import Survey, survey
-from api.minio.drives.users import plan_users
-from api.minio.drives.volume import DEFAULT_ROOT, Volume
-from api.minio.drives.whole import import_surveyed
-from api.minio.server.ranges import expand_ranges
-from api.minio.takeover.findings import examine
-from api.minio.takeover.plan import TakeoverPlan, refuse_partial_volume, section, wants_move
+from api.migration.importing.report import Report
+from api.migration.importing.run import Options, Plan, plan_import
+from api.migration.minio.drives.client import source_of
+from api.migration.minio.drives.listed import Listings
+from api.migration.minio.drives.survey import Survey, survey
+from api.migration.minio.drives.users import plan_users
+from api.migration.minio.drives.volume import DEFAULT_ROOT, Volume
+from api.migration.minio.drives.volume_import import import_surveyed
+from api.migration.minio.server.ranges import expand_ranges
+from api.migration.minio.takeover.findings import examine
+from api.migration.minio.takeover.plan import TakeoverPlan, refuse_partial_volume, section, wants_move
 from cluster.errors import Corrupt, Refused, Unavailable
 from cluster.exit_codes import CommandExit
 from cluster.local.takeover import JOURNAL_FILE, has_cluster

@@ -10,9 +10,9 @@ import click
 from api.cli.output import print_json, say
 from api.client.endpoint import Access
 from api.client.progress import shown
-from api.importing.report import Names, Report
-from api.importing.run import BucketPlan, Options, Plan, plan_import, run_import
-from api.importing.source import SourceStore
+from api.migration.importing.report import Names, Report
+from api.migration.importing.run import BucketPlan, Options, Plan, plan_import, run_import
+from api.migration.importing.source import SourceStore
 from cluster.exit_codes import CommandExit
 from cluster.text import counted, human_bytes
 

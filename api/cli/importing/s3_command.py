@@ -9,11 +9,11 @@ from api.cli.importing.printing import end_with, import_and_print, printed_progr
 from api.cli.options import BUCKET, plan_option, reaches_cluster
 from api.cli.output import say
 from api.client.endpoint import Access, find, require_endpoint
-from api.importing.follow import follow_source
-from api.importing.report import Report
-from api.importing.run import JOBS_DEFAULT, JOBS_MAX, Options, opened_import
-from api.importing.source import BucketEndpoint, SourceClient, SourceStore
-from api.s3.auth.signer import DEFAULT_REGION
+from api.migration.importing.follow import follow_source
+from api.migration.importing.report import Report
+from api.migration.importing.run import JOBS_DEFAULT, JOBS_MAX, Options, opened_import
+from api.migration.importing.source import BucketEndpoint, SourceClient, SourceStore
+from api.protocols.s3.auth.signer import DEFAULT_REGION
 from cluster.errors import Refused
 from cluster.typed_files import read_text
 

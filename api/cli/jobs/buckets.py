@@ -28,7 +28,7 @@ from api.cli.output import confirm, print_json, say
 from api.cli.shell.names import complete_bucket
 from api.client.http import Client
 from api.client.progress import shown
-from api.native.jobs_schema import CloneOrder, PlannedStep, RestoreOrder
+from api.protocols.rest.jobs_schema import CloneOrder, PlannedStep, RestoreOrder
 from cluster.text import plural
 from metaraft.protocol.jobs import Counts
 

@@ -12,7 +12,7 @@ from api.cli.output import meter, print_json, say
 from api.client.http import Client, decode
 from api.client.paths import bucket_path
 from api.client.progress import shown
-from api.native.jobs_schema import JobEntry, JobOrder, PlannedStep, PlanPage, RenameOrder
+from api.protocols.rest.jobs_schema import JobEntry, JobOrder, PlannedStep, PlanPage, RenameOrder
 from cluster.errors import OutcomeUnknown, Unavailable
 from cluster.exit_codes import CommandExit
 from cluster.text import human_bytes, plural

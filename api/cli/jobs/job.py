@@ -13,7 +13,7 @@ from api.client import listings
 from api.client.http import Client, decode
 from api.client.paths import bucket_path
 from api.client.progress import shown
-from api.native.jobs_schema import JobEntry, JobList
+from api.protocols.rest.jobs_schema import JobEntry, JobList
 from cluster.errors import suppress_refused
 
 _bucket_argument = click.argument("bucket", type=BUCKET, shell_complete=complete_bucket)

@@ -13,7 +13,7 @@ from api.client import names, objects
 from api.client.http import Client
 from api.client.progress import shown
 from api.client.value_warnings import target_warning
-from api.native.jobs_schema import RenameOrder
+from api.protocols.rest.jobs_schema import RenameOrder
 from cluster.errors import Refused, suppress_refused
 
 

@@ -10,9 +10,9 @@ import click
 from api.cli.grammar import Renamed
 from api.cli.options import with_options
 from api.client.endpoint import require_endpoint
+from api.client.terminal import say
 from api.host.first_start import ROOT_VARIABLES, means_address
 from api.host.spec import APPLY_VARIABLE, HostSpec
-from api.terminal import say
 from cluster.limits import HOST_APIS_MAX, HOST_DISKS_MAX
 from cluster.local.create import Shape
 from cluster.local.public import PublicAccess

@@ -2,10 +2,10 @@
 
 import click
 
-from api.admin.local.processes import require_own_node, start_process, stop_process
 from api.cli.options import config_of, dir_option
 from api.cli.output import say
 from api.cli.printer import Printer
+from api.host.admin.processes import require_own_node, start_process, stop_process
 from api.host.sharing import certify_node
 from cluster import identity
 from cluster.config import CHUNK_DAEMON, role_of

@@ -26,13 +26,13 @@ from api.cli.options import directory_argument, yes_option
 from api.cli.output import confirm
 from api.client import known_clusters
 from api.client.endpoint import directory_of
+from api.client.terminal import say
 from api.host import foreground, readiness
 from api.host.background import change_address, refuse_if_running, start_detached, stop_cluster, warning_before_stop
 from api.host.first_start import advice_for_clients, create_cluster
 from api.host.owner import start_as_owner
 from api.host.run import apply_at_start, run
 from api.host.spec import HostSpec
-from api.terminal import say
 from cluster.config import FILE_NAME, load
 from cluster.errors import Refused
 from cluster.exit_codes import CommandExit

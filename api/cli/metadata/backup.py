@@ -8,13 +8,13 @@ from pathlib import Path
 
 import click
 
-from api.admin.local.saving import save_snapshot
-from api.backup.opening import is_destination, is_remote, root_folder
-from api.backup.verified import KEYS_SHOWN_MAX, Verified, needed_cluster_keys, verify_backup
 from api.cli.metadata import full_backup
 from api.cli.options import Duration, config_of, dir_option, json_option
 from api.cli.output import meter, print_json, say
 from api.client.progress import shown
+from api.host.admin.saving import save_snapshot
+from api.host.backup.opening import is_destination, is_remote, root_folder
+from api.host.backup.verified import KEYS_SHOWN_MAX, Verified, needed_cluster_keys, verify_backup
 from cluster.errors import TrilithError
 from cluster.exit_codes import CommandExit
 from cluster.linux import require_linux

@@ -3,10 +3,10 @@
 import click
 import trio
 
-from api.admin.session import operate_members
 from api.cli.options import config_of, dir_option, json_option, yes_option
 from api.cli.output import confirm, print_json, say
-from api.http.timestamps import iso_second
+from api.host.session import operate_members
+from api.runtime.http.timestamps import iso_second
 from cluster.errors import Refused
 from metaraft.members.operator import CHANGE_S, Operator
 from metaraft.protocol.clock import Clock

@@ -5,11 +5,6 @@ from pathlib import Path
 
 import click
 
-from api.admin.schema import Extracted, SavedObject
-from api.backup.locks import Lock
-from api.backup.objects import SavedRun, open_run
-from api.backup.to_bucket import get_into
-from api.backup.to_folder import get_files
 from api.cli.metadata.backup import list_backups
 from api.cli.metadata.full_backup import key_option, open_backup, run_option
 from api.cli.options import BUCKET, TEXT, config_of, dir_option, json_option, version_option
@@ -17,8 +12,13 @@ from api.cli.output import print_json, say
 from api.client.encryption import read_customer_key
 from api.client.names import Name, parse, with_key
 from api.client.progress import shown
-from api.http.timestamps import iso_time
-from api.http.version_ids import id_of
+from api.host.backup.locks import Lock
+from api.host.backup.objects import SavedRun, open_run
+from api.host.backup.to_bucket import get_into
+from api.host.backup.to_folder import get_files
+from api.operator.admin.schema import Extracted, SavedObject
+from api.runtime.http.timestamps import iso_time
+from api.runtime.http.version_ids import id_of
 from cluster.errors import Refused
 from cluster.exit_codes import CommandExit
 from cluster.linux import require_linux

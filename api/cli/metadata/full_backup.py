@@ -9,20 +9,20 @@ from pathlib import Path
 
 import click
 
-from api.admin.session import administer
-from api.backup.add import add_run
-from api.backup.destination import Destination, Run
-from api.backup.locks import Lock
-from api.backup.mounts import is_beside_data
-from api.backup.opening import TARGET, canonical, is_remote, open_destination, root_folder, scratch_parent
-from api.backup.remove import Removal, remove_runs, surplus
-from api.backup.termination import interrupted_by_sigterm
-from api.backup.verified import Verified, fetch_verified, key_file_opens, name_loss, say_damage, when
-from api.backup.verify import report_absence, report_damage, verify_content
 from api.cli.metadata.schedules import check_schedule, set_schedule
 from api.cli.options import config_of, dir_option, json_option, yes_option
 from api.cli.output import confirm, meter, print_json, say, table
 from api.client.progress import shown
+from api.host.backup.add import add_run
+from api.host.backup.destination import Destination, Run
+from api.host.backup.locks import Lock
+from api.host.backup.mounts import is_beside_data
+from api.host.backup.opening import TARGET, canonical, is_remote, open_destination, root_folder, scratch_parent
+from api.host.backup.remove import Removal, remove_runs, surplus
+from api.host.backup.termination import interrupted_by_sigterm
+from api.host.backup.verified import Verified, fetch_verified, key_file_opens, name_loss, say_damage, when
+from api.host.backup.verify import report_absence, report_damage, verify_content
+from api.host.session import administer
 from cluster.config import Config
 from cluster.errors import Corrupt, Refused, TrilithError
 from cluster.exit_codes import CommandExit

@@ -6,9 +6,9 @@ from collections.abc import Sequence
 import click
 import trio
 
-from api.admin.session import operate_members
 from api.cli.options import config_of, dir_option, json_option
 from api.cli.output import print_json, say
+from api.host.session import operate_members
 from cluster.errors import OutcomeUnknown, Refused, Unavailable
 from metaraft.members.operator import CHANGE_S, Member, Operator
 from metaraft.protocol.client import MetaClient

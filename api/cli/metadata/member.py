@@ -2,14 +2,14 @@
 
 import click
 
-from api.admin.local.replace_member import move_leadership, prepare_member, replace_member
-from api.admin.local.voters import add_next_member, remove_member
-from api.admin.session import operate_members
 from api.cli.grammar import Renamed, Verbs
 from api.cli.options import config_of, dir_option, json_option, yes_option
 from api.cli.output import print_json
 from api.cli.printer import Printer
 from api.client.progress import shown
+from api.host.admin.replace_member import move_leadership, prepare_member, replace_member
+from api.host.admin.voters import add_next_member, remove_member
+from api.host.session import operate_members
 from cluster.config import FILE_NAME
 from metaraft.members.operator import Member, Operator
 

@@ -11,7 +11,6 @@ from typing import Any
 
 import click
 
-from api.admin.local.new_drives import complete_server, require_new_drives
 from api.cli.local.host_options import absolute_folders, member_folders
 from api.cli.local.up import start_and_report
 from api.cli.options import directory_argument, json_option, plan_option, yes_option
@@ -19,13 +18,14 @@ from api.cli.output import confirm, print_json, say, table
 from api.cli.printer import Printer
 from api.client.endpoint import directory_of
 from api.client.progress import shown
+from api.host.admin.new_drives import complete_server, require_new_drives
 from api.host.background import stop_cluster
+from api.host.recovery import steps
+from api.host.recovery.losses import LOSSES_FILE
+from api.host.recovery.recover import Findings, RecoveryOptions, Review, recovered
 from api.host.spec import HostSpec
-from api.http.timestamps import iso_time
 from api.operator.status.report import listed
-from api.recovery import steps
-from api.recovery.losses import LOSSES_FILE
-from api.recovery.recover import Findings, RecoveryOptions, Review, recovered
+from api.runtime.http.timestamps import iso_time
 from cluster.config import FILE_NAME, Identity, load
 from cluster.exit_codes import CommandExit
 from cluster.local.hints import other_cluster

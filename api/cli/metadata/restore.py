@@ -10,10 +10,6 @@ from typing import Any
 import click
 import msgspec
 
-from api.admin.check.text import SHOWN_MAX, name_of
-from api.admin.local.restore import FullRestore, RestoredContent, adopt_old_disk, restore_file
-from api.backup.opening import is_destination
-from api.backup.verified import Key, Verified, say_lost_keys
 from api.cli.local.host_options import (
     address_option,
     disk_option,
@@ -28,10 +24,14 @@ from api.cli.output import print_json, say
 from api.cli.printer import Printer
 from api.client.endpoint import directory_of
 from api.client.progress import shown
+from api.host.admin.restore import FullRestore, RestoredContent, adopt_old_disk, restore_file
+from api.host.backup.opening import is_destination
+from api.host.backup.verified import Key, Verified, say_lost_keys
 from api.host.owner import start_as_owner
 from api.host.spec import HostSpec
-from api.minio.server.folders import folders_for_restore
-from api.minio.server.ranges import expand_ranges
+from api.migration.minio.server.folders import folders_for_restore
+from api.migration.minio.server.ranges import expand_ranges
+from api.operator.admin.check.text import SHOWN_MAX, name_of
 from cluster.config import Config, Identity
 from cluster.exit_codes import CommandExit
 from cluster.local.create import require_utf8_path

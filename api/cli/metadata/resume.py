@@ -4,11 +4,11 @@ from functools import partial
 
 import click
 
-from api.admin.check.resume import ResumePlan, apply_resume, plan_resume
-from api.admin.session import administer
 from api.cli.options import config_of, dir_option, json_option, plan_option, yes_option
 from api.cli.output import confirm, print_json, say
 from api.client.progress import shown
+from api.host.session import administer
+from api.operator.admin.check.resume import ResumePlan, apply_resume, plan_resume
 from api.operator.status.report import listed
 
 

@@ -4,16 +4,16 @@ from pathlib import Path
 
 import click
 
-from api.admin.action import Admin
-from api.admin.backup_schedules import list_schedules
-from api.admin.schema import ListedSchedule, ScheduleList
-from api.admin.session import administer
-from api.backup.opening import TARGET, canonical, is_remote
 from api.cli.options import NamedCluster, config_of, dir_option, uses_operator_port
 from api.cli.output import print_json, say, table
 from api.client.http import Client, decode
 from api.client.ports import find_remote_operator
 from api.client.progress import shown
+from api.host.backup.opening import TARGET, canonical, is_remote
+from api.host.session import administer
+from api.operator.admin.action import Admin
+from api.operator.admin.backup_schedules import list_schedules
+from api.operator.admin.schema import ListedSchedule, ScheduleList
 from cluster.config import Config
 from cluster.errors import Refused
 from cluster.local.services import refuse_outside_sandbox

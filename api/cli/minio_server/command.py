@@ -1,4 +1,4 @@
-"""`trilith server`, which takes the command line of `minio server`. `api.minio.server` does the work."""
+"""`trilith server`, which takes the command line of `minio server`. `api.migration.minio.server` does the work."""
 
 import re
 from pathlib import Path
@@ -8,8 +8,8 @@ import click
 
 from api.cli.local.host_options import apis_option, apply_option, copies_option
 from api.cli.output import say
-from api.minio.server.arguments import Arguments
-from api.minio.server.run import run_server
+from api.migration.minio.run_server import run_server
+from api.migration.minio.server.arguments import Arguments
 from cluster.linux import require_linux
 
 _FLAGS = ("quiet", "json", "anonymous", "log-compress", "compat", "no-compat")

@@ -9,8 +9,8 @@ import sys
 import click
 
 from api.cli.minio_server.mc_aliases import Few, Remote, target_argument
-from api.minio.admin.client import AdminClient
-from api.minio.admin.encryption import decrypt, encrypt
+from api.operator.minio.admin.client import AdminClient
+from api.operator.minio.admin.encryption import decrypt, encrypt
 from cluster.errors import Refused, suppress_refused
 from cluster.text import decode_json
 from cluster.typed_files import read_bytes

@@ -13,8 +13,8 @@ import click
 from api.cli.commands import LISTED, Lazy
 from api.cli.grammar import load
 from api.client.endpoint import Access, checked_keys, require_endpoint
-from api.minio.config.variables import Variables
-from api.minio.server.settings import WELL_KNOWN_KEY, given_root_key
+from api.migration.minio.server.settings import WELL_KNOWN_KEY, given_root_key
+from api.operator.minio.config.variables import Variables
 from cluster.errors import Refused
 
 INSECURE = "mc --insecure"

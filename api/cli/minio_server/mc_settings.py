@@ -9,14 +9,14 @@ from urllib.parse import parse_qsl
 
 import click
 
-from api.access.policies.minio import listed
 from api.cli.grammar import variant
 from api.cli.minio_server.mc_admin import call_admin
 from api.cli.minio_server.mc_aliases import Few, Remote, run_command, target_argument
 from api.client.s3 import S3Client, path_of
 from api.client.s3_writes import put_document, tagging_document
-from api.minio.server.buckets import MODES, Statement, with_mode
-from api.s3.protocol import xml
+from api.core.access.policies.minio import listed
+from api.migration.minio.server.buckets import MODES, Statement, with_mode
+from api.protocols.s3.protocol import xml
 from cluster.errors import Refused, suppress_refused
 from cluster.limits import MIB
 from cluster.text import decode_json

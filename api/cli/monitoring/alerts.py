@@ -3,10 +3,10 @@
 import click
 import trio
 
-from api.alerts.ledger import News
-from api.alerts.webhook import post
 from api.cli.grammar import Verbs
 from api.cli.options import config_of, dir_option
+from api.operator.alerts.ledger import News
+from api.operator.alerts.webhook import post
 from cluster.errors import Refused
 from cluster.outside_proxy import set_proxy
 

@@ -14,7 +14,7 @@ from api.client.endpoint import existing_directory, find_remote
 from api.client.http import Client, decode
 from api.client.ports import find_operator
 from api.client.progress import shown
-from api.http.timestamps import iso_time
+from api.runtime.http.timestamps import iso_time
 from cluster.config import FILE_NAME, Config, load
 from cluster.errors import Unavailable
 from cluster.exit_codes import CommandExit

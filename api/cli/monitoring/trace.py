@@ -13,7 +13,7 @@ from api.cli.options import BUCKET, TEXT, NamedCluster, uses_operator_port
 from api.cli.output import say
 from api.client.http import Client, decode
 from api.client.progress import shown
-from api.trace.schema import TracedRequest, TracePage
+from api.operator.trace.schema import TracedRequest, TracePage
 from cluster.errors import Unavailable
 from cluster.exit_codes import CommandExit
 from cluster.text import human_bytes, plural, printable_json

@@ -10,7 +10,7 @@ from api.cli.output import say
 from api.client.http import Client, decode
 from api.client.paths import bucket_path
 from api.client.progress import shown
-from api.kms.names import KEEP_CLUSTER_KEY
+from api.core.kms.names import KEEP_CLUSTER_KEY
 from cluster.errors import Refused
 
 

@@ -25,8 +25,9 @@ from api.client.http import Client, Response, decode
 from api.client.paths import bucket_path
 from api.client.progress import shown
 from api.client.removal import removing
-from api.native.bucket_snapshots_schema import Past
-from api.native.schema import (
+from api.core.operations.names import check_bucket
+from api.protocols.rest.bucket_snapshots_schema import Past
+from api.protocols.rest.schema import (
     BucketCaching,
     BucketFeed,
     ObjectEntry,
@@ -36,7 +37,6 @@ from api.native.schema import (
     VersionEntry,
     VersionPage,
 )
-from api.operations.names import check_bucket
 from cluster.errors import Refused, TrilithError, suppress_refused
 from cluster.text import human_bytes, plural
 

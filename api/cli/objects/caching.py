@@ -8,7 +8,7 @@ from api.cli.options import TEXT
 from api.client.http import Client, decode
 from api.client.paths import bucket_path
 from api.client.progress import shown
-from api.native.schema import BucketCaching
+from api.protocols.rest.schema import BucketCaching
 
 
 def takes_caching[**P, R](function: Callable[P, R]) -> Callable[P, R]:

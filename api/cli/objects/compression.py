@@ -9,7 +9,7 @@ import msgspec
 from api.cli.output import say
 from api.client.http import Client, decode
 from api.client.paths import bucket_path
-from api.native.schema import BucketCompression
+from api.protocols.rest.schema import BucketCompression
 from cluster.text import human_bytes
 
 _LENGTHS_SHOW = (

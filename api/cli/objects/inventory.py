@@ -11,8 +11,7 @@ from api.client import names
 from api.client.http import Client
 from api.client.inventory import find_inventory, inventories, inventory_path, make_report
 from api.client.progress import shown
-from api.native.inventory_schema import InventoryEntry
-from api.operations.inventory.configuration import (
+from api.core.operations.inventory.configuration import (
     BUCKET_ARN,
     FIELDS,
     BucketDestination,
@@ -21,6 +20,7 @@ from api.operations.inventory.configuration import (
     InventoryFilter,
     InventorySchedule,
 )
+from api.protocols.rest.inventory_schema import InventoryEntry
 from cluster.text import plural
 
 _DEFAULT_FIELDS = ("Size", "LastModifiedDate", "ETag", "StorageClass")

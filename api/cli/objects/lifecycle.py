@@ -28,9 +28,7 @@ from api.cli.shell.names import complete_bucket, complete_file
 from api.client.http import Client, Response
 from api.client.paths import bucket_path
 from api.client.progress import shown
-from api.http.timestamps import parse_iso_ms
-from api.native.lifecycle import BucketLifecycle, Planned, PlanPage
-from api.operations.lifecycle.configuration import (
+from api.core.operations.lifecycle.configuration import (
     AbortUploads,
     And,
     Configuration,
@@ -42,9 +40,11 @@ from api.operations.lifecycle.configuration import (
     Tag,
     Transition,
 )
-from api.operations.lifecycle.json_form import parse_json
-from api.s3.formats.lifecycle import ROOT, parse_configuration
-from api.s3.protocol import xml
+from api.core.operations.lifecycle.json_form import parse_json
+from api.protocols.rest.lifecycle import BucketLifecycle, Planned, PlanPage
+from api.protocols.s3.formats.lifecycle import ROOT, parse_configuration
+from api.protocols.s3.protocol import xml
+from api.runtime.http.timestamps import parse_iso_ms
 from cluster.errors import Refused, suppress_refused
 from cluster.text import human_bytes, in_utf_8
 from metaraft.protocol.commands.lifecycle import COLDNESS, NEWER_VERSIONS_MAX, Action

@@ -24,7 +24,7 @@ from api.client import listings, names, objects
 from api.client.http import Client, decode
 from api.client.paths import bucket_path, version_query
 from api.client.progress import shown
-from api.http.timestamps import iso_time
+from api.runtime.http.timestamps import iso_time
 from cluster.errors import Refused
 from cluster.text import plural
 from metaraft.protocol.locks import DAYS_MAX, YEARS_MAX, DefaultRetention, Mode

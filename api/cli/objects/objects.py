@@ -30,7 +30,7 @@ from api.client.progress import shown
 from api.client.removal import removing
 from api.client.spellings import Spellings
 from api.client.value_warnings import target_warning
-from api.native.schema import ObjectEntry
+from api.protocols.rest.schema import ObjectEntry
 from cluster.errors import Refused
 from cluster.limits import KEY_BYTES_MAX
 from cluster.text import human_bytes, plural

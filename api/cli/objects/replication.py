@@ -17,16 +17,7 @@ from api.cli.shell.names import complete_bucket
 from api.client.http import Client, decode, status_of
 from api.client.paths import bucket_path
 from api.client.progress import shown
-from api.native.replication import (
-    WARNING,
-    BucketReplication,
-    Failure,
-    Failures,
-    ReplicaDifference,
-    ReplicaDifferences,
-    VerifyRequest,
-)
-from api.operations.replication.configuration import (
+from api.core.operations.replication.configuration import (
     ARN_PREFIX,
     Configuration,
     Destination,
@@ -35,7 +26,16 @@ from api.operations.replication.configuration import (
     default_id,
     switch,
 )
-from api.operations.replication.states import LinkState, VerificationState
+from api.core.operations.replication.states import LinkState, VerificationState
+from api.protocols.rest.replication import (
+    WARNING,
+    BucketReplication,
+    Failure,
+    Failures,
+    ReplicaDifference,
+    ReplicaDifferences,
+    VerifyRequest,
+)
 from cluster.errors import Refused, suppress_refused
 from cluster.text import human_bytes, plural
 

@@ -11,7 +11,7 @@ from api.cli.output import print_json, say
 from api.client.http import Client, decode
 from api.client.paths import bucket_path
 from api.client.progress import shown
-from api.native.schema import RewritePlan, Rewriting
+from api.protocols.rest.schema import RewritePlan, Rewriting
 from cluster.text import human_bytes, plural
 
 PLAIN_REMAINS = """\

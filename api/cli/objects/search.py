@@ -15,7 +15,7 @@ from api.client import listings, names, objects
 from api.client.http import Client
 from api.client.progress import shown
 from api.client.search import search
-from api.native.schema import ObjectEntry
+from api.protocols.rest.schema import ObjectEntry
 from cluster.exit_codes import CommandExit
 from cluster.text import human_bytes, plural
 from metaraft.protocol.search import ANY, Filter

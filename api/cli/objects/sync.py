@@ -39,7 +39,7 @@ from api.client.progress import Meter, shown
 from api.client.removal import removing
 from api.client.spellings import folded
 from api.client.value_warnings import target_warning
-from api.native.schema import ObjectEntry
+from api.protocols.rest.schema import ObjectEntry
 from cluster.errors import Refused
 from cluster.text import human_bytes
 

@@ -14,8 +14,8 @@ from api.client import names
 from api.client.http import Client, decode
 from api.client.paths import bucket_path
 from api.client.progress import shown
-from api.http.timestamps import iso_time
-from api.native.schema import BucketFeed, ChangeEntry, ChangePage
+from api.protocols.rest.schema import BucketFeed, ChangeEntry, ChangePage
+from api.runtime.http.timestamps import iso_time
 from cluster.errors import Refused, Unavailable, refused_as
 from cluster.text import printable_json
 

@@ -16,8 +16,8 @@ from api.client.http import Client, decode
 from api.client.names import Name
 from api.client.paths import bucket_path
 from api.client.progress import shown
-from api.native.websites import WebsiteReport
-from api.operations.settings.website import Website, checked
+from api.core.operations.settings.website import Website, checked
+from api.protocols.rest.websites import WebsiteReport
 from cluster.errors import Refused, suppress_refused
 
 _INDEX, _ERROR = "index.html", "404.html"

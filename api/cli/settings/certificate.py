@@ -12,7 +12,7 @@ from api.cli.output import print_json, say
 from api.host.first_start import advice_for_clients, https_settings, is_private_server, plain_port_warning
 from api.host.restarts import Restarts
 from api.host.sharing import Sharing
-from api.host_sync.items import CERTIFICATE_USE, SETTING, read_item
+from api.steward.host_sync.items import CERTIFICATE_USE, SETTING, read_item
 from cluster.config import Config
 from cluster.errors import Refused
 from cluster.host_files import CERTIFICATE

@@ -16,7 +16,7 @@ from api.client.value_warnings import has_placeholder, size_warning
 from api.host.owner import prepare_folder
 from api.host.restarts import Restarts
 from api.host.sharing import Sharing
-from api.host_sync.items import SETTING
+from api.steward.host_sync.items import SETTING
 from cluster.config import Config, toml_value
 from cluster.errors import Refused
 from cluster.limits import RENAMED

@@ -17,17 +17,17 @@ from pathlib import Path
 import click
 import msgspec
 
-from api.admin.session import operate
-from api.backup.opening import open_destination
 from api.cli.grammar import Verbs
 from api.cli.options import config_of, dir_option, json_option
 from api.cli.output import print_json, say
 from api.client.progress import shown
-from api.data.space import disks_in_use
-from api.events.registry import reseal_targets
+from api.core.data.space import disks_in_use
+from api.core.events.registry import reseal_targets
+from api.core.kms.registry import reseal_named_keys
+from api.host.backup.opening import open_destination
+from api.host.session import operate
 from api.host.sharing import Sharing
-from api.iam.sts.credentials import USER_SESSION_S_MAX
-from api.kms.registry import reseal_named_keys
+from api.protocols.iam.sts.credentials import USER_SESSION_S_MAX
 from cluster.config import Config
 from cluster.errors import Corrupt, Refused, TrilithError
 from cluster.host_files import CLUSTER_KEY

@@ -7,7 +7,6 @@ from urllib.parse import unquote
 import click
 import msgspec
 
-from api.access.rights import DISABLED_GROUP, DISABLING_POLICY, POLICY_NAME, Grant, policy_of, rights_in, rights_of
 from api.cli.grammar import Verbs
 from api.cli.options import TEXT, NamedCluster, uses_object_port
 from api.cli.output import print_json
@@ -15,6 +14,15 @@ from api.cli.users.iam import Iam
 from api.cli.users.keys import PairsRights, rights_body, takes_rights
 from api.client.paths import bucket_path
 from api.client.progress import shown
+from api.core.access.permissions import (
+    DISABLED_GROUP,
+    DISABLING_POLICY,
+    POLICY_NAME,
+    Grant,
+    policy_of,
+    rights_in,
+    rights_of,
+)
 
 _name = click.argument("name", type=TEXT)
 

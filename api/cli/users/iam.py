@@ -10,7 +10,7 @@ from api.client.http import Client
 from api.client.ports import find_operator
 from api.client.progress import shown
 from api.client.s3 import S3Client, call_iam, reason_of
-from api.s3.protocol import xml
+from api.protocols.s3.protocol import xml
 from cluster.errors import Refused
 
 

@@ -19,7 +19,7 @@ from api.cli.options import (
 from api.cli.output import confirm, meter, print_json, say
 from api.client.http import Client, decode
 from api.client.progress import shown
-from api.kms.schema import NamedKeyEntry, NamedKeyList
+from api.core.kms.schema import NamedKeyEntry, NamedKeyList
 from cluster.errors import Refused
 from cluster.text import plural
 from cluster.typed_files import read_required, read_secret, read_text

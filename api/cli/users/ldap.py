@@ -2,13 +2,13 @@
 
 import click
 
-from api.access.external import stand_in_name
 from api.cli.grammar import Verbs
 from api.cli.options import TEXT, config_of, dir_option, json_option
 from api.cli.output import print_json, say
 from api.cli.users.iam import Iam
 from api.client.progress import shown
-from api.iam.ldap.directory import Directory, Person
+from api.core.access.external import stand_in_name
+from api.protocols.iam.ldap.directory import Directory, Person
 from cluster.errors import Refused, TrilithError, suppress_refused
 from cluster.outside_proxy import set_proxy
 

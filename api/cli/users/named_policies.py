@@ -9,8 +9,8 @@ from api.cli.output import print_json
 from api.cli.shell.names import complete_file
 from api.cli.users.iam import Iam
 from api.client.progress import shown
-from api.iam.entities.aws_policies import replaces_built_in
-from api.s3.protocol import xml
+from api.protocols.iam.entities.aws_policies import replaces_built_in
+from api.protocols.s3.protocol import xml
 from cluster.errors import Refused
 from cluster.text import decode_text, plural
 from metaraft.protocol.iam.model import POLICY_VERSIONS_MAX

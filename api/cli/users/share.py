@@ -17,7 +17,7 @@ from api.client import names, objects
 from api.client.endpoint import Access, find, require_endpoint
 from api.client.http import Client
 from api.client.presigned import presigned_link
-from api.s3.auth.signing_key import EXPIRES_S_MAX
+from api.protocols.s3.auth.signing_key import EXPIRES_S_MAX
 from cluster.config import FILE_NAME, load
 
 _CONTAINER_MARKS = ("/.dockerenv", "/run/.containerenv", "/run/secrets/kubernetes.io")

@@ -6,7 +6,6 @@ from urllib.parse import quote
 
 import click
 
-from api.access.external import is_stand_in
 from api.cli.grammar import Renamed, Verbs
 from api.cli.options import TEXT, NamedCluster, uses_operator_port
 from api.cli.output import print_json, say
@@ -25,7 +24,8 @@ from api.cli.users.keys import (
 )
 from api.client.http import decode
 from api.client.progress import shown
-from api.native.schema import QuotaList, RateLimits
+from api.core.access.external import is_stand_in
+from api.protocols.rest.schema import QuotaList, RateLimits
 
 
 @click.group(cls=Verbs, unlisted={"key": key})

@@ -12,8 +12,8 @@ from api.edge.cache.files import block_set
 from api.edge.cache.fills import Counters, Fills
 from api.edge.cache.store import Store
 from api.edge.upstream.hosts import Upstream
-from api.http.ranges import Span
-from api.origin.protocol import References
+from api.protocols.origin.protocol import References
+from api.runtime.http.ranges import Span
 from chunkd.protocol.chunk_format import block_count
 from chunkd.protocol.fingerprints import Fingerprints
 from cluster.limits import BLOCK_BYTES, Limits

@@ -17,13 +17,13 @@ from typing import NamedTuple
 
 import trio
 
-from api.data.frames import FrameReader
+from api.core.data.frames import FrameReader
 from api.edge.cache.files import Read, block_set, read_blocks, read_nowait, run_length
 from api.edge.cache.fills import SLICE_BLOCKS, Counters, Fills, slice_end
 from api.edge.cache.store import Chunk, Store
 from api.edge.upstream.hosts import Upstream
-from api.http.ranges import Span
-from api.origin.protocol import GetReferences, References, decode, encode
+from api.protocols.origin.protocol import GetReferences, References, decode, encode
+from api.runtime.http.ranges import Span
 from chunkd.protocol.chunk_format import block_count
 from chunkd.protocol.fingerprints import Fingerprints
 from cluster.errors import Refused, Unavailable, suppress_unavailable
@@ -108,7 +108,7 @@ class Download:
             self._sources.store.release(self._held.popitem()[1][0])
 
     def take_back(self, unsent: int) -> int:
-        """Pause: see `api.http.messages.Returnable`."""
+        """Pause: see `api.runtime.http.messages.Returnable`."""
         if self._piece is not None:
             self._piece.release()
         self._at = self._resumed_at = self._at - unsent

@@ -14,7 +14,7 @@ import trio
 from api.edge.cache.files import block_set, run_length, write_blocks
 from api.edge.cache.store import Chunk, Store
 from api.edge.upstream.hosts import Upstream
-from api.origin.protocol import GetBlocks, encode
+from api.protocols.origin.protocol import GetBlocks, encode
 from chunkd.protocol.chunk_format import HASH_BYTES, block_count, first_wrong, invalid
 from chunkd.protocol.fingerprints import Fingerprints, fingerprints_of
 from cluster.containment import contain

@@ -16,10 +16,10 @@ from urllib.parse import quote
 from api.edge.cache.cache import Cache
 from api.edge.upstream.connection import Broken, Reply
 from api.edge.upstream.hosts import Upstream, unreachable
-from api.http.messages import Headers, Request, Response
-from api.http.ranges import Span
-from api.http.records import record
-from api.origin.protocol import BODY, MESSAGE_BYTES_MAX, PREFIX, References, decode
+from api.protocols.origin.protocol import BODY, MESSAGE_BYTES_MAX, PREFIX, References, decode
+from api.runtime.http.messages import Headers, Request, Response
+from api.runtime.http.ranges import Span
+from api.runtime.http.records import record
 
 _NOT_PASSED = frozenset({"connection", "content-length", "date", "keep-alive", "transfer-encoding", "x-request-id"})
 """Headers of the origin that the edge's server writes itself."""

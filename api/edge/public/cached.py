@@ -10,8 +10,8 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 
 from api.edge.cache.forwarder import Answer
-from api.http.cache_control import Lifetime
-from api.http.records import record
+from api.runtime.http.cache_control import Lifetime
+from api.runtime.http.records import record
 
 _ENTRY_BYTES, _HEADER_BYTES, _REFERENCE_BYTES, _FRAMES_BYTES = 1500, 200, 300, 200
 """Roughly the memory of an entry, a header, a reference and its frames, without their texts."""

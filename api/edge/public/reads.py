@@ -1,6 +1,6 @@
 """Answers public reads from cached responses, as a shared cache of RFC 9111 with stale-if-error of RFC 5861.
 
-The origin marks the responses that may be cached (`api.access.sharing`). A cached response is used only if all its
+The origin marks the responses that may be cached (`api.core.access.sharing`). A cached response is used only if all its
 bytes are cached. While the edge does not hear of evictions, a cached response can only stand in for an error.
 
 The `Follower` follows the origin's evictions with one long poll, and knows whether the cached responses are current.
@@ -18,12 +18,12 @@ from api.edge.cache.forwarder import Answer, Forwarder
 from api.edge.public.cached import CachedResponse, CachedResponses, memory_of
 from api.edge.public.warming import WARM_BYTES_MAX, WARM_HEADER
 from api.edge.upstream.hosts import Upstream
-from api.http.cache_control import forbids_storing, parse_directives, parse_seconds, shared_lifetime
-from api.http.conditions import CONDITION_HEADERS, decide_read, parse_conditions, parse_date_ms, range_applies
-from api.http.messages import Request, Response
-from api.http.ranges import content_range, parse_range
-from api.origin.calls import EVICTIONS, Evictions
-from api.origin.protocol import DOWNLOAD_S, TAGS, decode, encode
+from api.protocols.origin.calls import EVICTIONS, Evictions
+from api.protocols.origin.protocol import DOWNLOAD_S, TAGS, decode, encode
+from api.runtime.http.cache_control import forbids_storing, parse_directives, parse_seconds, shared_lifetime
+from api.runtime.http.conditions import CONDITION_HEADERS, decide_read, parse_conditions, parse_date_ms, range_applies
+from api.runtime.http.messages import Request, Response
+from api.runtime.http.ranges import content_range, parse_range
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.limits import MIB
 from cluster.memory import memory_budget

@@ -16,13 +16,13 @@ from api.edge.cache.cache import Cache
 from api.edge.cache.forwarder import Forwarder
 from api.edge.public.reads import PublicReads
 from api.edge.upstream.hosts import Host, Upstream
-from api.http.counters import RequestCounters, Row
 from api.operator.metrics.families import gauges, of_requests
 from api.operator.metrics.process import Requests
-from api.origin.calls import REPORT
-from api.origin.protocol import decode, encode
-from api.origin.registry import IDLE_REPORT_S, REPORT_S
-from api.server.connection_limits import Connections
+from api.protocols.origin.calls import REPORT
+from api.protocols.origin.protocol import decode, encode
+from api.protocols.origin.registry import IDLE_REPORT_S, REPORT_S
+from api.runtime.http.counters import RequestCounters, Row
+from api.runtime.server.connection_limits import Connections
 from cluster.errors import TrilithError
 from metaraft.protocol.commands.edges import EdgeReport
 

@@ -16,25 +16,25 @@ import trio
 from hypercorn.typing import HTTPScope
 from prometheus_client import CONTENT_TYPE_PLAIN_0_0_4
 
-from api.admission.places import Places
 from api.edge.cache.cache import Cache
 from api.edge.cache.forwarder import Forwarder
 from api.edge.cache.store import Store
 from api.edge.public.reads import PublicReads
 from api.edge.server.metrics import Metrics, send_reports
 from api.edge.upstream.hosts import WAIT_S, Upstream
-from api.http.counters import RequestCounters
-from api.http.messages import Handler, Request, Response
-from api.native import errors as native
 from api.operator.health import CHECKS, PATHS
-from api.origin.token import Token
-from api.s3.protocol import errors as s3
-from api.server.connection_limits import Connections
-from api.server.forwarded import TrustedProxies
-from api.server.port import ObjectPort
-from api.server.request_log import request_ids
-from api.server.server import serve
-from api.server.sockets import Listener, address_of
+from api.protocols.origin.token import Token
+from api.protocols.rest import errors as native
+from api.protocols.s3.protocol import errors as s3
+from api.runtime.admission.request_slots import Places
+from api.runtime.http.counters import RequestCounters
+from api.runtime.http.messages import Handler, Request, Response
+from api.runtime.server.connection_limits import Connections
+from api.runtime.server.forwarded import TrustedProxies
+from api.runtime.server.port import ObjectPort
+from api.runtime.server.request_log import request_ids
+from api.runtime.server.server import serve
+from api.runtime.server.sockets import Listener, address_of
 from cluster.errors import Refused, TrilithError
 from cluster.limits import Limits
 from cluster.local.systemd import notify

@@ -10,9 +10,9 @@ from contextlib import contextmanager, suppress
 
 import trio
 
-from api.http.messages import Headers, Request
-from api.server.connection_limits import READ_BYTES, Stream
-from api.server.http1 import LAST_CHUNK, Chunked, chunk_line
+from api.runtime.http.messages import Headers, Request
+from api.runtime.server.connection_limits import READ_BYTES, Stream
+from api.runtime.server.http1 import LAST_CHUNK, Chunked, chunk_line
 from cluster.errors import Refused, TrilithError
 from cluster.limits import KIB, Limits
 
@@ -31,7 +31,7 @@ class Reply:
     """A response of the origin. `body` is None while it is still on the connection: the reply must then be closed.
 
     `headers` are in order, and `fields` by name. With `has_open_head` further headers follow
-    (`api.s3.protocol.long_responses`).
+    (`api.protocols.s3.protocol.long_responses`).
     """
 
     def __init__(self, connection: "Connection", status: int, headers: Headers, *, has_open_head: bool) -> None:

@@ -18,8 +18,7 @@ from urllib.parse import unquote, urlsplit
 import trio
 
 from api.edge.upstream.connection import Broken, Connection, Reply
-from api.http.messages import Request
-from api.origin.protocol import (
+from api.protocols.origin.protocol import (
     BODY,
     CALL,
     CALL_PATH,
@@ -32,6 +31,7 @@ from api.origin.protocol import (
     PREFIX,
     decode,
 )
+from api.runtime.http.messages import Request
 from cluster.errors import Corrupt, OutcomeUnknown, TrilithError, Unavailable, WireError, from_wire
 from cluster.log import get_logger
 from cluster.ports import join_listen

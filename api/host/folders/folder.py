@@ -16,8 +16,8 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from api.host.folders.node_locations import Contents, Mount
 from api.host.folders.own_files import Copy, Files, config_in, put_file, read_copy, read_files, write_copy
-from api.host.folders.places import Contents, Mount
 from chunkd.store.layout import FolderFormat, read_format
 from cluster.config import FILE_NAME, PLAN_SUFFIX, Config
 from cluster.disk import is_named, sync_directory

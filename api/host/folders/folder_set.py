@@ -21,6 +21,7 @@ from msgspec.structs import replace
 
 from api.host.folders import forks
 from api.host.folders.folder import Folder
+from api.host.folders.node_locations import Contents, Placement, Server, is_new_drive, place
 from api.host.folders.own_files import (
     CLUSTER_KEY,
     KEYS,
@@ -34,7 +35,6 @@ from api.host.folders.own_files import (
     put_file,
     read_files,
 )
-from api.host.folders.places import Contents, Placement, Server, is_new_drive, place
 from api.host.folders.work import set_keys, set_link, work_folder
 from cluster.config import FILE_NAME, MISSING, Config, load
 from cluster.disk import is_read_only, write_file

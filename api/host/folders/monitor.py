@@ -20,10 +20,10 @@ from msgspec.structs import replace
 
 from api.client.endpoint import local
 from api.client.http import Client, decode
+from api.client.terminal import say
 from api.host.folders.folder import Folder
 from api.host.folders.folder_set import FolderSet
-from api.terminal import say
-from api.workers.tasks import ReplaceNode, Reshape, run_task
+from api.runtime.workers.tasks import ReplaceNode, Reshape, run_task
 from cluster.backoff import Backoff
 from cluster.config import ApiConfig, ChunkdConfig, Config, MemberConfig
 from cluster.errors import TrilithError, Unavailable

@@ -15,7 +15,7 @@ import msgspec
 from blake3 import blake3
 from msgspec.structs import replace
 
-from api.host.folders.places import NodePlace
+from api.host.folders.node_locations import NodePlace
 from cluster.config import FILE_NAME, Config, Identity, checked, parse_toml
 from cluster.disk import sync_directory, write_file
 from cluster.errors import UNDECODABLE, Refused

@@ -21,9 +21,8 @@ from pathlib import Path
 
 import trio
 
-from api.admin import action
-from api.admin.hosts.places import hosts_of_disks, read_members
-from api.data.nodes import Nodes
+from api.client.terminal import say, unwrap_interrupt
+from api.core.data.nodes import Nodes
 from api.host.joining.invite import follow, new_invitation, only_invitation
 from api.host.joining.newcomer import Arrival, printing_errors, run_step
 from api.host.joining.peers import RETRY_S, RETRY_S_MAX, Peers
@@ -32,9 +31,10 @@ from api.host.joining.settings import apply_settings
 from api.host.run import apply_at_start
 from api.host.spec import HostSpec
 from api.host.waiting_port import serve_waiting
-from api.host_sync.registration import read_registry, require_authority
-from api.server.sockets import bind
-from api.terminal import say, unwrap_interrupt
+from api.operator.admin import action
+from api.operator.admin.hosts.locations import hosts_of_disks, read_members
+from api.runtime.server.sockets import bind
+from api.steward.host_sync.registration import read_registry, require_authority
 from cluster import log
 from cluster.backoff import Backoff
 from cluster.config import FILE_NAME, Config, load

@@ -6,13 +6,13 @@ has chosen the number of copies, so it stays. A bucket that was given its number
 
 from copy import replace
 
-from api.admin.action import Admin
-from api.admin.session import administer
-from api.data.coding.bucket_schemes import buckets_by_scheme, is_chosen
+from api.client.terminal import say
+from api.core.data.coding.bucket_schemes import buckets_by_scheme, is_chosen
 from api.host.restarts import Restarts
+from api.host.session import administer
 from api.host.sharing import Sharing
-from api.host_sync.items import SETTING
-from api.terminal import say
+from api.operator.admin.action import Admin
+from api.steward.host_sync.items import SETTING
 from cluster.config import Config
 from cluster.errors import TrilithError, suppress_refused
 from cluster.local.first_layout import began_as_server

@@ -18,18 +18,9 @@ from pathlib import Path
 import msgspec
 import trio
 
-from api.admin.hosts.places import (
-    LostHost,
-    MemberPlace,
-    hosts_of_disks,
-    member_to_move,
-    promised_members,
-    read_members,
-    weakened_by,
-)
-from api.data.coding.bucket_schemes import schemes_in_use
-from api.data.nodes import Nodes
-from api.data.space import awaited_disks, disks_in_use
+from api.core.data.coding.bucket_schemes import schemes_in_use
+from api.core.data.nodes import Nodes
+from api.core.data.space import awaited_disks, disks_in_use
 from api.host.joining.protocol import (
     PORTS,
     ROLES,
@@ -43,9 +34,18 @@ from api.host.joining.protocol import (
     Request,
     Response,
 )
-from api.host_sync.items import read_item
-from api.host_sync.registration import own_gate, read_sync_state, register_keys, withdraw_host
-from api.host_sync.sharing import apply_shared, own_recipient, share
+from api.operator.admin.hosts.locations import (
+    LostHost,
+    MemberPlace,
+    hosts_of_disks,
+    member_to_move,
+    promised_members,
+    read_members,
+    weakened_by,
+)
+from api.steward.host_sync.items import read_item
+from api.steward.host_sync.registration import own_gate, read_sync_state, register_keys, withdraw_host
+from api.steward.host_sync.sharing import apply_shared, own_recipient, share
 from cluster.config import CHUNK_DAEMON, ApiConfig, Config, Identity, StewardConfig, address, dump
 from cluster.disk import write_file
 from cluster.errors import Refused

@@ -17,7 +17,16 @@ from pathlib import Path
 
 import trio
 
-from api.admin.hosts.places import (
+from api.client.terminal import say
+from api.core.data.nodes import Nodes
+from api.host.first_start import stale_url_advice
+from api.host.joining.exchange import InvitationServer, fingerprint, make_context
+from api.host.joining.invitation import Invitation
+from api.host.joining.opening import one_machine
+from api.host.joining.protocol import SECRET_BYTES, Token, encode_token
+from api.host.joining.shared_secret import read_secret, shared_token
+from api.host.session import operate
+from api.operator.admin.hosts.locations import (
     MemberPlace,
     describe_survival,
     find_lost,
@@ -26,16 +35,7 @@ from api.admin.hosts.places import (
     read_members,
     require_own_keys,
 )
-from api.admin.session import operate
-from api.data.nodes import Nodes
-from api.host.first_start import stale_url_advice
-from api.host.joining.exchange import InvitationServer, fingerprint, make_context
-from api.host.joining.invitation import Invitation
-from api.host.joining.opening import one_machine
-from api.host.joining.protocol import SECRET_BYTES, Token, encode_token
-from api.host.joining.shared_secret import read_secret, shared_token
-from api.host_sync.registration import read_registry, require_authority, rotation_advice
-from api.terminal import say
+from api.steward.host_sync.registration import read_registry, require_authority, rotation_advice
 from cluster.config import Config, MemberConfig, TcpAddress, address
 from cluster.disk import lock_file
 from cluster.errors import Refused, Unavailable

@@ -31,22 +31,29 @@ from pathlib import Path
 import msgspec
 import trio
 
-from api.admin.hosts.places import MemberPlace, describe_survival, read_members
-from api.admin.local.disks import NewDisk, add_daemon, change_disk
-from api.admin.local.replace_member import replace_member
-from api.admin.local.voters import add_member
-from api.admin.schema import DiskRemoval
-from api.admin.session import operate
+from api.client.terminal import print_result, say
+from api.host.admin.disks import NewDisk, add_daemon, change_disk
+from api.host.admin.replace_member import replace_member
+from api.host.admin.voters import add_member
 from api.host.background import start_detached, stop_cluster
 from api.host.first_start import public_endpoint
 from api.host.joining.exchange import connected
 from api.host.joining.invite import follow_members
 from api.host.joining.protocol import PORTS, ROLES, ClusterOrigin, GetOrigin, Grant, Join, Joined, Token
+from api.host.recovery.quorum import find_voters
+from api.host.recovery.returning import is_old_disk, refuse_newer
+from api.host.recovery.surviving_files import (
+    Remains,
+    find_disks,
+    find_sources,
+    free_aside,
+    require_unused,
+    set_files_aside,
+)
+from api.host.session import operate
 from api.host.spec import HostSpec
-from api.recovery.quorum import find_voters
-from api.recovery.remains import Remains, find_disks, find_sources, free_aside, require_unused, set_files_aside
-from api.recovery.returning import is_old_disk, refuse_newer
-from api.terminal import print_result, say
+from api.operator.admin.hosts.locations import MemberPlace, describe_survival, read_members
+from api.operator.admin.schema import DiskRemoval
 from chunkd.adopt import adopt
 from chunkd.store.layout import read_format, require_empty
 from cluster.config import FILE_NAME, Config, MemberConfig, TcpAddress

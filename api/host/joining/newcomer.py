@@ -13,12 +13,12 @@ from typing import cast
 
 import trio
 
+from api.client.terminal import print_error, print_result
 from api.host.first_start import create_cluster, means_address
 from api.host.joining.join import complete_join, is_admitted, write_host
 from api.host.joining.peers import RETRY_S, RETRY_S_MAX, Peers, why_not_founder
 from api.host.joining.protocol import GetNewcomer, Newcomer, Request, Response
 from api.host.spec import HostSpec
-from api.terminal import print_error, print_result
 from cluster.backoff import Backoff
 from cluster.config import FILE_NAME
 from cluster.errors import TrilithError, Unavailable

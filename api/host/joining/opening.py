@@ -13,13 +13,13 @@ The steward makes the disks one zone later (`api.steward.host_zones`).
 import socket
 import time
 
-from api.admin.action import Admin
-from api.admin.hosts.places import publish_addresses
-from api.admin.session import administer, operate_members
-from api.data.space import disks_in_use, host_of_disk
+from api.client.terminal import say
+from api.core.data.space import disks_in_use, host_of_disk
 from api.host.first_start import https_settings, plain_port_warning
 from api.host.joining.copies import BY_HAND, gains_copies
-from api.terminal import say
+from api.host.session import administer, operate_members
+from api.operator.admin.action import Admin
+from api.operator.admin.hosts.locations import publish_addresses
 from cluster.config import ChunkdConfig, Config, MemberConfig, TcpAddress, address, role_of
 from cluster.errors import Refused, Unavailable
 from cluster.identity import make_ca, make_node_certificate

@@ -1,4 +1,4 @@
-"""Lists a backup or brings objects back, for a request. That gets a process of its own (`api.backup.requested`).
+"""Lists a backup or brings objects back, for a request. That gets a process of its own (`api.host.backup.requested`).
 
 Only recorded destinations are opened, so a caller cannot name other folders of the host.
 """
@@ -8,9 +8,9 @@ import sys
 import msgspec
 import trio
 
-from api.admin.action import Admin
-from api.admin.requested_work import RESTORE, Ended, RequestedWork, Started
-from api.admin.schema import BackupGet, BackupListing, BackupLs, Extracted, LatestRestore
+from api.operator.admin.action import Admin
+from api.operator.admin.requested_work import RESTORE, Ended, RequestedWork, Started
+from api.operator.admin.schema import BackupGet, BackupListing, BackupLs, Extracted, LatestRestore
 from cluster.config import Config
 from cluster.errors import UNDECODABLE, Refused, Unavailable
 from metaraft.protocol.queries.backups import BackupsFound, ListBackups
@@ -67,7 +67,7 @@ async def _command(admin: Admin, verb: str, request: BackupLs | BackupGet) -> li
     if good is None or not good.full or "://" in request.destination:
         raise Refused("BadDestination", "the cluster has no full backup in a folder or a target of this name")
     words = admin.config.base, verb, msgspec.json.encode(request).decode(), good.host
-    return [sys.executable, "-P", "-X", "utf8", "-m", "api.backup.requested", *words]
+    return [sys.executable, "-P", "-X", "utf8", "-m", "api.host.backup.requested", *words]
 
 
 def _result[T](ended: Ended, shape: type[T]) -> T:

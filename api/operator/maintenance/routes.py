@@ -8,13 +8,15 @@ import trio
 from msgspec.structs import replace
 from quart import Blueprint, ResponseReturnValue, jsonify
 
-from api.access.call import Call
-from api.admin.action import Admin
-from api.admin.backup_schedules import list_schedules
-from api.admin.disks.listing import list_disks
-from api.admin.requested_checks import latest_check, run_check
-from api.admin.requested_work import CHECK, RESTORE, RequestedWork
-from api.admin.schema import (
+from api.core.access.call import Call
+from api.core.data.nodes import Nodes
+from api.operator.adapter import NO_STORE
+from api.operator.admin.action import Admin
+from api.operator.admin.backup_schedules import list_schedules
+from api.operator.admin.disks.listing import list_disks
+from api.operator.admin.requested_checks import latest_check, run_check
+from api.operator.admin.requested_work import CHECK, RESTORE, RequestedWork
+from api.operator.admin.schema import (
     BackupGet,
     BackupListing,
     BackupLs,
@@ -31,13 +33,11 @@ from api.admin.schema import (
     LatestRestore,
     ScheduleList,
 )
-from api.data.nodes import Nodes
-from api.openapi.operations import described
-from api.operator.adapter import NO_STORE
 from api.operator.maintenance.backups import latest_restore, list_run, run_restore
 from api.operator.maintenance.slow_work import SlowWork
 from api.operator.schema import HostList, LateFailure, StatusFacts
 from api.operator.users import begin, read_body
+from api.runtime.openapi.operations import described
 from cluster.config import Config
 from metaraft.protocol.client import MetaClient
 
@@ -106,7 +106,9 @@ def maintenance_blueprint(
         return "", 204
 
     def change(call: Call, name: str, body: DiskRequest) -> ResponseReturnValue:
-        from api.admin.disks.requests import carry_out  # it imports the repair, which an API process does not need
+        from api.operator.admin.disks.requests import (
+            carry_out,  # it imports the repair, which an API process does not need
+        )
 
         async def work() -> DiskOutcome:
             await nodes.polls.poll_all()

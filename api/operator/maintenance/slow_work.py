@@ -12,10 +12,10 @@ from functools import partial
 import msgspec
 import trio
 
-from api.http.messages import Response
-from api.native.errors import error_code, status_of
 from api.operator.adapter import NO_STORE, OperatorResponse, to_quart
 from api.operator.schema import LateError, LateFailure
+from api.protocols.rest.errors import error_code, status_of
+from api.runtime.http.messages import Response
 from cluster.errors import TrilithError, Unavailable
 from cluster.tasks import leaves
 

@@ -9,9 +9,9 @@ from itertools import accumulate
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
 
-from api.http.counters import DURATIONS_S, Row
 from api.operator.metrics.host import ProcessFacts
 from api.operator.metrics.process import Durations, Port, ProcessMetrics, Requests
+from api.runtime.http.counters import DURATIONS_S, Row
 
 _BOUNDS = (*map(str, DURATIONS_S), "+Inf")
 

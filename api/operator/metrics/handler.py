@@ -15,15 +15,15 @@ from collections.abc import Iterator
 import trio
 from quart import Blueprint, ResponseReturnValue
 
-from api.access.bearer import pair
-from api.http.messages import Request
-from api.openapi.operations import described
+from api.core.access.bearer import pair
 from api.operator.adapter import NO_STORE, request
 from api.operator.metrics.process import ProcessMetrics
 from api.operator.metrics.siblings import Siblings
 from api.operator.metrics.token import PREFIX, derived_tokens
 from api.operator.status.handler import Status
 from api.operator.status.report import Table
+from api.runtime.http.messages import Request
+from api.runtime.openapi.operations import described
 from cluster.config import Config
 from cluster.errors import Refused
 from cluster.identity import read_token

@@ -4,11 +4,11 @@ from typing import Self
 
 import msgspec
 
-from api.http.counters import Histogram, RequestCounters
+from api.runtime.http.counters import Histogram, RequestCounters
 
 
 class Durations(msgspec.Struct):
-    """A histogram: see `api.http.counters`."""
+    """A histogram: see `api.runtime.http.counters`."""
 
     counts: list[int]
     seconds: float
@@ -76,6 +76,6 @@ class ProcessMetrics(msgspec.Struct):
     delayed_s: list[tuple[str, str, float]] = []
     """The time that transfers have waited for a rate limit, by kind and name."""
     extra_pids: list[int] = []
-    """Its extra processes (`api.extras`), which all other fields include."""
+    """Its extra processes (`api.operator.extras`), which all other fields include."""
     extra_cpu_s: float = 0.0
     """The CPU time of its present and former extra processes."""

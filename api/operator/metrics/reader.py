@@ -2,14 +2,14 @@
 
 from collections.abc import Callable, Mapping
 
-from api.admission.rates import RateLimiter
-from api.data.buffers import BufferPool
-from api.data.nodes import Nodes
-from api.http.counters import RequestCounters
+from api.core.data.buffers import BufferPool
+from api.core.data.nodes import Nodes
 from api.operator.history import History
 from api.operator.metrics.process import Buffers, Port, ProcessMetrics, Requests
-from api.server.connection_limits import Connections
-from api.server.port import ObjectPort
+from api.runtime.admission.rates import RateLimiter
+from api.runtime.http.counters import RequestCounters
+from api.runtime.server.connection_limits import Connections
+from api.runtime.server.port import ObjectPort
 from trilith import __version__
 
 

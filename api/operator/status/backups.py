@@ -2,9 +2,9 @@
 
 import time
 
-from api.http.counters import Row
 from api.operator.schema import BackupFacts, Severity
 from api.operator.status.report import Report, Survey
+from api.runtime.http.counters import Row
 from cluster.text import human_bytes, human_seconds, plural
 from metaraft.protocol.commands.backups import BackupRecord, BackupRun, BackupSchedule
 from metaraft.protocol.model import SpaceInfo

@@ -3,9 +3,9 @@
 import time
 from collections.abc import Sequence
 
-from api.http.counters import Row
 from api.operator.schema import PastFacts
 from api.operator.status.report import Report, Survey
+from api.runtime.http.counters import Row
 from cluster.limits import MIB
 from cluster.text import human_seconds, plural
 from metaraft.protocol.model import SpaceInfo

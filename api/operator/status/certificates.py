@@ -5,9 +5,9 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
-from api.http.counters import Row
-from api.http.timestamps import iso_time
 from api.operator.status.report import Certificate, Report, Survey
+from api.runtime.http.counters import Row
+from api.runtime.http.timestamps import iso_time
 from cluster.config import Config
 from cluster.local.public import CERTIFICATE, has_authority
 

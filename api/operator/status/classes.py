@@ -2,11 +2,11 @@
 
 from collections.abc import Collection
 
-from api.data.layout import capacity, name_order, usable_bytes, usable_coded_bytes
-from api.data.write_targets import too_few
-from api.http.counters import Row
+from api.core.data.layout import capacity, name_order, usable_bytes, usable_coded_bytes
+from api.core.data.write_targets import too_few
 from api.operator.schema import ClassFacts
 from api.operator.status.report import Report, Survey
+from api.runtime.http.counters import Row
 from chunkd.protocol.messages import NodeStatus
 from cluster.errors import Refused
 from cluster.text import plural

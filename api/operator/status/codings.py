@@ -5,13 +5,13 @@ from itertools import islice
 
 import trio
 
-from api.data.coding.bucket_schemes import is_chosen, losses_survived, parse_scheme, schemes_in_use, space_factor
-from api.data.coding.placement import not_carried
-from api.data.layout import usable_coded_bytes
-from api.http.counters import Row
+from api.core.data.coding.bucket_schemes import is_chosen, losses_survived, parse_scheme, schemes_in_use, space_factor
+from api.core.data.coding.placement import not_carried
+from api.core.data.layout import usable_coded_bytes
 from api.operator.schema import CodingFacts
 from api.operator.status.repair import repair_command
 from api.operator.status.report import Report, Survey, listed
+from api.runtime.http.counters import Row
 from cluster.local.server_layout import ServerLayout, default_for, default_of, parity_of, read_layout
 from cluster.text import plural
 from cluster.work_folder import is_work_folder

@@ -6,13 +6,13 @@ from functools import partial
 
 import trio
 
-from api.data.layout import name_order
-from api.data.nodes import Nodes, NodeState
-from api.data.space import awaited_disks, disks_in_use, host_of_disk, is_absent, was_removed
-from api.http.counters import Row
+from api.core.data.layout import name_order
+from api.core.data.nodes import Nodes, NodeState
+from api.core.data.space import awaited_disks, disks_in_use, host_of_disk, is_absent, was_removed
 from api.operator.schema import BacklogFacts, ChunkdFacts, Severity
 from api.operator.status.hosts import tcp_host
 from api.operator.status.report import Cause, Memory, Report, Survey, listed
+from api.runtime.http.counters import Row
 from chunkd.protocol.messages import NodeStatus, VerifierStatus
 from cluster.config import MISSING, ChunkdConfig, Config, address
 from cluster.local.hints import replace_disk

@@ -1,10 +1,10 @@
 """The edges in the status, by their last reports."""
 
-from api.http.counters import Row
 from api.operator.status.report import STALLED_S, Report, Survey
-from api.origin.facts import edge_facts
-from api.origin.registry import read_edges
-from api.origin.schema import EdgeFacts
+from api.protocols.origin.facts import edge_facts
+from api.protocols.origin.registry import read_edges
+from api.protocols.origin.schema import EdgeFacts
+from api.runtime.http.counters import Row
 from cluster.text import plural
 from metaraft.protocol.model import SpaceInfo
 

@@ -4,12 +4,12 @@ import time
 
 import trio
 
-from api.data.layout import Layout
-from api.http.counters import Row
-from api.kms.problems import KeyStates, expiry_text
-from api.kms.registry import read_keys
+from api.core.data.layout import Layout
+from api.core.kms.problems import KeyStates, expiry_text
+from api.core.kms.registry import read_keys
 from api.operator.schema import EncryptionFacts
 from api.operator.status.report import Report, Survey
+from api.runtime.http.counters import Row
 from cluster.text import plural
 from cluster.volumes import volume_of
 from cluster.work_folder import is_work_folder

@@ -1,9 +1,9 @@
 """The change feeds in the status: how much of their cap they take."""
 
-from api.feed.watch import read_feeds
-from api.http.counters import Row
+from api.core.feed.watch import read_feeds
 from api.operator.schema import FeedFacts
 from api.operator.status.report import Report, Survey
+from api.runtime.http.counters import Row
 from cluster.limits import MIB
 from cluster.text import plural
 from metaraft.protocol.model import SpaceInfo

@@ -2,9 +2,9 @@
 
 import time
 
-from api.http.counters import Row
 from api.operator.schema import BacklogFacts, Severity
 from api.operator.status.report import Report, Survey, listed
+from api.runtime.http.counters import Row
 from cluster.text import human_seconds, plural
 
 BEHIND_S = 900.0

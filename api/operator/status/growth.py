@@ -1,9 +1,9 @@
 """In the status: when the drives will be full at the recent rate, and which buckets grow (`api.operator.growth`)."""
 
-from api.http.counters import Row
 from api.operator.growth import Growth
 from api.operator.schema import GrowthFacts, StatusFacts
 from api.operator.status.report import Report
+from api.runtime.http.counters import Row
 from cluster.text import human_seconds
 
 WARNING_S = 14 * 86400

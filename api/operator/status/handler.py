@@ -14,13 +14,11 @@ import trio
 from msgspec.structs import asdict
 from quart import Blueprint, ResponseReturnValue, jsonify
 
-from api.data.layout import capacity_of, grouped
-from api.data.nodes import Nodes
-from api.data.space import METADATA_SHARE
-from api.data.worker_reports import read_workers
-from api.http.counters import Row
-from api.kms.problems import KeyProblems
-from api.openapi.operations import described
+from api.core.data.layout import capacity_of, grouped
+from api.core.data.nodes import Nodes
+from api.core.data.space import METADATA_SHARE
+from api.core.data.worker_reports import read_workers
+from api.core.kms.problems import KeyProblems
 from api.operator.adapter import NO_STORE
 from api.operator.growth import Growth
 from api.operator.process import Process
@@ -65,6 +63,8 @@ from api.operator.status import (
 from api.operator.status.causes import NOT_YET, fold
 from api.operator.status.growth import report_growth
 from api.operator.status.report import Memory, Report, Survey, Table
+from api.runtime.http.counters import Row
+from api.runtime.openapi.operations import described
 from cluster.config import Config
 from cluster.errors import TrilithError
 from cluster.text import plural

@@ -3,10 +3,10 @@
 from collections.abc import Collection
 from functools import partial
 
-from api.host_sync.registration import SyncState, own_gate, read_sync_state
-from api.host_sync.sharing import APPLIED_FILE, late_hosts
 from api.operator.schema import Severity
 from api.operator.status.report import Report, Survey
+from api.steward.host_sync.registration import SyncState, own_gate, read_sync_state
+from api.steward.host_sync.sharing import APPLIED_FILE, late_hosts
 from cluster.node_keys.host_keys import reloaded
 from metaraft.protocol.model import SpaceInfo
 from metaraft.protocol.node_keys import NODE_KEYS_LEVEL, HostState

@@ -9,10 +9,10 @@ from pathlib import Path
 import msgspec
 import trio
 
-from api.data.layout import name_order
-from api.host_sync.registration import own_gate
+from api.core.data.layout import name_order
 from api.operator.schema import HostFacts, StatusFacts
 from api.operator.status.report import STARTING_S, Cause, Memory, OwnAddress, Report, Survey
+from api.steward.host_sync.registration import own_gate
 from cluster.config import Address, Config, TcpAddress
 from cluster.errors import UNDECODABLE, Refused
 from cluster.local.address import PENDING, likely_address, lost_address

@@ -2,9 +2,9 @@
 
 import time
 
-from api.http.counters import Row
 from api.operator.schema import Severity
 from api.operator.status.report import FAILING_S, NAMES_MAX, Report, Survey
+from api.runtime.http.counters import Row
 from cluster.text import plural
 from metaraft.protocol.inventory import Inventory
 from metaraft.protocol.model import SpaceInfo

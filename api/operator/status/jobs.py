@@ -2,10 +2,10 @@
 
 import time
 
-from api.http.counters import Row
-from api.operations.jobs.running import running_jobs
+from api.core.operations.jobs.running import running_jobs
 from api.operator.schema import JobFacts, Severity
 from api.operator.status.report import FAILING_S, Report, Survey
+from api.runtime.http.counters import Row
 from cluster.text import plural
 from metaraft.protocol.model import SpaceInfo
 

@@ -2,9 +2,9 @@
 
 import trio
 
-from api.iam.external.rights import policy_document
-from api.iam.ldap.directory import Directory
 from api.operator.status.report import Report, Survey
+from api.protocols.iam.external.permissions import policy_document
+from api.protocols.iam.ldap.directory import Directory
 from cluster.errors import Unavailable
 from metaraft.protocol.model import SpaceInfo
 

@@ -1,9 +1,9 @@
 """The state of lifecycle in the status: how far the scans are behind, and whether the clock delays expiry."""
 
-from api.http.counters import Row
-from api.operations.lifecycle.stored import due_scans
+from api.core.operations.lifecycle.stored import due_scans
 from api.operator.schema import LifecycleFacts
 from api.operator.status.report import STALLED_S, Report, Survey
+from api.runtime.http.counters import Row
 from cluster.text import human_seconds, plural
 from metaraft.protocol.model import SpaceInfo
 from metaraft.protocol.queries.lifecycle import ScansFound

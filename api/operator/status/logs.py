@@ -7,11 +7,11 @@ import msgspec
 import trio
 from quart import Blueprint, ResponseReturnValue, jsonify
 
-from api.http.timestamps import iso_time, parse_iso_ms
-from api.openapi.operations import described
 from api.operator.adapter import NO_STORE, request
 from api.operator.schema import HostFacts
 from api.operator.status.report import Survey
+from api.runtime.http.timestamps import iso_time, parse_iso_ms
+from api.runtime.openapi.operations import described
 from cluster.errors import UNDECODABLE, Refused, TrilithError
 from cluster.local.log_search import HostLog, LogFilter, LogPage
 from cluster.rpc.logs import SEARCH_S, send_logs

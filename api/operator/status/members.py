@@ -5,10 +5,10 @@ from typing import get_args
 
 import msgspec
 
-from api.http.counters import Row
 from api.operator.schema import MemberFacts, StatusFacts
 from api.operator.status.hosts import tcp_host
 from api.operator.status.report import Cause, Report, Survey, listed
+from api.runtime.http.counters import Row
 from cluster.text import human_seconds
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.compression import COMPRESSION_LEVEL

@@ -4,10 +4,10 @@ import time
 from functools import partial
 from typing import get_args
 
-from api.data.layout import grouped
-from api.http.counters import Row
+from api.core.data.layout import grouped
 from api.operator.schema import MemberFacts
 from api.operator.status.report import FAILING_S, Report, Survey, listed
+from api.runtime.http.counters import Row
 from metaraft.protocol.messages import MirrorState, MirrorStatus
 
 MENDED_S = 7 * 86400.0

@@ -1,11 +1,11 @@
 """The state of notifications in the status: the lag and the last error of each target."""
 
-from api.events.notifications.lag import by_target, deliveries
-from api.events.notifications.schema import Delivery
-from api.http.counters import Row
+from api.core.events.notifications.lag import by_target, deliveries
+from api.core.events.notifications.schema import Delivery
 from api.operator.schema import NotificationFacts
 from api.operator.status.feeds import all_feeds
 from api.operator.status.report import Report, Survey
+from api.runtime.http.counters import Row
 from cluster.text import plural
 from metaraft.protocol.model import SpaceInfo
 from metaraft.protocol.queries.feeds import SubscriptionState

@@ -1,7 +1,7 @@
 """The packs of the disks in the status: their deleted bytes, and compactions that fail."""
 
-from api.http.counters import Row
 from api.operator.status.report import Report, Survey
+from api.runtime.http.counters import Row
 from chunkd.protocol.messages import PackUsage
 
 _PACKS: tuple[Row[PackUsage], ...] = (

@@ -1,7 +1,7 @@
 """The pause of a restored cluster in the status."""
 
-from api.http.counters import Row
 from api.operator.status.report import Report, Survey, listed
+from api.runtime.http.counters import Row
 from metaraft.protocol.model import SpaceInfo
 
 SILENCED = ("replication", "notifications", "bucket_snapshots", "rewrites")

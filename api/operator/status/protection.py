@@ -12,15 +12,15 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from copy import replace
 from dataclasses import dataclass, field
 
-from api.data.coding.bucket_schemes import is_chosen
-from api.data.coding.placement import not_carried
-from api.data.layout import Layout, Site, grouped
-from api.http.counters import Row
+from api.core.data.coding.bucket_schemes import is_chosen
+from api.core.data.coding.placement import not_carried
+from api.core.data.layout import Layout, Site, grouped
 from api.operator.schema import ProtectionFacts, StatusFacts
 from api.operator.status.codings import ADVISED_MAX, read_codings, read_schemes
 from api.operator.status.replicas import chunks_have, read_damaged, read_sample
 from api.operator.status.report import NAMES_MAX, Report, Survey, listed
 from api.operator.status.rewrites import read_rewrites
+from api.runtime.http.counters import Row
 from cluster.local.server_layout import COPIES, awaits_copies
 from cluster.ports import host_of
 from cluster.work_folder import server_folders

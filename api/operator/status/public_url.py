@@ -7,8 +7,8 @@ from urllib.parse import urlsplit
 
 import trio
 
-from api.host_sync.registration import own_gate
 from api.operator.status.report import Memory, Report, Survey
+from api.steward.host_sync.registration import own_gate
 from cluster.ports import is_loopback
 from metaraft.protocol.model import SpaceInfo
 

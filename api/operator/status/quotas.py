@@ -2,9 +2,9 @@
 
 from contextlib import suppress
 
-from api.http.counters import Row
-from api.operations.quotas import all_quotas
+from api.core.operations.quotas import all_quotas
 from api.operator.status.report import Report, Survey
+from api.runtime.http.counters import Row
 from cluster.errors import Refused
 from metaraft.protocol.model import SpaceInfo
 from metaraft.protocol.queries.buckets import GetUsage, UsageFound

@@ -1,9 +1,9 @@
 """The progress of the steward's repair in the status."""
 
-from api.http.counters import Row
 from api.operator.schema import BacklogFacts, RepairFacts
 from api.operator.status.report import Report, Survey, listed
-from api.workers.count_period import HORIZONS, routine_pause_s
+from api.runtime.http.counters import Row
+from api.runtime.workers.scan_period import HORIZONS, routine_pause_s
 from cluster.text import human_seconds, plural
 from metaraft.protocol.classes import taking_disks
 from metaraft.protocol.model import RepairProgress, SpaceInfo

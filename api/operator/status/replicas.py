@@ -20,17 +20,17 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from api.data.chunk_rows import read_named
-from api.data.layout import Layout
-from api.data.space import disks_in_use, is_absent
-from api.http.counters import Row
-from api.http.timestamps import iso_second
+from api.core.data.chunk_rows import read_named
+from api.core.data.layout import Layout
+from api.core.data.space import disks_in_use, is_absent
 from api.operator.schema import LostObjectsFacts, UnderReplicatedFacts
 from api.operator.status.backups import host_with_backup
 from api.operator.status.codings import read_codings
 from api.operator.status.repair import repair_command, report_repair
 from api.operator.status.report import Report, Survey, listed
-from api.workers.states import LostObjects
+from api.runtime.http.counters import Row
+from api.runtime.http.timestamps import iso_second
+from api.runtime.workers.states import LostObjects
 from cluster.local.restored import restoring_from
 from cluster.text import plural
 from metaraft.protocol.commands.backups import BackupRun

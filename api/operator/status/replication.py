@@ -2,11 +2,11 @@
 
 import math
 
-from api.http.counters import Row
-from api.operations.replication.states import LinkState, link_state, link_states, read_links
+from api.core.operations.replication.states import LinkState, link_state, link_states, read_links
 from api.operator.schema import Severity
 from api.operator.status.report import Report, Survey
 from api.operator.status.slices import read_shares
+from api.runtime.http.counters import Row
 from cluster.text import plural
 from metaraft.protocol.model import SpaceInfo
 from metaraft.protocol.queries.replication import ListBacklog

@@ -11,12 +11,12 @@ from typing import Any, NamedTuple, cast
 
 import trio
 
-from api.data.nodes import Nodes, NodeState
-from api.data.worker_reports import ClusterWorkers
-from api.http.counters import Row
-from api.http.timestamps import iso_time
-from api.kms.problems import KeyProblems
+from api.core.data.nodes import Nodes, NodeState
+from api.core.data.worker_reports import ClusterWorkers
+from api.core.kms.problems import KeyProblems
 from api.operator.schema import BacklogFacts, Finding, Severity, StatusFacts
+from api.runtime.http.counters import Row
+from api.runtime.http.timestamps import iso_time
 from chunkd.protocol.messages import NodeStatus
 from cluster.config import Config
 from cluster.local.hints import program

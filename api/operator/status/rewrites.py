@@ -3,10 +3,10 @@
 import msgspec
 from msgspec.structs import asdict
 
-from api.http.counters import Row
 from api.operator.schema import RewriteFacts, Severity
 from api.operator.status.report import Report, Survey
 from api.operator.status.slices import read_shares
+from api.runtime.http.counters import Row
 from cluster.text import plural
 from metaraft.protocol.model import SpaceInfo
 from metaraft.protocol.queries.rewrites import ListQueued, ListRewrites, RewritesFound

@@ -4,10 +4,10 @@ memory of this host."""
 from collections import defaultdict
 from collections.abc import Container, Sequence
 
-from api.data.layout import name_order
-from api.http.counters import Row
+from api.core.data.layout import name_order
 from api.operator.schema import ChunkdFacts, ServiceFacts, StatusFacts
 from api.operator.status.report import Report, Survey, listed
+from api.runtime.http.counters import Row
 from chunkd.protocol.messages import PollerReport
 from cluster.config import Config
 from cluster.limits import MIB

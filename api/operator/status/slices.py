@@ -1,8 +1,8 @@
 """How the stewards divide repair, rewrites and replication, in the status."""
 
-from api.http.counters import Row
 from api.operator.schema import ServiceFacts
 from api.operator.status.report import Report, Survey, listed
+from api.runtime.http.counters import Row
 from metaraft.protocol.model import SpaceInfo
 from metaraft.protocol.queries.slices import ListShares, SharesFound
 from metaraft.protocol.slices import NO_SHARE, SLICES, Share

@@ -2,9 +2,9 @@
 
 from functools import partial
 
-from api.http.counters import Row
 from api.operator.schema import HostFacts
 from api.operator.status.report import Report, Survey
+from api.runtime.http.counters import Row
 from cluster.waits import Pressure
 
 MEMBER_SYNC_S = 0.025

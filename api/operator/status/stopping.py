@@ -13,7 +13,7 @@ What is not known counts against a stop.
 
 from collections.abc import Iterator
 
-from api.data.write_targets import too_few
+from api.core.data.write_targets import too_few
 from api.operator.schema import HostFacts
 from api.operator.status.report import Survey, listed
 from metaraft.protocol.model import Coded, Replicated, SpaceInfo, scheme_for

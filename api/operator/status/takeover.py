@@ -4,8 +4,8 @@ from pathlib import Path
 
 import trio
 
-from api.http.counters import Row
 from api.operator.status.report import NAMES_MAX, Report, Survey
+from api.runtime.http.counters import Row
 from cluster.config import Config, TakeoverConfig
 from cluster.idle import is_asleep
 from cluster.local.takeover import MINIO_NAME, REPORT_FILE, may_have_run, minio_folders

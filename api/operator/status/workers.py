@@ -1,13 +1,13 @@
-"""The background work of all API processes and stewards in the status (`api.data.worker_reports`)."""
+"""The background work of all API processes and stewards in the status (`api.core.data.worker_reports`)."""
 
 import math
 import time
 from functools import partial
 
-from api.http.counters import Row
 from api.operator.schema import ServiceFacts, Severity, WorkerFacts
 from api.operator.status.report import Report, Survey, listed
-from api.workers.states import WorkerState
+from api.runtime.http.counters import Row
+from api.runtime.workers.states import WorkerState
 from cluster.text import plural
 
 _OF_OUTSIDE_SERVICES = ("alerts", "audit_webhook", "vault_tokens")
@@ -20,7 +20,7 @@ _OF_DISKS = ("audit_file", "garbage_collection", "orphans")
 """The workers that fail while a drive does."""
 
 _OF_PLAIN_PORTS = ("object_https", "operator_https")
-"""They attempt nothing (`api.server.public_port`). Their error is the whole finding, with its remedy."""
+"""They attempt nothing (`api.runtime.server.public_port`). Their error is the whole finding, with its remedy."""
 
 _OF_PUBLIC_PORTS = ("object_public_port", "operator_public_port")
 """Their first error already keeps clients out."""

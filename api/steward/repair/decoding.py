@@ -10,8 +10,8 @@ from contextlib import suppress
 
 import trio
 
-from api.data.coding.fragments import Fragment, Shape, encode_one
-from api.data.coding.reed_solomon import solve
+from api.core.data.coding.fragments import Fragment, Shape, encode_one
+from api.core.data.coding.reed_solomon import solve
 from api.steward.repair.located import Located
 from chunkd.protocol.chunk_format import block_count, name_chunk
 from chunkd.protocol.client import ChunkClient

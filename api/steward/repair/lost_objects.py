@@ -14,13 +14,13 @@ from dataclasses import dataclass
 
 import trio
 
-from api.data.chunk_rows import Place, batches, read_rows
-from api.data.nodes import Nodes
-from api.http.version_ids import id_of
+from api.core.data.chunk_rows import Place, batches, read_rows
+from api.core.data.nodes import Nodes
+from api.runtime.http.version_ids import id_of
+from api.runtime.workers.states import LostObjects
+from api.runtime.workers.throttle import throttled
 from api.steward.repair.replicas import Replicas
 from api.steward.repair.scanner import REMEMBERED_MAX
-from api.workers.states import LostObjects
-from api.workers.throttle import throttled
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.commands.chunks import Dereference
 from metaraft.protocol.queries.chunks import ListReferences, Reference

@@ -11,13 +11,13 @@ from typing import Any
 import trio
 from msgspec.structs import replace
 
-from api.data.layout import Layout
-from api.data.nodes import Nodes
-from api.steward.repair.count import total
+from api.core.data.layout import Layout
+from api.core.data.nodes import Nodes
+from api.runtime.workers.worker import note_progress
 from api.steward.repair.replica_plan import DiskSet
 from api.steward.repair.replicas import Replicas
+from api.steward.repair.scan_totals import total
 from api.steward.repair.scanner import Scanner, query_of
-from api.workers.worker import note_progress
 from cluster.backoff import Backoff
 from cluster.errors import Refused
 from cluster.limits import CHUNK_BYTES

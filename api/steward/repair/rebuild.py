@@ -2,7 +2,7 @@
 
 A corrupt replica stays in quarantine, and its valid blocks can be read. If the replicas are corrupt in different
 blocks, together they hold the whole chunk. Reads by clients combine replicas in the same way
-(`api.data.replica_reader`).
+(`api.core.data.replica_reader`).
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence

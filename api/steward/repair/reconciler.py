@@ -8,10 +8,10 @@ Rules (`api.steward.repair.replica_plan` and `api.steward.repair.stripe_plan` de
 * If a daemon reports a corrupt or missing replica, the chunk is repaired within seconds. If no replica is left, the
   steward counts all chunks, so that the status shows the loss. `api.steward.repair.lost_objects` names the objects.
 * A chunk that a writer has stored on too few disks is restored within seconds
-  (`api.steward.repair.short_reports`).
+  (`api.steward.repair.writer_reports`).
 * The steward checks all chunks after three kinds of event. The disks have changed: one was added, replaced, removed or
   drained, is absent, has returned, or has a new weight. A bucket was converted. Or some chunks may have too few
-  replicas without a report (`api.steward.repair.count_triggers`). The check repeats until nothing is left to do.
+  replicas without a report (`api.steward.repair.scan_triggers`). The check repeats until nothing is left to do.
   It also runs routinely without an event, because a replica may vanish unnoticed.
 * After the return of a daemon, a large cluster counts only the files on its disk. If one is missing, a check follows.
 * If a count of a large cluster finds only a few short chunks, it ends when these are restored.
@@ -34,23 +34,23 @@ from itertools import batched
 import trio
 from msgspec.structs import replace
 
-from api.data.chunk_rows import QUERIED_MAX, batches, read_named, read_rows
-from api.data.chunk_sample import read_sample
-from api.data.nodes import Nodes
+from api.core.data.chunk_rows import QUERIED_MAX, batches, read_named, read_rows
+from api.core.data.chunk_sample import read_sample
+from api.core.data.nodes import Nodes
+from api.runtime.workers.scan_period import routine_pause_s
+from api.runtime.workers.throttle import SharedPace
+from api.runtime.workers.worker import Worker, note_error, note_postponed
 from api.steward.repair import scanner
-from api.steward.repair.count import add_plan
-from api.steward.repair.count_triggers import CountTriggers
 from api.steward.repair.located import Located
 from api.steward.repair.lost_objects import LostSearch
 from api.steward.repair.progress import Progress
 from api.steward.repair.repair import Repair
 from api.steward.repair.replica_plan import DiskSet
 from api.steward.repair.replicas import OnSurplus, Replicas, Work
+from api.steward.repair.scan_totals import add_plan
+from api.steward.repair.scan_triggers import CountTriggers
 from api.steward.repair.shared_scans import SharedScans
-from api.steward.repair.short_reports import confirm_count, restore_short
-from api.workers.count_period import routine_pause_s
-from api.workers.throttle import SharedPace
-from api.workers.worker import Worker, note_error, note_postponed
+from api.steward.repair.writer_reports import confirm_count, restore_short
 from cluster.backoff import Backoff
 from cluster.errors import Unavailable, suppress_refused
 from cluster.idle import is_idle

@@ -24,16 +24,16 @@ from typing import Literal
 
 import trio
 
-from api.data.chunk_rows import QUERIED_MAX, Place
-from api.data.coding.fragments import Fragment
-from api.data.space import disks_in_use
+from api.core.data.chunk_rows import QUERIED_MAX, Place
+from api.core.data.coding.fragments import Fragment
+from api.core.data.space import disks_in_use
+from api.runtime.workers.throttle import Pace
+from api.runtime.workers.worker import note_progress
 from api.steward.repair.decoding import decode_fragments
 from api.steward.repair.located import Located, LocatedFile
 from api.steward.repair.rebuild import rebuild
 from api.steward.repair.replica_plan import ChunkPlan, DiskSet
 from api.steward.repair.stripe_plan import plan_chunk
-from api.workers.throttle import Pace
-from api.workers.worker import note_progress
 from chunkd.protocol.client import ChunkClient
 from chunkd.protocol.messages import BATCH_BYTES_MAX, BATCH_CHUNKS_MAX
 from cluster.errors import Corrupt, TrilithError

@@ -19,7 +19,7 @@ from typing import Self
 
 import msgspec
 
-from api.data.space import is_absent
+from api.core.data.space import is_absent
 from cluster.placement import Placement
 from metaraft.protocol.model import Disk
 from metaraft.protocol.queries.chunks import ListedChunk

@@ -1,7 +1,8 @@
 """Works on the replicas and fragments of a page of chunks: finds them, makes missing ones, and drops surplus ones.
 
-Silent daemons (`api.data.nodes`) are not called, because each call would wait for its deadline. Their replicas still
-count. A silent daemon is neither the source nor the target of a copy, and its replica never justifies dropping another.
+Silent daemons (`api.core.data.nodes`) are not called, because each call would wait for its deadline. Their replicas
+still count. A silent daemon is neither the source nor the target of a copy, and its replica never justifies dropping
+another.
 """
 
 from collections import defaultdict
@@ -12,9 +13,9 @@ from itertools import batched, compress
 
 import trio
 
-from api.data.chunk_rows import Place
-from api.data.locations import find_replicas
-from api.data.nodes import Nodes
+from api.core.data.chunk_rows import Place
+from api.core.data.locations import find_replicas
+from api.core.data.nodes import Nodes
 from api.steward.repair.located import Located, LocatedFile
 from api.steward.repair.rebuild import Quarantined
 from api.steward.repair.repair import OnMade, Repair

@@ -17,14 +17,14 @@ from itertools import batched
 import trio
 from msgspec.structs import replace
 
-from api.data.chunk_rows import Place
-from api.data.layout import Layout
-from api.steward.repair.count import add_plan
+from api.core.data.chunk_rows import Place
+from api.core.data.layout import Layout
+from api.runtime.workers.throttle import SLEEP_PER_STEP, throttled
+from api.runtime.workers.worker import note_progress
 from api.steward.repair.located import Located
 from api.steward.repair.replica_plan import ChunkPlan, DiskSet
 from api.steward.repair.replicas import Replicas
-from api.workers.throttle import SLEEP_PER_STEP, throttled
-from api.workers.worker import note_progress
+from api.steward.repair.scan_totals import add_plan
 from cluster.limits import MIB
 from cluster.tasks import open_calls
 from metaraft.protocol.calls import MetaCalls

@@ -10,8 +10,8 @@ from itertools import batched
 import msgspec
 import trio
 
-from api.data.layout import Layout
-from api.data.nodes import Nodes
+from api.core.data.layout import Layout
+from api.core.data.nodes import Nodes
 from api.steward.repair.replicas import Replicas
 from api.steward.repair.scanner import Scanner
 from cluster.errors import Refused, suppress_refused

@@ -13,7 +13,7 @@
 
 from collections.abc import Sequence, Set
 
-from api.data.coding.placement import additions
+from api.core.data.coding.placement import additions
 from api.steward.repair.located import Located
 from api.steward.repair.replica_plan import ChunkPlan, DiskSet, ReplicaPlan, plan_replicas
 from metaraft.protocol.model import Coded

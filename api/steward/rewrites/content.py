@@ -7,18 +7,18 @@ from typing import Protocol, Self
 import trio
 from msgspec.structs import replace
 
-from api.access.call import Call
-from api.access.principal import Principal
-from api.data.buffers import BufferPool
-from api.data.chunk_upload import NamedChunk
-from api.data.pending_chunks import PendingChunks
-from api.data.reader import Reader
-from api.data.writer import Writer
-from api.encryption.choice import chosen
-from api.encryption.cipher import ObjectKey
-from api.http.digests import ExpectedDigests
-from api.kms.object_keys import NewKey, ObjectKeys
-from api.workers.worker import note_progress
+from api.core.access.call import Call
+from api.core.access.principal import Principal
+from api.core.data.buffers import BufferPool
+from api.core.data.chunk_upload import NamedChunk
+from api.core.data.pending_chunks import PendingChunks
+from api.core.data.reader import Reader
+from api.core.data.writer import Writer
+from api.core.encryption.choice import chosen
+from api.core.encryption.cipher import ObjectKey
+from api.core.kms.object_keys import NewKey, ObjectKeys
+from api.runtime.http.digests import ExpectedDigests
+from api.runtime.workers.worker import note_progress
 from chunkd.protocol.chunk_format import name_chunk
 from cluster.errors import Corrupt, Refused, Unavailable
 from cluster.limits import Timings

@@ -18,11 +18,11 @@ from itertools import batched
 
 from msgspec.structs import replace
 
-from api.data.pending_chunks import PendingChunks
-from api.encryption.cipher import ObjectKey, PartAttempt
-from api.kms.object_keys import NewKey
+from api.core.data.pending_chunks import PendingChunks
+from api.core.encryption.cipher import ObjectKey, PartAttempt
+from api.core.kms.object_keys import NewKey
 from api.steward.rewrites.content import Content
-from api.steward.rewrites.room import Room
+from api.steward.rewrites.free_space import Room
 from cluster.errors import Corrupt, Refused, Unavailable
 from cluster.limits import LIST_LIMIT_MAX
 from metaraft.protocol.calls import MetaCalls

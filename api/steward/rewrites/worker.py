@@ -14,12 +14,12 @@ from dataclasses import dataclass
 
 import trio
 
-from api.data.nodes import Nodes
+from api.core.data.nodes import Nodes
+from api.runtime.workers.throttle import SLEEP_PER_STEP, SharedPace, throttled
+from api.runtime.workers.worker import Worker
 from api.steward.rewrites.content import Content
-from api.steward.rewrites.room import Room
+from api.steward.rewrites.free_space import Room
 from api.steward.rewrites.version import Rewriter
-from api.workers.throttle import SLEEP_PER_STEP, SharedPace, throttled
-from api.workers.worker import Worker
 from cluster.backoff import Backoff
 from cluster.config import Config
 from cluster.errors import Corrupt, OutcomeUnknown, TrilithError, suppress_refused

@@ -12,7 +12,7 @@ from random import Random
 from typing import NamedTuple
 from unittest.mock import patch
 
-from api.http.version_ids import id_of
+from api.runtime.http.version_ids import id_of
 from chaos.sim.bucket_snapshots.model import (
     Copy,
     Object,

@@ -11,7 +11,7 @@ from functools import partial
 import msgspec
 import trio
 
-from api.data.nodes import Nodes
+from api.core.data.nodes import Nodes
 from chaos.sim.chunks.daemon import Daemon
 from chaos.sim.chunks.world import Process, World
 from chunkd.protocol.client import ChunkClient

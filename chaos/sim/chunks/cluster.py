@@ -3,7 +3,7 @@
 import msgspec
 import trio
 
-from api.data.nodes import Nodes
+from api.core.data.nodes import Nodes
 from api.steward.process import maintain
 from chaos.sim.chunks.client import SimulatedClient
 from chaos.sim.chunks.daemon import Daemon, Disk

@@ -3,7 +3,7 @@
 from functools import cache
 from random import Random
 
-from api.data.coding.fragments import Fragment, Shape, encode
+from api.core.data.coding.fragments import Fragment, Shape, encode
 from chunkd.protocol.chunk_format import name_chunk
 from metaraft.protocol.model import Coded
 

@@ -11,7 +11,7 @@ import trio
 
 from chunkd.protocol.messages import ChunkId, CorruptReplica, DiskState, NodeStatus, Verdict
 from chunkd.store.seen_revisions import Seen
-from chunkd.store.short_chunks import ShortChunks
+from chunkd.store.under_replicated import ShortChunks
 from cluster.config import ChunkdConfig
 from cluster.errors import Corrupt, Refused, Unavailable
 

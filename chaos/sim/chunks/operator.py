@@ -8,13 +8,13 @@ from functools import partial
 import trio
 from msgspec.structs import replace
 
-from api.admin.action import Admin
-from api.admin.disks.add import apply_addition, plan_addition
-from api.admin.disks.change import apply_change, plan_change, plan_drain
-from api.admin.disks.movement import loses_coding
-from api.admin.disks.remove import apply_removal, plan_removal
-from api.admin.disks.replace import apply_replacement, plan_replacement
-from api.data.space import disks_in_use
+from api.core.data.space import disks_in_use
+from api.operator.admin.action import Admin
+from api.operator.admin.disks.add import apply_addition, plan_addition
+from api.operator.admin.disks.change import apply_change, plan_change, plan_drain
+from api.operator.admin.disks.movement import loses_coding
+from api.operator.admin.disks.remove import apply_removal, plan_removal
+from api.operator.admin.disks.replace import apply_replacement, plan_replacement
 from chaos.sim.chunks.cluster import BUCKETS, ZONES, Cluster
 from chaos.sim.chunks.world import TIMINGS, Process
 from cluster.config import ChunkdConfig

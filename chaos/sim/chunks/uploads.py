@@ -8,17 +8,17 @@ from contextlib import asynccontextmanager
 
 import trio
 
-from api.access.call import Call
-from api.access.principal import Principal
-from api.data.buffers import SMALL_BYTES, BufferPool
-from api.data.chunk_upload import ChunkUpload, NamedChunk, Resources
-from api.data.late_acks import LateAcks, ShortReports
-from api.data.nodes import Nodes
-from api.data.pending_chunks import PendingChunks
-from api.data.receiver import Received
-from api.data.writer import Stored
-from api.http.digests import ContentDigests, ExpectedDigests
-from api.operations.commits import Commits
+from api.core.access.call import Call
+from api.core.access.principal import Principal
+from api.core.data.buffers import SMALL_BYTES, BufferPool
+from api.core.data.chunk_upload import ChunkUpload, NamedChunk, Resources
+from api.core.data.late_acks import LateAcks, ShortReports
+from api.core.data.nodes import Nodes
+from api.core.data.pending_chunks import PendingChunks
+from api.core.data.receiver import Received
+from api.core.data.writer import Stored
+from api.core.operations.commits import Commits
+from api.runtime.http.digests import ContentDigests, ExpectedDigests
 from chaos.sim.chunks.contents import CHUNK_BYTES
 from chaos.sim.chunks.damage import Damage
 from chaos.sim.chunks.world import World
@@ -72,7 +72,7 @@ class Uploader:
 
     @asynccontextmanager
     async def _stored(self, chunk_ids: Sequence[bytes], scheme: Scheme) -> AsyncIterator[Stored]:
-        """As `api.data.writer.Writer.store`."""
+        """As `api.core.data.writer.Writer.store`."""
         assert self._shared is not None, "the uploader runs"
         pending = PendingChunks(self._shared, scheme, space=1, trace_id="")
         renewal = trio.CancelScope()

@@ -5,7 +5,7 @@ from contextlib import nullcontext
 
 import trio
 
-from api.data.writer import Stored
+from api.core.data.writer import Stored
 from chaos.sim.chunks.contents import ARCHIVED, POOL
 from chaos.sim.chunks.invariants import InvariantChecker
 from chaos.sim.chunks.uploads import Uploader

@@ -144,7 +144,7 @@ class Target:
 
 
 class Delivery:
-    """The handler of a subscription in one steward: `api.feed.follower.Handler`."""
+    """The handler of a subscription in one steward: `api.core.feed.follower.Handler`."""
 
     parallel = 4
 

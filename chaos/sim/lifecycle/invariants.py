@@ -11,7 +11,7 @@ from datetime import datetime
 
 import msgspec
 
-from api.operations.lifecycle.configuration import Configuration, Expiration, Rule
+from api.core.operations.lifecycle.configuration import Configuration, Expiration, Rule
 from chaos.sim.lifecycle.metadata import ClockedWorld
 from metaraft.protocol.commands import AnyCommand
 from metaraft.protocol.commands.lifecycle import Expire

@@ -10,7 +10,7 @@
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from api.http.version_ids import id_of
+from api.runtime.http.version_ids import id_of
 from chaos.sim.lifecycle.invariants import Contents
 from chaos.sim.lifecycle.metadata import ClockedWorld
 from metaraft.protocol.clock import TOLERANCE_MS

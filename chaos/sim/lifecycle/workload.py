@@ -5,9 +5,9 @@ from contextlib import suppress
 
 import trio
 
-from api.http.version_ids import id_of
-from api.operations.lifecycle import stored
-from api.operations.lifecycle.configuration import parse
+from api.core.operations.lifecycle import stored
+from api.core.operations.lifecycle.configuration import parse
+from api.runtime.http.version_ids import id_of
 from chaos.sim.lifecycle.invariants import DAY_MS
 from chaos.sim.lifecycle.metadata import ClockedWorld
 from cluster.errors import TrilithError

@@ -5,7 +5,7 @@ from typing import Any
 
 import msgspec
 
-from api.data.pending_chunks import PendingChunks
+from api.core.data.pending_chunks import PendingChunks
 from api.steward.repair import replica_plan
 from api.steward.repair.repair import Repair
 from chaos.sim.mutants.mutant import mutant

@@ -5,7 +5,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from api.feed.window import Window
+from api.core.feed.window import Window
 from chaos.sim.mutants.mutant import mutant
 from chaos.sim.simulate_feeds import simulate
 from metaraft.state import objects, versions

@@ -5,6 +5,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from api.runtime.workers.throttle import Pace, SharedPace
 from api.steward.repair import replicas
 from api.steward.repair.located import Located
 from api.steward.repair.progress import Progress
@@ -12,7 +13,6 @@ from api.steward.repair.reconciler import Reconciler
 from api.steward.repair.repair import Repair
 from api.steward.repair.scanner import Scanner
 from api.steward.repair.shared_scans import SharedScans
-from api.workers.throttle import Pace, SharedPace
 from chaos.sim.mutants.mutant import mutant
 from chaos.sim.simulate_repair import simulate
 from metaraft.protocol.scans import SliceScan

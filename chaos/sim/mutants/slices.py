@@ -6,9 +6,9 @@ from typing import Any
 
 import trio
 
+from api.runtime.workers.throttle import Pace, SharedPace
 from api.steward import lease as steward_lease
 from api.steward.lease import StewardLease
-from api.workers.throttle import Pace, SharedPace
 from chaos.sim.mutants.mutant import mutant
 from chaos.sim.simulate_slices import simulate
 from metaraft.protocol.slices import Share

@@ -7,10 +7,10 @@ from types import SimpleNamespace
 from typing import Any
 from unittest.mock import patch
 
-from api.backup import saved, stores
-from api.data.replica_reader import Sink
-from api.data.stripe_reader import StripeReader
-from api.data.stripe_sources import Window
+from api.core.data.replica_reader import Sink
+from api.core.data.stripe_reader import StripeReader
+from api.core.data.stripe_sources import Window
+from api.host.backup import saved, stores
 from api.host.folders import forks
 from api.host.joining import newcomer
 from api.steward.orphans import OrphanSweep

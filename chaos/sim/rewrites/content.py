@@ -5,13 +5,13 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from hashlib import sha256
 
-from api.data.buffers import SMALL_BYTES, BufferPool
-from api.data.chunk_upload import NamedChunk
-from api.data.coding.fragments import Fragment
-from api.data.pending_chunks import PendingChunks
-from api.data.writer import Writer
-from api.encryption.cipher import ObjectKey, PartKey, PartSecret
-from api.kms.object_keys import NewKey
+from api.core.data.buffers import SMALL_BYTES, BufferPool
+from api.core.data.chunk_upload import NamedChunk
+from api.core.data.coding.fragments import Fragment
+from api.core.data.pending_chunks import PendingChunks
+from api.core.data.writer import Writer
+from api.core.encryption.cipher import ObjectKey, PartKey, PartSecret
+from api.core.kms.object_keys import NewKey
 from api.steward.rewrites.content import Paced
 from chaos.sim.chunks.world import World
 from cluster.errors import Unavailable

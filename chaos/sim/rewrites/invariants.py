@@ -11,8 +11,8 @@ from collections.abc import Iterator, Sequence
 
 from msgspec.structs import replace
 
-from api.encryption.cipher import ObjectKey
-from api.encryption.decryption import inline_content
+from api.core.encryption.cipher import ObjectKey
+from api.core.encryption.decryption import inline_content
 from chaos.sim.chunks.daemon import Disk
 from chaos.sim.chunks.metadata import State
 from chaos.sim.chunks.world import World

@@ -6,9 +6,9 @@ from hashlib import sha256
 
 from msgspec.structs import replace
 
-from api.data.coding.bucket_schemes import buckets_by_scheme
-from api.operations.lifecycle import stored
-from api.operations.lifecycle.configuration import parse
+from api.core.data.coding.bucket_schemes import buckets_by_scheme
+from api.core.operations.lifecycle import stored
+from api.core.operations.lifecycle.configuration import parse
 from chaos.sim.chunks.world import World
 from chaos.sim.rewrites.content import SimulatedContent
 from cluster.errors import TrilithError

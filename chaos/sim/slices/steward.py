@@ -4,9 +4,9 @@ from typing import Any
 
 import trio
 
+from api.runtime.workers.throttle import SharedPace
+from api.runtime.workers.worker import Worker, run_workers
 from api.steward.lease import StewardLease
-from api.workers.throttle import SharedPace
-from api.workers.worker import Worker, run_workers
 from chaos.sim.chunks.metadata import MetadataClient
 from chaos.sim.chunks.world import TIMINGS, Process, World
 from chaos.sim.slices.invariants import CheckedState

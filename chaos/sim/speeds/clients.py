@@ -12,7 +12,7 @@ from unittest.mock import patch
 
 import trio
 
-from api.data.coding.fragments import Fragment, Shape
+from api.core.data.coding.fragments import Fragment, Shape
 from api.steward.repair import decoding
 from chaos.sim.chunks.client import SimulatedClient, one_piece
 from chaos.sim.chunks.daemon import Daemon
@@ -20,8 +20,8 @@ from chaos.sim.chunks.metadata import MetadataClient, State
 from chaos.sim.chunks.world import Process, World
 from chaos.sim.speeds.contents import PaddedRows
 from chaos.sim.speeds.hardware import HASH_S_PER_BYTE, MESSAGE_S, TLS_S_PER_BYTE, Drive, Host, Members
+from chunkd.protocol.budget_timeout import BEGIN_SHARE, part_of
 from chunkd.protocol.client import ChunkClient
-from chunkd.protocol.patience import BEGIN_SHARE, part_of
 from cluster.errors import TrilithError
 from cluster.limits import BLOCK_BYTES
 from metaraft.protocol.command_and_query import Command, Query

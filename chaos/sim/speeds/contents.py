@@ -5,7 +5,7 @@ from collections.abc import Iterator, Sequence
 from random import Random
 from typing import NamedTuple
 
-from api.data.coding.fragments import Shape
+from api.core.data.coding.fragments import Shape
 from chaos.sim.chunks.daemon import Daemon
 from chaos.sim.chunks.metadata import WatchedRows
 from cluster.limits import KIB, MIB

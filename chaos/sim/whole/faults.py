@@ -16,7 +16,7 @@ from math import inf
 from pathlib import Path
 from random import Random
 
-from api.extras import sizing
+from api.operator.extras import sizing
 from api.steward.lease import REST_AFTER_S, StewardLease
 from chaos.sim.campaign import FAULT
 from chaos.sim.machine.drives import TOTAL_BYTES, Drive

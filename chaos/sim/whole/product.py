@@ -114,7 +114,7 @@ def _follow_maps() -> None:
 
 
 def _replace_forks() -> None:
-    from api.server import kept_ports
+    from api.runtime.server import kept_ports
     from cluster.errors import Unavailable
     from cluster.local import forks
     from metaraft.rebuild import isolation
@@ -135,7 +135,7 @@ def _separate_variables() -> None:
     from structlog import _config
 
     from api.client import failover
-    from api.host_sync import restarts
+    from api.steward.host_sync import restarts
     from chunkd.protocol import host_ceiling
     from cluster import idle
     from cluster.node_keys import peer_check
@@ -164,9 +164,9 @@ def _seed_keys_and_dates() -> None:
     from cryptography.hazmat.primitives.asymmetric import ec, x25519
     from structlog import processors
 
-    from api.backup import destination
     from api.cli import times
     from api.cli.users import cluster_key
+    from api.host.backup import destination
     from cluster import identity
     from cluster.local import public
 

@@ -11,8 +11,10 @@ from metaraft.protocol.queries.backups import BackupsFound, ListBackups
 from metaraft.protocol.queries.bucket_snapshots import DiffBucket, DiffFound, SnapshotQuery, SnapshotResult
 from metaraft.protocol.queries.buckets import BucketQuery, BucketResult
 from metaraft.protocol.queries.chunks import ChunkQuery, ChunkResult
+from metaraft.protocol.queries.dry_run import Rehearse, Rehearsed
 from metaraft.protocol.queries.edges import EdgeQuery, EdgeResult
 from metaraft.protocol.queries.feeds import FeedQuery, FeedResult
+from metaraft.protocol.queries.full_pages import FillPage
 from metaraft.protocol.queries.inventory import InventoryQuery, InventoryResult
 from metaraft.protocol.queries.jobs import JobQuery, JobResult
 from metaraft.protocol.queries.lifecycle import LifecycleQuery, LifecycleResult
@@ -20,7 +22,6 @@ from metaraft.protocol.queries.named_keys import NamedKeyQuery, NamedKeyResult
 from metaraft.protocol.queries.node_keys import GetNodeKeys, NodeKeysFound
 from metaraft.protocol.queries.objects import ObjectQuery, ObjectResult
 from metaraft.protocol.queries.quotas import QuotaQuery, QuotasFound
-from metaraft.protocol.queries.rehearsal import Rehearse, Rehearsed
 from metaraft.protocol.queries.replication import ReplicationQuery, ReplicationResult
 from metaraft.protocol.queries.rewrites import RewriteQuery, RewriteResult
 from metaraft.protocol.queries.sign_outs import GetSignOuts, SignOuts
@@ -29,7 +30,6 @@ from metaraft.protocol.queries.stripes import StripeQuery, StripeResult
 from metaraft.protocol.queries.targets import TargetQuery, TargetsFound
 from metaraft.protocol.queries.uploads import UploadQuery, UploadResult
 from metaraft.protocol.queries.users import UserQuery, UserResult
-from metaraft.protocol.queries.whole_pages import FillPage
 from metaraft.protocol.results import Failed
 
 type AnyQuery = (

@@ -9,7 +9,7 @@ from metaraft.protocol.classes import STANDARD
 from metaraft.protocol.command_and_query import Query
 from metaraft.protocol.locks import Lock
 from metaraft.protocol.model import Bucket, Checksum, ChecksumAlgorithm, UploadedPart, Version, Which
-from metaraft.protocol.queries.sieve import Sieve
+from metaraft.protocol.queries.lifecycle_filter import Sieve
 from metaraft.protocol.queries.stripes import ListedStripe
 from metaraft.protocol.search import Filter
 

@@ -5,9 +5,9 @@ import json
 import pytest
 
 from tests.api.cli.served import NO_KEYS, Trilith
-from tests.api.console.issuer_sign_in import cluster_with, sign_in
-from tests.api.iam.issuer import running_issuer
 from tests.api.operator.administrators import Person
+from tests.api.operator.console.issuer_sign_in import cluster_with, sign_in
+from tests.api.protocols.iam.issuer import running_issuer
 from tests.api.served_cluster import served
 
 

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from api.trace import recorder
+from api.operator.trace import recorder
 from tests.api.cli.served import commands
 from tests.api.served_cluster import served
 from tests.api.users import add

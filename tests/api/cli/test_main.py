@@ -51,7 +51,7 @@ def test_a_name_leads_to_its_command_with_the_arguments(words: str, option: str,
     ("words", "unused"),
     [
         (["ls", "--dir", "none"], {"trio", "quart", "lmdb"}),
-        (["--help"], {"quart", "lmdb", "chaos", "api.data"}),
+        (["--help"], {"quart", "lmdb", "chaos", "api.core.data"}),
         (["man"], {"quart", "chaos"}),
     ],
 )

@@ -18,7 +18,7 @@ from api.cli.main import main
 from api.cli.options import json_option
 from api.cli.output import meter, print_json, say
 from api.client.progress import shown
-from api.terminal import exit_code, reporting_errors, unwrap_interrupt
+from api.client.terminal import exit_code, reporting_errors, unwrap_interrupt
 from cluster.errors import Corrupt, OutcomeUnknown, Refused, TrilithError, Unavailable
 from cluster.exit_codes import CommandExit
 from cluster.text import human_bytes
@@ -106,7 +106,7 @@ def test_an_interrupt_is_unwrapped_from_nurseries_and_other_groups_are_not(kind:
 @pytest.mark.probe
 def test_a_closed_pipe_ends_the_command_without_a_message() -> None:
     program = (
-        "from api.terminal import reporting_errors\n"
+        "from api.client.terminal import reporting_errors\n"
         "import click\n"
         "def body():\n"
         "    while True: click.echo('x' * 4096)\n"

@@ -6,7 +6,7 @@ import click
 import pytest
 
 from api.cli.times import parse_time, read_end
-from api.http.timestamps import iso_time, parse_iso_ms
+from api.runtime.http.timestamps import iso_time, parse_iso_ms
 from cluster.errors import Refused
 
 NOW_S = parse_iso_ms("2026-12-26T15:00:00Z") / 1000

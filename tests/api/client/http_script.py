@@ -7,8 +7,8 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 
-from api.http.ports import PORTS_PATH
-from api.http.signatures import Decryption, RequestKey, parse_authorization
+from api.runtime.http.ports import PORTS_PATH
+from api.runtime.http.signatures import Decryption, RequestKey, parse_authorization
 
 SECRETS = ("SK", "root-secret")
 """The secret keys that the server knows."""

@@ -8,7 +8,7 @@ import pytest
 
 from api.client import comparison
 from api.client.names import Name
-from api.native.schema import ObjectEntry
+from api.protocols.rest.schema import ObjectEntry
 from cluster.errors import Refused
 from tests.api.client.http_script import answering, error
 from tests.api.client.scripted_client import client_for

@@ -18,7 +18,7 @@ from api.client.multipart import UploadOptions
 from api.client.names import Name
 from api.client.parts import PART_BYTES_MIN
 from api.client.progress import Meter
-from api.native.schema import QuotaEntry
+from api.protocols.rest.schema import QuotaEntry
 from cluster.errors import Refused
 from tests.api.local_operations import etag_of
 from tests.api.refusals import raises_code

@@ -27,7 +27,7 @@ from api.client.parts import (
     pieces,
 )
 from api.client.progress import Meter
-from api.native.schema import PartEntry
+from api.protocols.rest.schema import PartEntry
 from cluster.errors import Corrupt, Refused
 from cluster.limits import GIB, MIB, UPLOAD_PARTS_MAX
 from tests.api.client.http_script import Script, Seen, Step, answering, error, scripted

@@ -5,7 +5,7 @@ import os
 import pytest
 
 from api.client.endpoint import Access
-from api.importing.source import SourceClient
+from api.migration.importing.source import SourceClient
 from cluster.errors import Refused
 from cluster.outside_proxy import environment_proxy_for
 from tests.api.client.certificates import plain_certificates

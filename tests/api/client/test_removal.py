@@ -6,7 +6,7 @@ import pytest
 
 from api.client import objects
 from tests.api.cli.served import commands
-from tests.api.s3.permissions.users import allow, user
+from tests.api.protocols.s3.permissions.users import allow, user
 
 
 @pytest.mark.parametrize(("level", "alone"), [(3, 0), (2, 16)], ids=["transactions", "too old for them"])

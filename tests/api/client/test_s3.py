@@ -4,7 +4,7 @@ import pytest
 
 from api.client.endpoint import Access
 from api.client.s3 import S3Client, reason_of
-from api.s3.protocol.errors import error_response, s3_message
+from api.protocols.s3.protocol.errors import error_response, s3_message
 from cluster.errors import Refused
 from tests.api.client.http_script import answering, scripted
 

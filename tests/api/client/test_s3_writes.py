@@ -7,8 +7,8 @@ import pytest
 
 from api.client import s3_writes
 from api.client.s3_writes import raise_lock
-from api.s3.formats.locks import BYPASS, parse_hold, parse_retention
-from api.s3.protocol import xml
+from api.protocols.s3.formats.locks import BYPASS, parse_hold, parse_retention
+from api.protocols.s3.protocol import xml
 from cluster.errors import Refused
 from metaraft.protocol.locks import Lock, Retention
 from metaraft.state.locks import weakening

@@ -5,11 +5,11 @@ import pytest
 
 from api.cli.options import Duration
 from api.cli.times import parse_time
-from api.declarations.file.reading import read_declaration
-from api.declarations.inventories import _to_s3
-from api.declarations.schema import InventoryRule
-from api.declarations.units import seconds_in
-from api.operations.inventory.configuration import check_configuration
+from api.core.operations.inventory.configuration import check_configuration
+from api.operator.declarations.file.reading import read_declaration
+from api.operator.declarations.inventories import _to_s3
+from api.operator.declarations.schema import InventoryRule
+from api.operator.declarations.units import seconds_in
 from cluster.errors import Refused
 
 

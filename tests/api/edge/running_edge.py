@@ -9,10 +9,10 @@ import trio
 
 from api.edge.cache.store import Store
 from api.edge.server.process import Settings, run_edge
-from api.origin.token import Token, digest_of, new_secret
-from api.server.exchanges import asgi_send
-from api.server.server import serve
-from api.server.sockets import Listener, bind
+from api.protocols.origin.token import Token, digest_of, new_secret
+from api.runtime.server.exchanges import asgi_send
+from api.runtime.server.server import serve
+from api.runtime.server.sockets import Listener, bind
 from cluster.limits import MIB
 from cluster.ports import free_ports
 from metaraft.protocol.commands.edges import AddEdge

@@ -11,15 +11,15 @@ import trio
 from botocore.config import Config
 from botocore.session import Session
 
-from api.origin.protocol import CALL, CLIENT, CREDENTIAL, GetBlocks, GetReferences, References, decode, encode
-from api.s3.protocol import long_responses
-from api.server.connection_limits import tls_context
-from api.server.sockets import address_of, bind
+from api.protocols.origin.protocol import CALL, CLIENT, CREDENTIAL, GetBlocks, GetReferences, References, decode, encode
+from api.protocols.s3.protocol import long_responses
+from api.runtime.server.connection_limits import tls_context
+from api.runtime.server.sockets import address_of, bind
 from cluster.limits import KIB
 from metaraft.protocol.commands.edges import RemoveEdge
 from tests.api.edge.running_edge import add_edge, running_edge, silent_socket
-from tests.api.s3.published_site import HOST, publish
-from tests.api.s3.signed_client import Client
+from tests.api.protocols.s3.published_site import HOST, publish
+from tests.api.protocols.s3.signed_client import Client
 from tests.api.whole_cluster import ACCESS, KEY, SECRET, running_cluster
 from tests.clients.brokers.servers import certificate
 from tests.polling import PATIENCE_S

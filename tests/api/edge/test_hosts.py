@@ -7,10 +7,10 @@ import trio
 
 from api.edge.server import metrics
 from api.edge.upstream.hosts import Upstream
-from api.origin import calls
+from api.protocols.origin import calls
 from cluster.local.public import AUTHORITY_PATH
 from tests.api.edge.running_edge import OriginHost, running_edge
-from tests.api.s3.signed_client import Client
+from tests.api.protocols.s3.signed_client import Client
 from tests.api.whole_cluster import ACCESS, SECRET, running_cluster
 from tests.polling import until
 

@@ -4,7 +4,7 @@ import msgspec
 import pytest
 
 from api.host.new_address import record_change
-from api.host_sync.items import ADDRESS, write_items
+from api.steward.host_sync.items import ADDRESS, write_items
 from cluster.config import FILE_NAME, ApiConfig, ChunkdConfig, Config, MemberConfig, S3Config, dump, load
 from cluster.errors import Refused
 from cluster.local.address import apply_change, changed_url, lost_address

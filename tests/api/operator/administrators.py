@@ -2,7 +2,7 @@
 
 import json
 
-from tests.api.console.signed_in import Browser
+from tests.api.operator.console.signed_in import Browser
 from tests.api.whole_cluster import ACCESS, SECRET, WholeCluster
 from tests.http_response import HttpResponse
 

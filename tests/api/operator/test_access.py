@@ -5,7 +5,7 @@ from urllib.parse import urlencode
 
 import msgspec
 
-from tests.api.iam.sdk import document, running_sdk
+from tests.api.protocols.iam.sdk import document, running_sdk
 from tests.api.users import ANN, BOB, add, cluster_of_ann_and_bob, operator
 from tests.api.whole_cluster import ACCESS, WholeCluster, refused, running_cluster
 

@@ -6,12 +6,12 @@ from urllib.parse import urlencode
 
 import pytest
 
-from api.access.policies.actions import CLUSTER_ACTIONS
-from api.access.sessions import Session, seal_session
-from api.console.signing import SessionKey
-from api.s3.auth.payload import HEADER
-from api.s3.auth.signer import sign_headers
-from api.server.connection_limits import ClientGone
+from api.core.access.policies.actions import CLUSTER_ACTIONS
+from api.core.access.sessions import Session, seal_session
+from api.operator.console.signing import SessionKey
+from api.protocols.s3.auth.payload import HEADER
+from api.protocols.s3.auth.signer import sign_headers
+from api.runtime.server.connection_limits import ClientGone
 from tests.api.operator.administrators import BUILT_IN, Person, policy, root_of, statement
 from tests.api.users import ANN_SECRET, cluster_of_ann_and_bob
 from tests.api.whole_cluster import ACCESS, SECRET, refused, running_cluster

@@ -3,10 +3,10 @@
 import pytest
 import trio
 
-from api.console.gate import Gate
-from api.http.messages import Response
+from api.operator.console.gate import Gate
 from api.operator.status.handler import Status
-from tests.api.console.signed_in import signed_in
+from api.runtime.http.messages import Response
+from tests.api.operator.console.signed_in import signed_in
 from tests.api.whole_cluster import refused, running_cluster
 
 

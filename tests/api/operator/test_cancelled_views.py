@@ -4,9 +4,9 @@ import pytest
 import trio
 from quart import Blueprint
 
-from api.http.messages import NO_BODY, Request
 from api.operator.adapter import AdaptedQuart
 from api.operator.health import PortApp
+from api.runtime.http.messages import NO_BODY, Request
 
 PATH = "/minio/health/status"
 

@@ -8,7 +8,7 @@ import trio
 
 from api.operator.history import EVENTS_MAX, History
 from api.operator.schema import ChunkdFacts, MemberFacts, RepairFacts, ServiceFacts, StatusFacts
-from tests.api.console.signed_in import Browser
+from tests.api.operator.console.signed_in import Browser
 from tests.api.operator.scraping import scrape, value
 from tests.api.whole_cluster import refused, running_cluster
 

@@ -11,10 +11,10 @@ import trio
 from prometheus_client.openmetrics.parser import text_string_to_metric_families as parse_openmetrics
 from prometheus_client.parser import text_string_to_metric_families as parse_text
 
-from api.http.counters import DURATIONS_S, RequestCounters
 from api.operator.metrics.process import ProcessMetrics
 from api.operator.metrics.siblings import Siblings
 from api.operator.metrics.token import PREFIX, derived_tokens
+from api.runtime.http.counters import DURATIONS_S, RequestCounters
 from cluster.config import MetricsConfig
 from cluster.errors import Unavailable
 from cluster.identity import NodeIdentity, make_ca, make_token, write_cluster_keys
@@ -36,8 +36,8 @@ from metaraft.protocol.messages import MemberStatus, MirrorStatus
 from metaraft.protocol.model import Coded
 from metaraft.protocol.replication import Rules
 from metaraft.protocol.targets import Target
-from tests.api.native.bodies import LARGE, SMALL
 from tests.api.operator.scraping import samples, scrape, value
+from tests.api.protocols.rest.bodies import LARGE, SMALL
 from tests.api.users import operator
 from tests.api.whole_cluster import WholeCluster, refused, running_cluster
 from tests.metaraft import memory_member

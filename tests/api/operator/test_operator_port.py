@@ -3,7 +3,7 @@
 import trio
 
 from cluster.limits import Limits
-from tests.api.native.bodies import LARGE, SMALL
+from tests.api.protocols.rest.bodies import LARGE, SMALL
 from tests.api.whole_cluster import refused, running_cluster
 from tests.polling import until
 

@@ -2,8 +2,8 @@
 
 import json
 
-from api.operations.lifecycle import stored
-from api.operations.lifecycle.json_form import parse_json
+from api.core.operations.lifecycle import stored
+from api.core.operations.lifecycle.json_form import parse_json
 from api.steward.lifecycle import Expiration
 from cluster.limits import Timings
 from metaraft.protocol.command_and_query import Done

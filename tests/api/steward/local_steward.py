@@ -8,7 +8,7 @@ from pathlib import Path
 import msgspec
 import trio
 
-from api.http.conditions import NO_CONDITION
+from api.runtime.http.conditions import NO_CONDITION
 from api.steward.garbage_collector import GarbageCollector
 from api.steward.garbage_round import Tally
 from api.steward.horizon import Horizon

@@ -8,11 +8,11 @@ from pathlib import Path
 import pytest
 import trio
 
+from api.runtime.workers.worker import run_workers
 from api.steward import conversion
 from api.steward.conversion import BucketConversion
 from api.steward.repair import reconciler
 from api.steward.repair.reconciler import Reconciler
-from api.workers.worker import run_workers
 from cluster.errors import Refused, Unavailable
 from metaraft.protocol.commands.chunks import Convert
 from metaraft.protocol.model import Replicated

@@ -5,7 +5,7 @@ from collections import Counter
 import trio
 from msgspec.structs import replace
 
-from api.data.coding.placement import homes
+from api.core.data.coding.placement import homes
 from api.steward.disk_facts import align_disks, drive_changes
 from cluster.limits import GIB
 from cluster.placement import Placement

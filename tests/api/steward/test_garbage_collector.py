@@ -9,8 +9,8 @@ import pytest
 import trio
 from msgspec.msgpack import encode
 
-from api.data.nodes import NodeState
-from api.operations.values import ObjectToCopy
+from api.core.data.nodes import NodeState
+from api.core.operations.values import ObjectToCopy
 from api.steward import garbage_collector, garbage_queues
 from api.steward.garbage_round import Tally
 from api.steward.horizon import Horizon

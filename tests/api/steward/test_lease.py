@@ -7,9 +7,9 @@ import pytest
 import trio
 from trio.testing import MockClock
 
+from api.runtime.workers import worker as workers
+from api.runtime.workers.throttle import SharedPace
 from api.steward.lease import IDLE_RENEW_S, RENEW_S, StewardLease
-from api.workers import worker as workers
-from api.workers.throttle import SharedPace
 from cluster.errors import Unavailable
 from cluster.limits import Timings
 from metaraft.protocol.calls import MetaCalls

@@ -7,14 +7,14 @@ import pytest
 import trio
 from msgspec.structs import replace
 
-from api.operations.lifecycle import scan
-from api.operations.lifecycle.rules import _Enabled
-from api.operations.lifecycle.scan import STEP_ROWS
+from api.core.operations.lifecycle import scan
+from api.core.operations.lifecycle.rules import _Enabled
+from api.core.operations.lifecycle.scan import STEP_ROWS
 from api.operator.status.lifecycle import lifecycle_facts, lifecycle_note
+from api.runtime.workers.states import WorkerStates
+from api.runtime.workers.worker import run_workers
 from api.steward.garbage_round import Tally
 from api.steward.lifecycle import Expiration
-from api.workers.states import WorkerStates
-from api.workers.worker import run_workers
 from cluster.errors import Unavailable
 from cluster.limits import Timings
 from metaraft.check.references import compare

@@ -9,8 +9,8 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
-from api.operations.lifecycle import scan, stored
-from api.operations.lifecycle.rules import Rules
+from api.core.operations.lifecycle import scan, stored
+from api.core.operations.lifecycle.rules import Rules
 from api.steward.lifecycle import Expiration
 from cluster.errors import Corrupt, Unavailable
 from cluster.limits import Timings
@@ -20,8 +20,8 @@ from metaraft.protocol.commands.objects import DeleteObject
 from metaraft.protocol.commands.steward import RenewShare
 from metaraft.protocol.commands.uploads import CreateUpload
 from metaraft.protocol.queries.lifecycle import GetLifecycle, SampleKeys
+from metaraft.protocol.queries.lifecycle_filter import ALWAYS_MS, Condition, Sieve
 from metaraft.protocol.queries.objects import ListVersions
-from metaraft.protocol.queries.sieve import ALWAYS_MS, Condition, Sieve
 from metaraft.protocol.queries.uploads import ListUploads
 from metaraft.rows.schema import LEVEL, Kind, bucket_key
 from tests.api.steward.lifecycle_site import DAY_MS, GLACIER, IA, Classes, ExpiringBucket, days, moves

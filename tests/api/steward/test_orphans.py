@@ -8,12 +8,12 @@ import msgspec
 import pytest
 import trio
 
+from api.runtime.workers.states import WorkerStates
+from api.runtime.workers.worker import run_workers
 from api.steward import orphans
 from api.steward.orphans import OrphanSweep
 from api.steward.repair import reconciler
 from api.steward.repair.reconciler import Reconciler
-from api.workers.states import WorkerStates
-from api.workers.worker import run_workers
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import Unavailable
 from cluster.identity import NodeIdentity

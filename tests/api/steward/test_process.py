@@ -6,12 +6,12 @@ from contextlib import asynccontextmanager
 import pytest
 import trio
 
-from api.access.call import Call
-from api.access.principal import Principal
-from api.http.conditions import NO_CONDITION
-from api.http.digests import ExpectedDigests
+from api.core.access.call import Call
+from api.core.access.principal import Principal
+from api.runtime.http.conditions import NO_CONDITION
+from api.runtime.http.digests import ExpectedDigests
+from api.runtime.workers import throttle
 from api.steward import horizon, lease, orphans
-from api.workers import throttle
 from cluster.errors import Refused
 from cluster.limits import CHUNK_BYTES
 from metaraft.protocol.commands.steward import AcquireLease

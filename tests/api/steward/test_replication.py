@@ -7,7 +7,7 @@ import pytest
 import trio
 
 from api.steward.lease import RENEW_S
-from api.steward.replication import QUIET_S, replication_worker
+from api.steward.replication.worker import QUIET_S, replication_worker
 from cluster.errors import Unavailable
 from cluster.limits import Timings
 from metaraft.protocol.model import STEWARD_LEASE_MS

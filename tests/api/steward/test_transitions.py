@@ -3,8 +3,8 @@
 import pytest
 from msgspec.structs import replace
 
-from api.operations.lifecycle import stored
-from api.operations.lifecycle.rules import MOVED_BYTES_MIN, Rules
+from api.core.operations.lifecycle import stored
+from api.core.operations.lifecycle.rules import MOVED_BYTES_MIN, Rules
 from metaraft.protocol.commands.classes import RemoveClass
 from metaraft.protocol.commands.lifecycle import Expire, Expiry, SetLifecycle
 from metaraft.protocol.commands.locks import SetBucketLock

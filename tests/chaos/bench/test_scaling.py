@@ -10,7 +10,7 @@ import pytest
 import trio
 from click.testing import CliRunner
 
-from api.admin.action import connected
+from api.operator.admin.action import connected
 from chaos.__main__ import main
 from chaos.bench import bulk_load
 from chaos.bench.bulk_load import OBJECT_BYTES, BulkLoad

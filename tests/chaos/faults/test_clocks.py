@@ -4,7 +4,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from api.native.schema import ObjectEntry
+from api.protocols.rest.schema import ObjectEntry
 from chaos.faults.clocks import wrong_order
 
 BEGAN = datetime(2026, 1, 1, tzinfo=UTC)

@@ -2,10 +2,10 @@
 
 import pytest
 
-from api.s3.auth.signature import parse, verify
+from api.protocols.s3.auth.signature import parse, verify
 from chaos.harness.signing import Signer
 from cluster.errors import Refused
-from tests.api.s3.messages import message
+from tests.api.protocols.s3.messages import message
 
 NOW = 1_790_000_000.0
 

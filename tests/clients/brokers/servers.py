@@ -16,8 +16,8 @@ import trio
 from confluent_kafka import Consumer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
-from api.events.senders import KINDS, Destination, Message, load
-from api.outbound.tls import tls_context
+from api.core.events.senders import KINDS, Destination, Message, load
+from api.runtime.outbound.tls import tls_context
 from cluster.ports import free_ports
 from tests.clients.environments import debian, jars, program
 from tests.polling import block_until

@@ -11,12 +11,12 @@ import pytest
 import trio
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from api.events.senders import Destination
-from api.minio.config.targets import given_targets
-from api.minio.config.variables import Variables
-from api.minio.server import steps
+from api.core.events.senders import Destination
+from api.migration.minio.server import steps
+from api.operator.minio.config.targets import given_targets
+from api.operator.minio.config.variables import Variables
 from cluster.errors import Unavailable
-from tests.api.events.notifications.site import configuration, rule, running_site
+from tests.api.core.events.notifications.site import configuration, rule, running_site
 from tests.clients.brokers.servers import PASSWORD, USER, Nats, Server, send
 from tests.clients.environments import debian, program
 from tests.polling import until

@@ -9,11 +9,11 @@ from functools import partial
 import pytest
 import trio
 
-from api.events.senders import Message
-from api.events.senders.nats import _Stream, connect
-from api.outbound.tls import tls_context
+from api.core.events.senders import Message
+from api.core.events.senders.nats import _Stream, connect
+from api.runtime.outbound.tls import tls_context
 from cluster.errors import Unavailable
-from tests.api.events.notifications.site import configuration, rule, running_site
+from tests.api.core.events.notifications.site import configuration, rule, running_site
 from tests.clients.brokers.servers import PASSWORD, USER, Nats, RabbitMq
 from tests.polling import PATIENCE_S, until
 
@@ -84,7 +84,7 @@ async def test_a_missing_permission_in_nats_is_named(nats):
 
 @pytest.mark.parametrize("had_stream", [False, True])
 async def test_subscribers_get_no_repetitions_while_nats_has_no_stream(nats, monkeypatch, had_stream):
-    monkeypatch.setattr("api.events.senders.nats.BROKER_WAIT_S", 3.0)
+    monkeypatch.setattr("api.core.events.senders.nats.BROKER_WAIT_S", 3.0)
     tls = tls_context(nats.ca, nats.destination.certificate)
 
     async def received(lines=""):
@@ -116,7 +116,7 @@ async def test_a_stream_without_acknowledgements_is_named_and_gets_no_repetition
         options = {"name": "events", "subjects": ["events"], "no_ack": no_ack}
         nats.with_stream(lambda streams: streams.update_stream(**options))
 
-    monkeypatch.setattr("api.events.senders.nats.BROKER_WAIT_S", 3.0)
+    monkeypatch.setattr("api.core.events.senders.nats.BROKER_WAIT_S", 3.0)
     await trio.to_thread.run_sync(set_no_ack, True)
     async with connect(nats.destination) as sender:
         for number, cause in enumerate(("no stream has acknowledged", "the stream events has no_ack")):
@@ -180,9 +180,9 @@ async def test_a_stream_that_nats_does_not_list_gets_the_events_after_a_pause(na
     async def unlisted(*_):
         return ""
 
-    monkeypatch.setattr("api.events.senders.nats._Connection._listed_stream", unlisted)
+    monkeypatch.setattr("api.core.events.senders.nats._Connection._listed_stream", unlisted)
     known = _Stream()
-    monkeypatch.setattr("api.events.senders.nats._Stream", lambda: known)
+    monkeypatch.setattr("api.core.events.senders.nats._Stream", lambda: known)
     async with notifying(nats, one=nats.url) as site:
         known.missing_until = time.monotonic() + 5  # as after a missed acknowledgement
         keys = await write(site, "k", 1)

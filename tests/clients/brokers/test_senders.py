@@ -13,11 +13,11 @@ import pytest
 import trio
 from aws_lambda_powertools.utilities.data_classes import S3Event
 
-from api.events.senders import Destination
+from api.core.events.senders import Destination
 from cluster import outside_proxy
 from cluster.errors import Unavailable
 from cluster.ports import free_ports
-from tests.api.events.notifications.site import configuration, rule, running_site
+from tests.api.core.events.notifications.site import configuration, rule, running_site
 from tests.clients.brokers.servers import PASSWORD, USER, Kafka, Nats, RabbitMq, certificate, send
 from tests.polling import PATIENCE_S, until
 

@@ -10,7 +10,7 @@ from chaos.harness.processes import Roles
 from tests.clients.environments import environment
 from tests.driver import trilith
 from tests.folders import short_folder
-from tests.patience import patient
+from tests.long_timeouts import patient
 
 HERE = Path(__file__).parent
 

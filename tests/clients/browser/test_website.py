@@ -13,7 +13,7 @@ from chaos.harness.processes import Roles
 from tests.clients.environments import environment
 from tests.driver import trilith
 from tests.folders import short_folder
-from tests.patience import patient
+from tests.long_timeouts import patient
 from tests.polling import block_until
 from tests.probe.edges import EdgeProcess
 

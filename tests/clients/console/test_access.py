@@ -12,7 +12,7 @@ from chaos.harness.processes import Roles
 from cluster.config import S3Config
 from cluster.local.create import Shape
 from cluster.oidc import OidcConfig
-from tests.api.iam.issuer import running_issuer
+from tests.api.protocols.iam.issuer import running_issuer
 from tests.clients.environments import environment
 from tests.clients.slapd import PASSWORD, Slapd
 

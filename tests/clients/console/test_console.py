@@ -13,13 +13,13 @@ import trio
 
 from chaos.bench.listings import load
 from chaos.harness.processes import Roles
-from tests.api.backup.site import running_site
+from tests.api.host.backup.site import running_site
 from tests.api.served_cluster import served
 from tests.clients.environments import environment
 from tests.driver import NEEDED, TRILITH, Http, Site
 from tests.driver.real import Drive
 from tests.folders import short_folder
-from tests.patience import be_patient, patient
+from tests.long_timeouts import be_patient, patient
 from tests.polling import block_until
 
 HERE = Path(__file__).parent

@@ -5,9 +5,9 @@ import shutil
 import pytest
 
 from api.client.s3 import S3Client
-from api.minio.drives.survey import fingerprint, survey
-from api.minio.drives.users import plan_users
-from api.minio.drives.volume import Volume
+from api.migration.minio.drives.survey import fingerprint, survey
+from api.migration.minio.drives.users import plan_users
+from api.migration.minio.drives.volume import Volume
 from cluster.errors import Refused
 from tests.clients.environments import program
 from tests.minio_volumes.importing import assert_readable, with_target

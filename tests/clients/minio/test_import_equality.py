@@ -4,9 +4,9 @@ import pytest
 
 from api.client.endpoint import Access
 from api.client.s3 import S3Client
-from api.importing.inventory import Inventory
-from api.s3.formats.locks import BYPASS
-from tests.api.s3.example_requests import HOLD, RETENTION
+from api.migration.importing.inventory import Inventory
+from api.protocols.s3.formats.locks import BYPASS
+from tests.api.protocols.s3.example_requests import HOLD, RETENTION
 from tests.clients.environments import program
 from tests.driver import TRILITH
 from tests.migration.facts import differences, read_facts
@@ -84,7 +84,7 @@ def test_all_facts_are_equal_after_an_import_and_after_each_kind_of_change(tmp_p
 
 @pytest.mark.parametrize("keys_per_call", [1, 5000])
 def test_hidden_keys_are_found_or_named(keys_per_call, tmp_path, monkeypatch):
-    monkeypatch.setattr("api.importing.inventory.KEYS_PER_CALL_MAX", keys_per_call)
+    monkeypatch.setattr("api.migration.importing.inventory.KEYS_PER_CALL_MAX", keys_per_call)
     keys = ["a/b/c", "a/b", "a/d/e", "a/f/", "a/x", "a/", "a", "ab", "d/ü[*/b", "d/ü[*", "d/ü[*2", "gone/b", "gone"]
     with Service([program("minio")], [tmp_path / "d{1...4}"], VARIABLES) as minio:
         old = minio.ready()

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.api.iam.sdk import document
+from tests.api.protocols.iam.sdk import document
 from tests.clients.environments import program
 
 pytestmark = pytest.mark.clients

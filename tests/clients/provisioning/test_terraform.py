@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from tests.api.iam.sdk import document
+from tests.api.protocols.iam.sdk import document
 from tests.clients.provisioning.provisioned import TAGS, check_absent, check_present, client
 from tests.clients.provisioning.terraform import FOLDER, Terraform
 from tests.clients.scenarios.steps import new_name

@@ -32,8 +32,8 @@ from metaraft.protocol.model import Inline, Replicated
 from metaraft.rows.schema import Kind, bucket_key
 from metaraft.snapshot.copier import Copy
 from metaraft.snapshot.snapshot_file import SnapshotInfo, open_snapshot
+from tests.long_timeouts import PATIENT
 from tests.metaraft.cluster import Members, cluster_folder, equal_rows, identity, members_of, running_members, soon
-from tests.patience import PATIENT
 from tests.polling import PATIENCE_S, until
 
 

@@ -32,9 +32,9 @@ from metaraft.rows.lmdb import LMDB_MAJOR
 from metaraft.rows.lock_table import linked_folder
 from metaraft.rows.verified_gaps import GapVerifyingReader
 from metaraft.storage.member_folder import store_directory
+from tests.long_timeouts import PATIENT
 from tests.metaraft.cluster import SMALL, Processes, client_of, cluster_folder, equal_rows, identity, processes_of, soon
 from tests.metaraft.metadata import put
-from tests.patience import PATIENT
 from tests.polling import PATIENCE_S, until
 from tests.seeded import random_bytes
 

@@ -20,9 +20,9 @@ from cluster.local.create import Shape
 from cluster.ports import free_ports
 from tests.folders import short_folder
 from tests.load import load_in_tasks
+from tests.long_timeouts import patient
 from tests.metaraft.cluster import Processes, client_of, equal_rows, processes_of
 from tests.metaraft.members.loaded_members import PAUSE_S, NewBuckets
-from tests.patience import patient
 from tests.polling import PATIENCE_S, until
 
 pytestmark = [pytest.mark.probe, pytest.mark.long]

@@ -12,8 +12,8 @@ import msgspec
 import pytest
 import trio
 
-from api.admin.local.replace_member import folder_to_be, needed
 from api.cli.metadata.member import replace
+from api.host.admin.replace_member import folder_to_be, needed
 from cluster.config import FILE_NAME, Config, MemberConfig, UnixAddress
 from cluster.errors import Corrupt, Refused, Unavailable
 from cluster.exit_codes import RoleExit

@@ -13,7 +13,7 @@ from metaraft.protocol.iam.queries import GetEntity
 from metaraft.protocol.messages import encode
 from metaraft.protocol.queries.chunks import GetSpace
 from metaraft.protocol.queries.lifecycle import ListScans
-from metaraft.query.present_time import RowsAtPresent
+from metaraft.query.current_time import RowsAtPresent
 from metaraft.rows.lookups import state_of
 from metaraft.server.state_clock import StateClock
 from tests.metaraft.metadata import START_MS, Metadata, envelope, put, results, with_bucket

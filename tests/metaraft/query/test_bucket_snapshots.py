@@ -5,7 +5,7 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
-from api.operations.names import invalid_bucket
+from api.core.operations.names import invalid_bucket
 from metaraft.protocol.bucket_snapshots import SUFFIX, Point, alias_of, parse_alias
 from metaraft.protocol.commands.bucket_snapshots import AddSnapshot, RemoveSnapshot, SetHistory
 from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket, SetVersioning

@@ -10,11 +10,11 @@ from msgspec.structs import replace
 
 from cluster.errors import Corrupt
 from metaraft.backup.backup_file import read_setup, verify
-from metaraft.mending.remains import Database, Remains
 from metaraft.protocol.commands.steward import AcquireLease
 from metaraft.rebuild.logs import Log, LogPosition
 from metaraft.recovery.newest import rebuild
 from metaraft.recovery.sources import MetadataSource, attempt, examine
+from metaraft.repair.surviving_files import Database, Remains
 from metaraft.storage.quarantine import quarantine
 from tests.metaraft.cluster import SMALL, cluster_folder
 from tests.metaraft.metadata import put

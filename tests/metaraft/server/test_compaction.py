@@ -9,11 +9,11 @@ import trio
 from msgspec.structs import replace
 
 from cluster.limits import KIB
-from metaraft.mending.start import note_start
 from metaraft.protocol.commands.buckets import CreateBucket
 from metaraft.protocol.commands.objects import DeleteObject
 from metaraft.protocol.model import Replicated
 from metaraft.protocol.queries.objects import GetObject
+from metaraft.repair.start import note_start
 from metaraft.server import compaction
 from metaraft.server.member import Member
 from metaraft.storage.stamp import database_of, read_stamp

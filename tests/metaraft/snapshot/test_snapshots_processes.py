@@ -26,10 +26,10 @@ from metaraft.rows.schema import LEVEL
 from metaraft.snapshot.install import MARKER_FILE, next_file
 from metaraft.snapshot.serve import COPY_FILE
 from tests.load import load_in_tasks
+from tests.long_timeouts import PATIENT
 from tests.metaraft.cluster import SMALL, Processes, client_of, cluster_folder, equal_rows, identity, processes_of, soon
 from tests.metaraft.members.loaded_members import run_replacement
 from tests.metaraft.snapshot.dying_member import DIED, PROGRAM
-from tests.patience import PATIENT
 from tests.polling import until
 from tests.stored.releases import RELEASES, copy_program
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from api.http.timestamps import parse_iso_ms
+from api.runtime.http.timestamps import parse_iso_ms
 from metaraft.protocol.commands.buckets import CreateBucket
 from metaraft.protocol.commands.locks import SetBucketLock, SetLegalHold, SetRetention
 from metaraft.protocol.commands.objects import DeleteObject

@@ -6,8 +6,8 @@ import re
 import pytest
 
 from tests.api.cli.served import commands
-from tests.api.native.bucket_snapshots.snapshot_calls import B, now
 from tests.api.operator.administrators import root_of
+from tests.api.protocols.rest.bucket_snapshots.snapshot_calls import B, now
 
 
 async def test_snapshots_are_taken_listed_compared_and_removed():

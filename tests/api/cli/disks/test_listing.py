@@ -2,10 +2,10 @@
 
 import pytest
 
-from api.admin.disks.change import find_disk
-from api.admin.disks.listing import listed
 from api.cli.disks.listing import describe
-from api.data.nodes import NodeState
+from api.core.data.nodes import NodeState
+from api.operator.admin.disks.change import find_disk
+from api.operator.admin.disks.listing import listed
 from chunkd.protocol.messages import DiskState, NodeStatus
 from cluster.config import ChunkdConfig, Config
 from cluster.errors import Refused

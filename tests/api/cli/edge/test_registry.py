@@ -6,16 +6,16 @@ import pytest
 import trio
 from msgspec.structs import replace
 
-from api.origin.addresses import Listener, default_origins, own_certificates, own_listener, token_origins
-from api.origin.facts import SILENT_S, edge_facts
-from api.origin.registry import Registry
-from api.origin.token import parse_token
+from api.protocols.origin.addresses import Listener, default_origins, own_certificates, own_listener, token_origins
+from api.protocols.origin.facts import SILENT_S, edge_facts
+from api.protocols.origin.registry import Registry
+from api.protocols.origin.token import parse_token
 from cluster.config import FILE_NAME, S3Config, dump
 from cluster.errors import Refused
 from cluster.local.public import AUTHORITY, issue
 from metaraft.protocol.commands.edges import Edge, EdgeReport
 from metaraft.protocol.queries.edges import EdgesFound, ListEdges
-from tests.api.events.notifications.site import running_site
+from tests.api.core.events.notifications.site import running_site
 from tests.api.refusals import refusal
 from tests.api.whole_cluster import make_config
 

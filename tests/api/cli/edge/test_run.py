@@ -13,7 +13,7 @@ import pytest
 from click.testing import CliRunner
 
 from api.cli.main import main
-from api.origin.token import Token
+from api.protocols.origin.token import Token
 from chaos.harness.local_cluster import LocalCluster
 from cluster.disk import lock_folder
 from cluster.limits import MIB

@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from metaraft.protocol.queries.targets import ListTargets
-from tests.api.events.notifications.site import running_site
+from tests.api.core.events.notifications.site import running_site
 
 HOOK = "http://127.0.0.1:1/"
 

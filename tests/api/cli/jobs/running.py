@@ -8,7 +8,7 @@ from api.cli.jobs import following
 from metaraft.rows import jobs
 from metaraft.rows.schema import LEVEL
 from tests.api.cli.served import commands
-from tests.api.native.jobs.site import JobCluster
+from tests.api.protocols.rest.jobs.site import JobCluster
 
 
 @asynccontextmanager

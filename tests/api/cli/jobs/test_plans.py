@@ -5,7 +5,7 @@ import json
 import pytest
 import trio
 
-from api.operations import listings
+from api.core.operations import listings
 from metaraft.protocol.commands.quotas import SetQuota
 from tests.api.cli.jobs.running import with_steward
 from tests.polling import PATIENCE_S

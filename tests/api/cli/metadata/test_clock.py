@@ -7,7 +7,7 @@ import trio
 from click.testing import CliRunner
 
 from api.cli.main import main
-from api.http.timestamps import parse_iso_ms
+from api.runtime.http.timestamps import parse_iso_ms
 from cluster.config import FILE_NAME, dump
 from metaraft.protocol.commands.steward import Touch
 from tests.api.whole_cluster import running_cluster

@@ -7,7 +7,7 @@ from click.testing import CliRunner
 from api.cli.main import main
 from api.cli.metadata import resume
 from tests.api.operator.status.watched import Watched, watched
-from tests.api.replication.sites import site
+from tests.api.steward.replication.sites import site
 from tests.polling import until
 from tests.replicas import Replica
 
@@ -48,7 +48,7 @@ async def test_nothing_is_sent_or_deleted_until_the_cluster_is_resumed(run):
 @pytest.mark.slow
 @pytest.mark.parametrize("level", [1, 4])
 async def test_lost_objects_need_a_choice_while_orphans_may_have_their_content(run, level, monkeypatch):
-    monkeypatch.setattr("api.admin.check.replicas.SETTLE_S", 0)
+    monkeypatch.setattr("api.operator.admin.check.replicas.SETTLE_S", 0)
     async with watched(1, restored=True, level=level) as w:
         files = w.files()
         content = files[0].read_bytes()

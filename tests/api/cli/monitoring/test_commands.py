@@ -8,11 +8,11 @@ import msgspec
 import pytest
 from click.testing import CliRunner, Result
 
-from api.admin.hosts.places import MemberPlace
 from api.cli.main import main
 from api.cli.monitoring import commands
 from api.cli.monitoring.commands import find_targets, unreachable
 from api.host.joining.invitation import config_for
+from api.operator.admin.hosts.locations import MemberPlace
 from api.operator.metrics.token import derived_tokens
 from api.operator.schema import ChunkdFacts, MemberFacts
 from cluster.config import FILE_NAME, ApiConfig, ChunkdConfig, Config, MemberConfig, TcpAddress, dump, load

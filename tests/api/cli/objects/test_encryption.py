@@ -11,7 +11,7 @@ from cluster.limits import MIB
 from tests.api.cli.objects.scripted import run_on
 from tests.api.cli.served import commands
 from tests.api.client.http_script import answering, error, scripted
-from tests.api.encryption.modes import CUSTOMER_KEY, OTHER_KEY, b64
+from tests.api.core.encryption.modes import CUSTOMER_KEY, OTHER_KEY, b64
 
 
 @pytest.fixture(autouse=True)

@@ -6,8 +6,8 @@ import pytest
 from msgspec.structs import replace
 
 from api.cli.objects.lifecycle import parse_file
-from api.operations import lifecycles
-from api.operations.lifecycle import scan
+from api.core.operations import lifecycles
+from api.core.operations.lifecycle import scan
 from cluster.errors import Refused
 from tests.api.cli.served import commands
 from tests.api.whole_cluster import running_cluster

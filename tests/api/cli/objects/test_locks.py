@@ -3,7 +3,7 @@
 import json
 
 from tests.api.cli.served import commands
-from tests.api.s3.permissions.users import allow, user
+from tests.api.protocols.s3.permissions.users import allow, user
 
 
 async def test_a_bucket_gets_object_lock_only_after_a_confirmation() -> None:

@@ -6,11 +6,11 @@ import pytest
 
 from api.client import multipart
 from api.client.s3 import S3Client
-from api.data import readability
-from api.http.content_check import CHECK_CONTENT, UNREADABLE
+from api.core.data import readability
+from api.runtime.http.content_check import CHECK_CONTENT, UNREADABLE
 from tests.api.cli.jobs.running import with_steward
 from tests.api.cli.served import commands
-from tests.api.importing.between_clusters import _environment, in_thread, run  # noqa: F401 - a fixture
+from tests.api.migration.importing.between_clusters import _environment, in_thread, run  # noqa: F401 - a fixture
 from tests.api.served_cluster import served
 from tests.api.whole_cluster import running_cluster
 from tests.polling import until

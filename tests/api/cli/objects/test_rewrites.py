@@ -4,12 +4,12 @@ import json
 
 import trio
 
-from api.operations import rewrites
+from api.core.operations import rewrites
 from cluster.limits import MIB
 from metaraft.protocol.commands.chunks import Convert
 from metaraft.protocol.commands.rewrites import NoteRewriteError
 from metaraft.query import rewrites as queries
-from tests.api.kms.keyed_cluster import Keyed
+from tests.api.core.kms.keyed_cluster import Keyed
 from tests.api.whole_cluster import CLUSTER_KEY, refused, running_cluster
 from tests.polling import PATIENCE_S, until
 from tests.seeded import random_bytes

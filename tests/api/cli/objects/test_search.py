@@ -4,14 +4,14 @@ import json
 
 import pytest
 
-from api.native import routes
+from api.protocols.rest import routes
 from cluster.errors import Refused
 from cluster.exit_codes import CommandExit
 from metaraft.protocol.queries.objects import FindObjects
 from metaraft.query import dispatch
 from tests.api.cli.served import commands
 from tests.api.operator.administrators import root_of, statement
-from tests.api.s3.signed_client import Client
+from tests.api.protocols.s3.signed_client import Client
 from tests.api.whole_cluster import ACCESS, SECRET
 
 

@@ -11,7 +11,7 @@ import pytest
 from api.cli.objects import equal_files
 from api.cli.objects import sync as module
 from api.client.http import Client
-from api.native.schema import ObjectEntry
+from api.protocols.rest.schema import ObjectEntry
 from tests.api.cli.served import commands
 from tests.replicas import replicas_below
 

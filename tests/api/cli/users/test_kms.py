@@ -4,13 +4,13 @@ import json
 
 import trio
 
-from tests.api.kms.keyed_cluster import DATA, KEY_ID, SSE, Keyed, get, put
+from tests.api.core.kms.keyed_cluster import DATA, KEY_ID, SSE, Keyed, get, put
 from tests.api.whole_cluster import running_cluster
 from tests.polling import until
 
 
 async def test_a_key_is_added_used_rotated_disabled_and_removed(monkeypatch) -> None:
-    monkeypatch.setattr("api.operations.buckets.CACHE_S", 0)
+    monkeypatch.setattr("api.core.operations.buckets.CACHE_S", 0)
     monkeypatch.setattr("api.cli.users.kms._POLL_S", 0.01)
     async with running_cluster() as cluster:
         keyed = Keyed(cluster)

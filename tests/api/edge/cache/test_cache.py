@@ -10,9 +10,9 @@ import pytest
 import trio
 
 from api.edge.cache import files, fills
-from api.http.ranges import Span
-from api.origin import chunks
-from api.origin.protocol import CLIENT, CREDENTIAL, TICKET_S, References, decode
+from api.protocols.origin import chunks
+from api.protocols.origin.protocol import CLIENT, CREDENTIAL, TICKET_S, References, decode
+from api.runtime.http.ranges import Span
 from chunkd.protocol.chunk_format import DATA_OFFSET, hash_blocks
 from chunkd.protocol.fingerprints import Fingerprints
 from cluster.disk import Disk

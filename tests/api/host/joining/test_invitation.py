@@ -9,13 +9,13 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
-from api.admin.hosts.places import LostHost, MemberPlace
 from api.host.joining import invitation as module
 from api.host.joining import join as joining
 from api.host.joining.copies import gains_copies
 from api.host.joining.invitation import Invitation
 from api.host.joining.protocol import PORTS, ROLES, Grant, Join, Joined, Noted
-from api.host_sync.registration import own_gate
+from api.operator.admin.hosts.locations import LostHost, MemberPlace
+from api.steward.host_sync.registration import own_gate
 from cluster.config import FILE_NAME, MEMBER, Config, TcpAddress, dump, load
 from cluster.errors import Refused
 from cluster.host_files import APPLIED_VARIABLES_FILE

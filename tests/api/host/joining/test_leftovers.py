@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from api.admin.hosts.places import MemberPlace
 from api.host.joining import invite
+from api.operator.admin.hosts.locations import MemberPlace
 from cluster.config import TcpAddress
 from cluster.local.create import Shape, _plan
 

@@ -6,11 +6,11 @@ from functools import partial
 import pytest
 import trio
 
-from api.admin import requested_checks as checks
-from api.admin import requested_work
-from api.admin.requested_work import CHECK, RequestedWork
-from api.admin.schema import CheckOutcome, CheckRequest
 from api.cli.check import command as check_command
+from api.operator.admin import requested_checks as checks
+from api.operator.admin import requested_work
+from api.operator.admin.requested_work import CHECK, RequestedWork
+from api.operator.admin.schema import CheckOutcome, CheckRequest
 from api.operator.maintenance import slow_work
 from cluster.disk import lock_file
 from cluster.errors import Refused, Unavailable

@@ -1,13 +1,13 @@
-"""The process of a requested restore. A shell script takes the place of `api.backup.requested`."""
+"""The process of a requested restore. A shell script takes the place of `api.host.backup.requested`."""
 
 from types import SimpleNamespace
 
 import pytest
 import trio
 
-from api.admin import requested_work
-from api.admin.schema import BackupGet, Extracted
 from api.host.run import _stop_requested_work
+from api.operator.admin import requested_work
+from api.operator.admin.schema import BackupGet, Extracted
 from api.operator.maintenance import backups
 from api.operator.maintenance.backups import latest_restore, run_restore
 from cluster.config import FILE_NAME, dump

@@ -7,8 +7,8 @@ from contextlib import asynccontextmanager
 import pytest
 import trio
 
-from api.admin.disks import requests
-from api.admin.requested_work import CHECK, RequestedWork
+from api.operator.admin.disks import requests
+from api.operator.admin.requested_work import CHECK, RequestedWork
 from api.operator.maintenance import slow_work
 from cluster.config import FILE_NAME, dump
 from cluster.disk import lock_file

@@ -7,7 +7,7 @@ import trio
 from api.operator.status.bucket_snapshots import snapshot_facts
 from metaraft.protocol.commands.bucket_snapshots import TendSnapshots
 from metaraft.protocol.queries.bucket_snapshots import ListSnapshotSummaries
-from tests.api.native.bucket_snapshots.snapshot_calls import B, send, take
+from tests.api.protocols.rest.bucket_snapshots.snapshot_calls import B, send, take
 from tests.api.whole_cluster import running_cluster
 from tests.polling import PATIENCE_S
 

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from api.data.nodes import NodeState
+from api.core.data.nodes import NodeState
 from api.operator.schema import ChunkdFacts
 from api.operator.status.disks import chunkd_facts, too_few_disks
 from chunkd.protocol import failure_detector

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import trio
 
-from api.admin.check.mirrors import check_mirrors
+from api.operator.admin.check.mirrors import check_mirrors
 from api.operator.status import mirrors
 from api.steward import stale_mirrors
 from cluster.mirror_folders import MirrorFolder

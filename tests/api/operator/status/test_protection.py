@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from api.data.layout import Site
+from api.core.data.layout import Site
 from api.operator.status.protection import Cluster, protection
 from metaraft.protocol.model import Coded
 

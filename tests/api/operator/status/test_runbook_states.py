@@ -20,7 +20,7 @@ from metaraft.raft.membership import Change, PromoteLearner, ReplaceVoter
 from metaraft.storage.member_folder import prepare
 from tests.api.operator.scraping import scrape, value
 from tests.api.operator.status.watched import disk_id, spread, watched
-from tests.api.replication.sites import two_sites
+from tests.api.steward.replication.sites import two_sites
 from tests.polling import PATIENCE_S, until
 from tests.steady import skip_idle_time
 

@@ -16,15 +16,15 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from msgspec.structs import replace
 
 from api.app import compose
-from api.host_sync.items import SETTING
-from api.http.timestamps import iso_time, parse_iso_ms
-from api.kms.registry import reseal_named_keys
+from api.core.kms.registry import reseal_named_keys
 from api.operator.status import backups, bucket_snapshots, jobs, lifecycle, report
 from api.operator.status.handler import FINDINGS_MAX, OF_METADATA, SUBJECTS
-from api.origin import facts as edge_facts
-from api.server import audit_log
+from api.protocols.origin import facts as edge_facts
+from api.runtime.http.timestamps import iso_time, parse_iso_ms
+from api.runtime.server import audit_log
+from api.runtime.workers import states
+from api.steward.host_sync.items import SETTING
 from api.steward.lease import StewardLease
-from api.workers import states
 from chunkd import pollers
 from cluster.config import S3Config, TakeoverConfig
 from cluster.errors import Unavailable
@@ -51,12 +51,12 @@ from metaraft.protocol.commands.lifecycle import SetLifecycle
 from metaraft.protocol.model import CODED_BYTES_MIN, Coded
 from metaraft.protocol.queries.edges import ListEdges
 from metaraft.protocol.queries.replication import ListLinks
-from tests.api.console.signed_in import Browser
-from tests.api.host_sync.hosts import settle, three_hosts
-from tests.api.inventory.site import configuration
+from tests.api.core.inventory.site import configuration
+from tests.api.operator.console.signed_in import Browser
 from tests.api.operator.scraping import scrape, value
 from tests.api.operator.status.watched import disk_id, parse_command, spread, watched, watching
-from tests.api.replication.sites import document, rule, two_sites
+from tests.api.steward.host_sync.hosts import settle, three_hosts
+from tests.api.steward.replication.sites import document, rule, two_sites
 from tests.api.whole_cluster import ACCESS, CLUSTER_KEY, SECRET, WholeCluster
 from tests.folders import short_folder
 from tests.metaraft.mirror.drives import Drives
@@ -488,7 +488,7 @@ async def a_takeover_has_left_objects_out(_patch):
 
 @breaks("pause", "none is freed during the pause", "resume")
 async def a_restored_cluster_fills_its_disks(patch):
-    patch.setattr("api.data.nodes.NodeState.nearly_full", True)
+    patch.setattr("api.core.data.nodes.NodeState.nearly_full", True)
     async with watched(restored=True) as w:
         yield w
 

@@ -11,7 +11,7 @@ import pytest
 import trio
 
 from api.cli.main import main
-from api.data import layout
+from api.core.data import layout
 from api.operator.status import disks, members, protection
 from tests.api.cli.served import as_root
 from tests.api.served_cluster import served

@@ -6,8 +6,8 @@ import pytest
 
 from chunkd.store.pack_format import PAGE_BYTES
 from cluster.limits import BLOCK_BYTES
-from tests.api.admin.local_admin import compare, read_and_compare
 from tests.api.local_operations import running_operations
+from tests.api.operator.admin.local_admin import compare, read_and_compare
 from tests.api.steward.local_steward import stop_daemon, stored
 from tests.chunkd.chunk_files import as_chunk
 from tests.polling import until
@@ -20,7 +20,7 @@ PAGES = 22
 
 @pytest.fixture(autouse=True)
 def _no_pauses(monkeypatch):
-    monkeypatch.setattr("api.admin.check.replicas.SETTLE_S", 0)
+    monkeypatch.setattr("api.operator.admin.check.replicas.SETTLE_S", 0)
 
 
 async def fill(o):

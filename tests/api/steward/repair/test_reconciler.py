@@ -9,13 +9,13 @@ import pytest
 import trio
 from structlog.testing import capture_logs
 
+from api.runtime.workers.worker import run_workers
 from api.steward.orphans import OrphanSweep
 from api.steward.repair import progress, reconciler, scanner
 from api.steward.repair import repair as repair_module
 from api.steward.repair.reconciler import Reconciler
 from api.steward.repair.repair import CopyTask
 from api.steward.repair.replica_plan import DiskSet
-from api.workers.worker import run_workers
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import Refused, Unavailable
 from cluster.limits import Timings

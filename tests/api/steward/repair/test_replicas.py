@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 import trio
 
-from api.data import nodes
+from api.core.data import nodes
 from api.steward.repair.reconciler import Reconciler
 from chunkd.protocol import failure_detector
 from cluster.errors import Unavailable

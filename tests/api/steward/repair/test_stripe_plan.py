@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from api.data.coding.placement import homes
+from api.core.data.coding.placement import homes
 from api.steward.repair.replica_plan import DiskSet
 from api.steward.repair.stripe_plan import plan_stripe
 from cluster.placement import Placement

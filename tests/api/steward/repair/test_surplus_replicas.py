@@ -7,11 +7,11 @@ from pathlib import Path
 import pytest
 import trio
 
+from api.runtime.workers.worker import run_workers
 from api.steward.down_disks import DownDisks
 from api.steward.repair import reconciler
 from api.steward.repair.reconciler import Reconciler
 from api.steward.repair.replicas import Replicas
-from api.workers.worker import run_workers
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import Unavailable
 from cluster.placement import place

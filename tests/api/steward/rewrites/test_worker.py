@@ -7,11 +7,11 @@ import pytest
 import trio
 from msgspec.structs import replace
 
-from api.http.ranges import Span
-from api.kms.object_keys import ObjectKeys
-from api.kms.service import KeyService
+from api.core.kms.object_keys import ObjectKeys
+from api.core.kms.service import KeyService
+from api.runtime.http.ranges import Span
 from api.steward.conversion import BucketConversion
-from api.steward.rewrites import room, version, worker
+from api.steward.rewrites import free_space, version, worker
 from api.steward.rewrites.content import StoredContent
 from cluster.errors import Unavailable
 from cluster.limits import CHUNK_BYTES, GIB, KIB, MIB
@@ -316,7 +316,7 @@ async def test_a_version_that_would_fill_the_disks_is_left_as_it_is(tmp_path, mo
         await o.put("fits", random_bytes(MIB))
         await o.put("too-large", random_bytes(2 * MIB))
         await b.change(*RECODE)
-        monkeypatch.setattr(room, "capacity_of", lambda *_: Capacity(GIB, 4 * MIB, 1))
+        monkeypatch.setattr(free_space, "capacity_of", lambda *_: Capacity(GIB, 4 * MIB, 1))
         await b.rewrite()
         assert (await b.schemes("fits"), await b.schemes("too-large")) == ([CODED], [COPIES])
         assert b.progress.failure.startswith("too-large: its new files need 3145728 bytes")

@@ -1,0 +1,59 @@
+"""Decides who may administer the cluster: the root key, and those whom a policy allows one of `CLUSTER_ACTIONS`.
+
+Only users and roles of the root key's account count, because every other account writes its own policies. The policies
+are read anew for each request, and the call's reads and commits confirm the decision
+(`api.core.access.authorization_state`). The root key needs no query, so it works without a quorum.
+"""
+
+from api.core.access.call import Call
+from api.core.access.keyring import Keyring
+from api.core.access.policies.actions import CLUSTER_ACTIONS
+from api.core.access.policies.decision import Decision, decide_for_caller
+from api.core.access.principal import Context, Principal, denied
+from metaraft.protocol.client import AccessMetadata
+
+
+class Administrators:
+    """Decides by the rules in force."""
+
+    def __init__(self, meta: AccessMetadata, keyring: Keyring) -> None:
+        self._meta = meta
+        self._keyring = keyring
+
+    async def require(self, action: str, call: Call, context: Context) -> None:
+        """Mark the call as an operator's. An empty action is the root key's alone.
+
+        Raises Refused (Unauthorized, AccessDenied, InvalidCredentials), Unavailable.
+        """
+
+        async def decide(call: Call) -> int:
+            while True:
+                revision = self._meta.access_revision
+                principal = await self._keyring.in_force(
+                    call.principal, deadline=call.deadline, trace_id=call.trace_id, fresh=True
+                )
+                call.decide_for(principal)
+                if call.authority.is_unchanged(self._meta, revision):
+                    break
+            call.notes.decision = decision = self._decide(principal, action, context)
+            if not decision.allowed:
+                raise denied(principal, f"do {action}")
+            return revision
+
+        if call.principal.kind == "root":
+            call.notes.decision = "allowed: the caller is the superuser"
+        elif call.principal.kind == "anonymous" or not action:
+            raise denied(call.principal, "manage the cluster")
+        else:
+            call.authority.add(self._meta, decide, await decide(call))
+        call.administers = True
+
+    def actions(self, principal: Principal, context: Context) -> list[str]:
+        """The actions that a principal's policies allow."""
+        return sorted(action for action in CLUSTER_ACTIONS if self._decide(principal, action, context).allowed)
+
+    def _decide(self, principal: Principal, action: str, context: Context) -> Decision:
+        assert action in CLUSTER_ACTIONS, action
+        if principal.name != self._keyring.root:
+            return Decision(False, "nothing", "the account of the root key")
+        return decide_for_caller(principal.caller, action, "*", context.facts())

@@ -1,0 +1,594 @@
+"""Authorizes each request before its handler runs, by policies, ACLs and the owner of the bucket.
+
+The rules of identities and buckets are cached with the access revision that they were read at;
+`api.core.access.authorization_state` makes sure that they are in force. A refusal is always based on rules that were
+read after the request arrived.
+
+As in S3, every caller gets NoSuchBucket for a missing bucket. A caller gets NoSuchKey for a missing object only if a
+listing that it may request would show that key (S3: 'GetObject', 'Permissions'), and then also without the right to
+read the object.
+
+The name of a bucket may be an alias: see `api.core.access.aliases`.
+"""
+
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from copy import replace
+from functools import partial
+
+import trio
+
+from api.core.access.administrators import Administrators
+from api.core.access.aliases import Aliases, refuse_change
+from api.core.access.authorization_state import Authority
+from api.core.access.call import Call
+from api.core.access.check import Check
+from api.core.access.encryption import ENCRYPTION_KEYS, upload_facts, with_key_arn
+from api.core.access.identities import BUCKET_TAGS, bucket_rules, tags_in
+from api.core.access.keyring import Keyring
+from api.core.access.policies.acl import DELETIONS, owner_of_new_object
+from api.core.access.policies.actions import READ_SNAPSHOTS
+from api.core.access.policies.condition_keys import depends_on_client, is_key_of, tag_keys
+from api.core.access.policies.decision import OF_INITIATOR, Caller, Decision, StoredObject, decide
+from api.core.access.policies.decision import Bucket as Rules
+from api.core.access.policies.document import Policy
+from api.core.access.policies.folders import decide_folder
+from api.core.access.policies.listings import READS, decide_listing
+from api.core.access.policies.statements import Statement
+from api.core.access.principal import Context, Facts, Principal, account_id, denied, tag_facts
+from api.runtime.admission.request_slots import current_ticket
+from api.runtime.http.messages import Notes
+from api.runtime.http.records import record
+from api.runtime.http.version_ids import which_id
+from cluster.errors import Refused, TrilithError, Unavailable
+from metaraft.protocol.bucket_snapshots import SUFFIX
+from metaraft.protocol.client import AccessMetadata
+from metaraft.protocol.envelope import ObjectName
+from metaraft.protocol.iam.changes import bucket_subject
+from metaraft.protocol.iam.model import ACCESS_SETTINGS, ALL_USERS, AUTHENTICATED_USERS, Acl, Grant
+from metaraft.protocol.model import Bucket, DeleteMarker, Upload, Version, Which
+from metaraft.protocol.queries.buckets import (
+    BucketAccessFound,
+    BucketsFound,
+    GetBucket,
+    GetBucketAccess,
+    GetBucketSetting,
+)
+from metaraft.protocol.queries.objects import GetObject
+from metaraft.protocol.queries.uploads import GetUpload
+
+_CACHE_MAX = 1024
+"""Buckets whose rules are cached (chosen)."""
+
+_DECISIONS_PER_TURN = 32
+"""Other requests run after this many decisions about a listing, because a large policy makes each slow (chosen)."""
+
+_EXISTING_TAG = "s3:existingobjecttag/"
+_COPY_SOURCE = "s3:x-amz-copy-source"
+_BUCKET_TAGS = ("aws:resourcetag/", "s3:buckettag/")
+
+_DENIALS = ("AccessDenied", "Unauthorized")
+
+_UNLIMITED = ("rest:GET limits", "rest:PUT limits")
+"""A bucket's limits can be read and changed while its clients use them up."""
+
+DECIDING_SETTINGS = (*ACCESS_SETTINGS, BUCKET_TAGS)
+"""The settings of a bucket that a decision may depend on."""
+
+MISSING = ("NoSuchKey", "NoSuchVersion")
+"""The codes for an object that does not exist."""
+
+
+@record
+class _Known:
+    """A bucket and its rules as of an access revision."""
+
+    row: Bucket
+    rules: Rules
+    revision: int
+
+
+class Authorizer:
+    """Decides by the rules in force."""
+
+    def __init__(
+        self,
+        meta: AccessMetadata,
+        keyring: Keyring,
+        may_exist: Callable[[str], bool],
+        region_of: Callable[[Bucket | None], str] | None = None,
+        key_arn: Callable[[str], str] = str,
+    ) -> None:
+        """`may_exist`: whether a bucket can have that name; others are not looked up. `region_of`: the region of a
+        bucket, or of requests to none, for policies. `key_arn`: the ARN for a client's key id."""
+        self.administrators = Administrators(meta, keyring)
+        self._key_arn = key_arn
+        self._region_of = region_of
+        self._meta = meta
+        self._keyring = keyring
+        self._may_exist = may_exist
+        self._aliases = Aliases(meta)
+        self._buckets: dict[str, _Known] = {}
+
+    async def require(
+        self,
+        action: str,
+        bucket: str,
+        key: str,
+        call: Call,
+        context: Context,
+        version: Which | None = None,
+        *,
+        new: bool = False,
+        upload: bytes | None = None,
+        is_folder: bool = False,
+    ) -> None:
+        """Raises Refused (Unauthorized, AccessDenied, InvalidCredentials, NoSuchBucket, MISSING) if the caller may not
+        do it; Unavailable. Only an allowed request counts against the rate limits of its bucket."""
+        check = Check(action, bucket, key, context, version, new, upload, is_folder=is_folder)
+        call.context = context
+        decide_for = partial(self._require, check)
+        call.authority.add(self._meta, decide_for, await decide_for(call))
+        for row in call.rows.values():
+            if row.rates and call.notes.operation not in _UNLIMITED and (ticket := current_ticket.get()) is not None:
+                ticket.limit(("bucket", row.name), row.rates)
+
+    async def allows(self, action: str, name: ObjectName, call: Call, context: Context) -> bool:
+        """As `require`, for a right that the request can do without. The logs do not show a refusal."""
+        check = Check(action, name.bucket, name.key, context, name.which)
+
+        async def decide_again(call: Call) -> int:
+            try:
+                return await self._require(check, call)
+            except Refused as error:
+                if error.code in _DENIALS and not call.authority.confirmed:  # the right only came from a cache
+                    raise Unavailable("AccessChanged", f"the right {action} has just been revoked; try again") from None
+                raise
+
+        try:
+            revision = await self._require(check, replace(call, notes=Notes()))
+        except Refused as error:
+            if error.code not in _DENIALS:
+                raise
+            return False
+        call.authority.add(self._meta, decide_again, revision)
+        return True
+
+    async def allows_folder(self, action: str, bucket: str, prefix: str, call: Call, context: Context) -> bool:
+        """Whether it is certain that the caller may do an action on every key below a prefix. The rules are as new as
+        the call's last read, and later reads do not repeat the decision."""
+        check = await self._resolved(Check(action, bucket, prefix, context, is_folder=True), call)
+        caller, known = await self._rules_now(check.bucket, call)
+        if known.rules.needs_object(action) and not caller.superuser:  # another account may own some of the objects
+            return False
+        return (await self._by_rules(caller, check, call, known)).allowed
+
+    async def allows_each(self, bucket: str, listed: Sequence[tuple[Check, Version]], call: Call) -> list[bool]:
+        """Decide checks on versions of one bucket, by the tags and ACLs that the call's last read has returned."""
+        name = await self._aliases.bucket_of(bucket, call)
+        caller, known = await self._rules_now(name, call)
+        aside, verdicts = replace(call, authority=Authority()), []
+        for check, version in listed:
+            aside.authority.note_found(ObjectName(bucket, check.key, check.version), version)
+            resolved = check if name == bucket else replace(check, bucket=name, alias=bucket)
+            verdicts.append((await self._by_rules(caller, resolved, aside, known)).allowed)
+            if len(verdicts) % _DECISIONS_PER_TURN == 0:
+                await trio.lowlevel.checkpoint()
+        call.is_conditional |= aside.is_conditional
+        return verdicts
+
+    async def allows_in_each(
+        self, listed: BucketsFound, asked: Sequence[tuple[str, str]], call: Call, context: Context
+    ) -> list[list[bool]]:
+        """For each bucket, whether the caller may do each action on its key. The call's last reads have returned the
+        buckets with their `DECIDING_SETTINGS`, so that no bucket costs a query."""
+        caller = (await self._principal(call, fresh=False)).caller
+        aside, verdicts = replace(call, authority=Authority(), bucket_tags={}), []
+        policies = [attached.policy for attached in caller.identity_policies]
+        allowing = [[one for policy in policies for one in policy.allowing(action)] for action, _ in asked]
+        plain: dict[tuple[str, str], tuple[Rules, list[Facts]]] = {}
+        for row, settings in zip(listed.buckets, listed.settings, strict=True):
+            if settings:
+                known = _Known(row, bucket_rules(BucketAccessFound(row, settings, 0)), 0)
+                aside.bucket_tags[row.name] = tags_in(settings.get(BUCKET_TAGS))
+                checks = [Check(action, row.name, key, context) for action, key in asked]
+                verdicts.append([(await self._by_rules(caller, check, aside, known)).allowed for check in checks])
+            else:  # without a policy, ACLs and tags, the buckets of one owner and region differ only in their names
+                if (row.owner, row.region) not in plain:
+                    facts: list[Facts] = [
+                        self._facts(Check(action, row.name, key, context), row) if caller.condition_keys else {}
+                        for action, key in asked
+                    ]
+                    plain[row.owner, row.region] = bucket_rules(BucketAccessFound(row, {}, 0)), facts
+                (rules, facts), arn = plain[row.owner, row.region], f"arn:aws:s3:::{row.name}"
+                verdicts.append(verdict := [False] * len(asked))
+                for at, (action, key) in enumerate(asked):
+                    resource = f"{arn}/{key}" if key else arn
+                    if caller.kind == "root" or _may_cover(allowing[at], resource):
+                        verdict[at] = decide(caller, action, resource, facts[at], rules).allowed
+            if len(verdicts) % _DECISIONS_PER_TURN == 0:
+                await trio.lowlevel.checkpoint()
+        return verdicts
+
+    async def _rules_now(self, bucket: str, call: Call) -> tuple[Caller, _Known]:
+        """The caller and the rules of a bucket that the call was admitted to, as they were in force at one moment."""
+        while True:
+            revision = self._meta.access_revision
+            principal, known = await self._principal(call, fresh=False), await self._bucket(bucket, call, fresh=False)
+            if call.authority.is_unchanged(self._meta, revision):
+                call.check(known.row)
+                return principal.caller, known
+
+    async def require_read(self, name: ObjectName, call: Call, context: Context) -> None:
+        """Raises as `require` unless the caller may read the object, whether that exists or not."""
+        action = "s3:GetObject" if name.which is None else "s3:GetObjectVersion"
+        try:
+            await self.require(action, name.bucket, name.key, call, context, name.which)
+        except Refused as error:
+            raise denied(call.principal, "do GetObject") if error.code in MISSING else error from None
+
+    async def hide_missing(self, error: Refused, bucket: str, key: str, call: Call, context: Context) -> None:
+        """Raises as `require` if the error says that an object is missing, and the caller may not list its key."""
+        if error.code == "NoSuchVersion":
+            with suppress(Refused):
+                await self._require(Check("s3:ListBucketVersions", bucket, "", context, listed=key), call)
+                return
+        if error.code in MISSING:
+            await self._require(Check("s3:ListBucket", bucket, "", context, listed=key), call)
+
+    async def require_any(self, actions: tuple[str, ...], bucket: str, call: Call) -> None:
+        """Raises Refused as `require` if the caller may do none of the actions on any object of the bucket, or (without
+        a bucket) on anything. For requests whose body says more: it is not read then. `require` must follow."""
+        if bucket.endswith(SUFFIX) and await self._aliases.bucket_of(bucket, call) != bucket:
+            refuse_change(actions[0], bucket, call)
+        fresh = False
+        while True:
+            revision = self._meta.access_revision
+            rules = (await self._bucket(bucket, call, fresh=fresh)).rules if bucket else None
+            principal = await self._principal(call, fresh=fresh and not bucket)
+            if _may_some(actions, principal.caller, rules):
+                return
+            if fresh and call.authority.is_unchanged(self._meta, revision):
+                call.notes.refuse(f"not allowed on any {'object of the bucket' if bucket else 'bucket'}")
+                raise denied(call.principal, f"do {actions[0].removeprefix('s3:')}")
+            fresh = True
+
+    async def require_tags(
+        self, source: ObjectName, target: ObjectName, call: Call, context: Context, tags: Mapping[str, str]
+    ) -> None:
+        """Raises as `require` unless the caller may copy these tags from one object to another."""
+        if tags:
+            reading = "s3:GetObjectTagging" if source.which is None else "s3:GetObjectVersionTagging"
+            await self.require(reading, source.bucket, source.key, call, context, source.which)
+            await self.require(
+                "s3:PutObjectTagging", target.bucket, target.key, call, context.with_facts(tag_facts(tags))
+            )
+
+    @property
+    def has_rules(self) -> bool:
+        """Whether access rules are in force; they are not at feature level 1."""
+        return self._meta.access_revision != 0
+
+    @property
+    def revision(self) -> int:
+        """The newest access revision that this process knows."""
+        return self._meta.access_revision
+
+    def has_same_rules(self, bucket: str, since: int) -> bool:
+        """Whether it is certain that the rules of a bucket have not changed from an access revision to `revision`."""
+        return self._meta.access_changes.leave_valid((bucket_subject(bucket),), since)
+
+    async def check(self, bucket: str, call: Call, accept: Callable[[Rules], object]) -> Rules:
+        """The rules of a bucket, unless `accept` refuses them by an error. It is called again if they change before the
+        call's next read or commit. Raises Refused (NoSuchBucket), Unavailable."""
+        if bucket.endswith(SUFFIX):
+            await call.read(self._meta, GetBucket(bucket))  # the cache does not show that an alias still exists
+            bucket = await self._aliases.bucket_of(bucket, call)
+
+        async def accept_again(call: Call) -> int:
+            revision = self._meta.access_revision
+            return max(revision, (await self._accepted(bucket, call, accept)).revision)
+
+        revision = self._meta.access_revision
+        known = await self._accepted(bucket, call, accept)
+        call.authority.add(self._meta, accept_again, max(revision, known.revision))
+        return known.rules
+
+    async def _accepted(self, bucket: str, call: Call, accept: Callable[[Rules], object]) -> _Known:
+        if (known := self._cached(bucket, call)) is not None:
+            try:
+                accept(known.rules)
+            except TrilithError:
+                pass  # the rules may be out of date: a refusal needs those that are read now
+            else:
+                return known
+        known = await self._read_and_keep(bucket, call)
+        try:
+            accept(known.rules)
+        except Refused as error:
+            if error.code == "AccessDenied":
+                call.notes.refuse(error.message)
+            raise
+        return known
+
+    async def _require(self, check: Check, call: Call) -> int:
+        """Returns the access revision of the rules, or raises Refused."""
+        if check.bucket.endswith(SUFFIX):
+            check = await self._resolved(check, call)
+        fresh, arn = False, check.arn
+        call.notes.attempt(check.action, arn)
+        if check.alias:
+            refuse_change(check.action, check.alias, call)
+        while True:
+            revision = self._meta.access_revision
+            try:
+                decision = await self._decide(check, call, fresh=fresh)
+                missing = await self._missing(check, call) if fresh and decision.by == "nothing" else None
+            except Refused as error:
+                if error.code == "NoSuchBucket" and call.principal.kind == "root":
+                    return revision  # there is nothing to protect, and the operation itself reports it
+                raise
+            if not call.authority.is_unchanged(self._meta, revision):
+                continue  # the rules may be of different revisions
+            if decision.allowed or fresh:
+                call.notes.decide(check.action, arn, decision, allowed=decision.allowed)
+            if decision.allowed:
+                return revision
+            if fresh:
+                past = f"; an alias also needs {READ_SNAPSHOTS}, which is the right `past`" if check.alias else ""
+                raise missing or denied(call.principal, f"do {check.action.removeprefix('s3:')}", past)
+            fresh = True
+
+    async def _resolved(self, check: Check, call: Call) -> Check:
+        """The check with the bucket itself in place of an alias. Raises Refused (NoSuchBucket), Unavailable."""
+        name = await self._aliases.bucket_of(check.bucket, call)
+        return check if name == check.bucket else replace(check, bucket=name, alias=check.bucket)
+
+    async def _missing(self, check: Check, call: Call) -> Refused | None:
+        """The error for a read that nothing allows, if the object is missing and the caller could list it."""
+        if check.action not in READS:
+            return None
+        action = "s3:ListBucket" if check.version is None else "s3:ListBucketVersions"
+        listing = Check(action, check.bucket, "", check.context, listed=check.key, alias=check.alias)
+        if not (await self._decide(listing, call, fresh=False)).allowed:
+            return None
+        found = await self._read_version(ObjectName(check.alias or check.bucket, check.key, check.version), call)
+        if found is not None and (check.version is not None or not isinstance(found.body, DeleteMarker)):
+            return None
+        code = "NoSuchKey" if check.version is None else "NoSuchVersion"
+        return Refused(code, f"there is no such object as {check.key[:200]!r}", detail={"key": check.key})
+
+    async def explain(self, caller: Caller, check: Check, call: Call, policy: Policy | None = None) -> Decision:
+        """What decides a request of some caller, by the rules as they are now, or with this policy of the bucket. The
+        call itself is the operator's. Raises Refused (NoSuchBucket), Unavailable."""
+        check = await self._resolved(check, call)
+        if check.alias:
+            refuse_change(check.action, check.alias, call)
+        known = await self._read_and_keep(check.bucket, call) if check.on_bucket else None
+        if known is not None and policy is not None:
+            known = replace(known, rules=replace(known.rules, policy=policy))
+        return await self._by_rules(caller, check, call, known)
+
+    async def _decide(self, check: Check, call: Call, *, fresh: bool) -> Decision:
+        on_bucket, known = check.on_bucket, None
+        principal = await self._principal(call, fresh=fresh and not on_bucket)
+        if on_bucket:
+            known = await self._bucket(check.bucket, call, fresh=fresh)
+            call.admit(known.row, check.context.client)
+            if check.action == "s3:PutObject" and principal.name != self._keyring.root:
+                call.owners[check.bucket] = self._owner_of_new(principal.name, known.rules)
+        return await self._by_rules(principal.caller, check, call, known)
+
+    async def _by_rules(self, caller: Caller, check: Check, call: Call, known: _Known | None) -> Decision:
+        if check.alias:
+            past = await self._by_rules(caller, Check(READ_SNAPSHOTS, check.bucket, "", check.context), call, known)
+            if not past.allowed:
+                return past
+        keys = caller.condition_keys
+        row, rules = (None, None) if known is None else (known.row, known.rules)
+        if rules is not None and rules.policy is not None:
+            keys |= rules.policy.condition_keys
+            if keys and caller.kind == "anonymous":
+                used = rules.policy.keys_about(check.action, check.arn, caller.names)
+                call.is_conditional |= any(map(depends_on_client, used))
+        facts = await self._facts_for(keys, check, row, call) if keys else {}
+        if check.listed:
+            return decide_listing(caller, check.action, check.arn, facts, rules, check.listed)
+        if check.is_folder and rules is not None:
+            return decide_folder(caller, check.action, check.arn, facts, rules)
+        stored = None
+        if known is not None and check.key:
+            needs_tags = bool(keys) and any(key.startswith(_EXISTING_TAG) for key in keys)
+            if check.new:
+                stored = StoredObject(self._owner_of_new(caller.account, known.rules), _acl_of_new(caller, known.rules))
+            elif check.alias and (needs_tags or known.rules.needs_object(check.action)):
+                return await self._by_preserved_object(caller, check, call, known, facts, needs_tags=needs_tags)
+            elif needs_tags or known.rules.needs_object(check.action):
+                named = ObjectName(check.bucket, check.key, check.version)
+                version = await call.authority.depend_on(named, partial(self._read_version, named, call))
+                if version is not None:
+                    stored = StoredObject(self.owner_of(version, known.row), version.acl or ())
+                    facts |= tag_keys("s3:existingobjecttag", version.tags)
+        decision = decide(caller, check.action, check.arn, facts, rules, stored)
+        if decision.by == "nothing" and check.upload is not None and check.action in OF_INITIATOR and caller.account:
+            upload = await self._read_upload(GetUpload(check.bucket, check.key, check.upload), call)
+            initiator = "" if upload is None else upload.initiator
+            return decide(caller, check.action, check.arn, facts, rules, stored, initiator)
+        return decision
+
+    async def _facts_for(
+        self, keys: frozenset[str], check: Check, row: Bucket | None, call: Call
+    ) -> dict[str, str | tuple[str, ...]]:
+        """The result of `_facts`, and the values of the condition keys in `keys` that need a lookup."""
+        facts = self._facts(check, row)
+        if row is not None and any(key.startswith(_BUCKET_TAGS) for key in keys):
+            tags = await self._bucket_tags(row.name, call)
+            facts |= tag_keys("aws:resourcetag", tags) | tag_keys("s3:buckettag", tags)
+        if not ENCRYPTION_KEYS.isdisjoint(keys):
+            if check.upload is not None and check.action == "s3:PutObject":
+                upload = await self._read_upload(GetUpload(check.bucket, check.key, check.upload), call)
+                facts = facts if upload is None else upload_facts(facts, upload.encryption)
+            facts = with_key_arn(facts, self._key_arn)
+        if _COPY_SOURCE in keys and isinstance(source := facts.get(_COPY_SOURCE), str):
+            name, slash, key = source.partition("/")
+            facts[_COPY_SOURCE] = await self._aliases.bucket_of(name, call) + slash + key
+        return facts
+
+    async def _by_preserved_object(
+        self, caller: Caller, check: Check, call: Call, known: _Known, facts: Facts, *, needs_tags: bool
+    ) -> Decision:
+        """Decides about an object in an alias. Nobody can revoke its ACL, so only grants to the bucket's owner count.
+        A Deny also applies by the last tags of that version."""
+        name = ObjectName(check.alias, check.key, check.version)
+        version = call.authority.found(name) or await self._read_version(name, call)
+        if version is None:
+            return decide(caller, check.action, check.arn, facts, known.rules)
+        acl = tuple(grant for grant in version.acl or () if grant.grantee == known.row.owner)
+        stored = StoredObject(self.owner_of(version, known.row), acl)
+
+        def by_tags(tags: Mapping[str, str]) -> Decision:
+            tagged = {**facts, **tag_keys("s3:existingobjecttag", tags)}
+            return decide(caller, check.action, check.arn, tagged, known.rules, stored)
+
+        if needs_tags:
+            today = by_tags(await self._last_tags(check, version, call))
+            if not today.allowed and today.by == "statement":
+                return today
+        return by_tags(version.tags)
+
+    async def _last_tags(self, check: Check, version: Version, call: Call) -> Mapping[str, str]:
+        """The tags that a version in an alias has in its bucket, or had when it was renamed, replaced or deleted."""
+        which = Which(None if version.null else version.revision)
+        now = await self._read_version(ObjectName(check.bucket, check.key, which), call)
+        if now is not None and now.revision == version.revision:
+            return now.tags
+        query = GetObject(check.alias, check.key, with_holders=False, which=check.version)
+        last = (await self._meta.read(query, deadline=call.deadline, trace_id=call.trace_id)).last_tags
+        return version.tags if last is None else last
+
+    def _facts(self, check: Check, bucket: Bucket | None) -> dict[str, str | tuple[str, ...]]:
+        """The condition keys that come from the request, its object version and its bucket.
+
+        Only the keys of the action count. Otherwise a client could meet the condition of an Allow by a parameter or
+        header that has no effect, such as `prefix` with a read of an object.
+        """
+        facts = {key: value for key, value in check.context.facts().items() if is_key_of(check.action, key)}
+        if self._region_of is not None:
+            facts.setdefault("aws:requestedregion", self._region_of(bucket))
+        if check.version is not None:
+            facts["s3:versionid"] = which_id(check.version)
+        return facts
+
+    def writer(self, account: str, rules: Rules) -> str:
+        """The account (canonical id) that counts as the writer of an object. The superuser acts as the owner of the
+        bucket, and so does a caller without a key, whom nobody could identify later."""
+        return rules.owner if account in ("", self._keyring.root) else account
+
+    def _owner_of_new(self, account: str, rules: Rules) -> str:
+        return owner_of_new_object(rules.ownership, rules.owner, self.writer(account, rules), ())
+
+    async def _principal(self, call: Call, *, fresh: bool) -> Principal:
+        principal = await self._keyring.in_force(
+            call.principal, deadline=call.deadline, trace_id=call.trace_id, fresh=fresh
+        )
+        call.decide_for(principal)
+        return principal
+
+    async def _bucket(self, name: str, call: Call, *, fresh: bool) -> _Known:
+        known = self._cached(name, call)
+        return await self._read_and_keep(name, call) if fresh or known is None else known
+
+    def _cached(self, name: str, call: Call) -> _Known | None:
+        """The cached rules of a bucket, unless they have changed. The call rests on the name, found or not."""
+        subject = bucket_subject(name)
+        call.authority.subjects.add(subject)
+        known = self._buckets.get(name)
+        if known is None or not known.revision:
+            return None
+        return known if self._meta.access_changes.leave_valid((subject,), known.revision) else None
+
+    async def _read_and_keep(self, name: str, call: Call) -> _Known:
+        try:
+            known = await self._read_bucket(name, call)
+        except Refused:
+            self._buckets.pop(name, None)
+            raise
+        if len(self._buckets) >= _CACHE_MAX:
+            self._buckets.clear()
+        self._buckets[name] = known
+        return known
+
+    async def _read_bucket(self, name: str, call: Call) -> _Known:
+        """Members at level 1 may not know access rules, and have none."""
+        if not self._may_exist(name):
+            raise Refused("NoSuchBucket", f"there is no bucket {name[:80]!r}")
+        if not self._meta.access_revision:
+            row = (await self._meta.read(GetBucket(name), deadline=call.deadline, trace_id=call.trace_id)).bucket
+            if not self._meta.access_revision:
+                return _Known(row, Rules(row.owner, account_id(row.owner)), 0)
+        found = await self._meta.read(GetBucketAccess(name), deadline=call.deadline, trace_id=call.trace_id)
+        return _Known(found.bucket, bucket_rules(found), found.access_revision)
+
+    async def _bucket_tags(self, name: str, call: Call) -> Mapping[str, str]:
+        """The tags of a bucket. A change of them leaves the access revision as it is, so each call reads them once."""
+        if name not in call.bucket_tags:
+            call.bucket_tags[name] = tags_in((await call.read(self._meta, GetBucketSetting(name, BUCKET_TAGS))).value)
+        return call.bucket_tags[name]
+
+    async def _read_version(self, name: ObjectName, call: Call) -> Version | None:
+        query = GetObject(name.bucket, name.key, with_holders=False, which=name.which)
+        try:
+            return (await self._meta.read(query, deadline=call.deadline, trace_id=call.trace_id)).version
+        except Refused:
+            return None
+
+    async def _read_upload(self, query: GetUpload, call: Call) -> Upload | None:
+        """An upload, for its initiator and its encryption, which never change."""
+        try:
+            return (await self._meta.read(query, deadline=call.deadline, trace_id=call.trace_id)).upload
+        except Refused:
+            return None
+
+    def owner_of(self, version: Version, bucket: Bucket) -> str:
+        """Canonical id of the account that owns an object, if the bucket's owner does not own all."""
+        return bucket.owner if version.owner in ("", self._keyring.root) else version.owner
+
+
+def _acl_of_new(caller: Caller, rules: Rules) -> Acl:
+    """The grants that a writer has on the object that it creates.
+
+    In S3 an anonymous writer owns its object, and so may choose the object's ACL. Here the bucket's owner owns that
+    object, and the writer keeps that one right if the bucket's ACL lets everybody write.
+    """
+    is_open = any(grant.grantee == ALL_USERS and grant.permission in ("WRITE", "FULL_CONTROL") for grant in rules.acl)
+    return (Grant(ALL_USERS, "WRITE_ACP"),) if is_open and caller.kind == "anonymous" else ()
+
+
+def _may_cover(statements: list[Statement], arn: str) -> bool:
+    """Most of a user's decisions about all buckets end here, before their facts are put together."""
+    for statement in statements:  # noqa: SIM110 - a generator would cost more than the check
+        if statement.may_cover(arn):
+            return True
+    return False
+
+
+def _may_some(actions: tuple[str, ...], caller: Caller, rules: Rules | None) -> bool:
+    """Whether the caller may do one of the actions on something, whatever the resource and the conditions are."""
+
+    def allows(policy: Policy) -> bool:
+        return any(policy.allowing(action) for action in actions)
+
+    if not all(allows(limit.policy) for limit in (caller.limits if rules is None else caller.key_limit)):
+        return False
+    if any(allows(attached.policy) for attached in caller.identity_policies):
+        return True
+    if rules is None:
+        return caller.kind == "root"
+    if caller.kind == "root" and (caller.superuser or caller.account == rules.owner):
+        return True
+    if (policy := rules.policy) is not None and any(
+        statement.means(caller.names) for action in actions for statement in policy.allowing(action)
+    ):
+        return True
+    by_acl = bool(caller.account) and rules.ownership != "BucketOwnerEnforced" and not DELETIONS.isdisjoint(actions)
+    return by_acl and any(grant.grantee in (caller.account, AUTHENTICATED_USERS, ALL_USERS) for grant in rules.acl)

@@ -1,0 +1,217 @@
+"""Authenticates requests of the native dialect: `Authorization: Bearer ACCESS:SECRET` or HTTP Basic (RFC 6750, 7617).
+The command sends a signature instead (`api.runtime.http.signatures`). Its request is reduced to the parts that the
+signature covers. A process accepts each signature once, so a recorded request cannot be sent to it again. Other
+processes do not learn of the signature, because that would take a commit for each request.
+
+The response does not reveal whether the access key or the secret is wrong, and secrets are compared in constant time. A
+wrong key is refused even where none is needed, and never treated as an anonymous request.
+
+The temporary credentials of a role also need their token in a header. Other temporary credentials are refused, because
+those of the root key must not administer the cluster.
+"""
+
+import base64
+import binascii
+import hmac
+import time
+from collections import OrderedDict
+from collections.abc import Callable
+from copy import replace
+
+from api.core.access.keyring import Keyring, KnownKey
+from api.core.access.principal import ANONYMOUS, Principal
+from api.runtime.admission.request_slots import current_ticket
+from api.runtime.http.messages import NO_BODY, Notes, Request, RequestBody
+from api.runtime.http.signatures import (
+    CHALLENGE,
+    SCHEME,
+    SECRET_SUFFIX,
+    TAG_BYTES,
+    Claim,
+    Decryption,
+    RequestKey,
+    parse_authorization,
+)
+from cluster.errors import Refused
+
+SESSION_HEADER = "x-amz-security-token"
+
+CHALLENGES = ('Basic realm="trilith", charset="UTF-8"', CHALLENGE, 'Bearer realm="trilith"')
+"""WWW-Authenticate of each 401 (RFC 9110 11.6.1). Each is a header of its own, because Java's client reads only the
+first scheme of a value."""
+
+SKEW_S_MAX = 15 * 60
+"""How long a signature is valid before and after its time, as in S3."""
+
+USED_SIGNATURES_MAX = 10_000
+"""How many signatures a port remembers. Reads and other requests each have this limit (chosen: 3 MiB together)."""
+
+_UNSIGNED = ("authorization", "host", "user-agent")
+
+
+class Authenticator:
+    """Authenticates by the keys of a keyring."""
+
+    def __init__(self, keyring: Keyring) -> None:
+        self._keyring = keyring
+        self._used_by_reads, self._used_by_writes = OrderedDict[int, None](), OrderedDict[int, None]()
+
+    async def authenticate(
+        self, authorization: str | None, *, deadline: float, trace_id: str, notes: Notes | None = None
+    ) -> Principal:
+        """The principal of an Authorization header. Raises Refused (InvalidCredentials), Unavailable, Corrupt.
+
+        `notes` get the access key if it exists: an unknown one may be a secret in the wrong place.
+        """
+        if authorization is None:
+            return ANONYMOUS
+        return (await self._key(*_given_key(authorization), deadline, trace_id, notes)).principal
+
+    async def sender(self, request: Request) -> tuple[Principal, Request, RequestKey | None]:
+        """Authenticate a request, and wait for its place. Returns the principal, the request to handle, and the key of
+        the body if that was encrypted. Raises as `authenticate`, and Refused (RequestTimeTooSkewed, InvalidHeader)."""
+        authorization = request.headers.get("authorization")
+        if authorization is not None and authorization.startswith(SCHEME):
+            return await self._signer(authorization, request)
+        principal = ANONYMOUS
+        if authorization is not None:
+            principal = (await self._key_or_role(*_given_key(authorization), request)).principal
+        if (ticket := current_ticket.get()) is not None:
+            await ticket.enter(request, principal)
+        return principal, request, None
+
+    async def _signer(self, authorization: str, request: Request) -> tuple[Principal, Request, RequestKey | None]:
+        if (parsed := parse_authorization(authorization)) is None:
+            raise Refused("InvalidCredentials", "the signature in the Authorization header is malformed")
+        claim, given = parsed
+        target = (request.path + b"?" + request.query).decode("latin-1")
+
+        def matches(secret: str) -> bool:
+            return hmac.compare_digest(given, claim.signature(secret, request.method, target, request.headers))
+
+        known = await self._key_or_role(claim.access_key, matches, request)
+        require_recent(claim)
+        _use_once(claim, self._used_by_reads if request.method in ("GET", "HEAD") else self._used_by_writes)
+        if (ticket := current_ticket.get()) is not None:
+            await ticket.enter(request, known.principal)
+        key = RequestKey(known.secret, claim.nonce)
+        return known.principal, as_signed(request, claim, key), key if claim.content == "encrypted" else None
+
+    async def _key(
+        self, access_key: str, matches: Callable[[str], bool], deadline: float, trace_id: str, notes: Notes | None
+    ) -> KnownKey:
+        known = await self._keyring.match(access_key, matches, deadline=deadline, trace_id=trace_id)
+        if notes is not None and self._keyring.is_cached(access_key):
+            notes.access_key = access_key
+        if known is None:
+            raise _refused()
+        return known
+
+    async def _key_or_role(self, access_key: str, matches: Callable[[str], bool], request: Request) -> KnownKey:
+        if (token := request.headers.get(SESSION_HEADER)) is None:
+            return await self._key(access_key, matches, request.deadline, request.request_id, request.notes)
+        try:
+            known = await self._keyring.open_session(
+                access_key, token, deadline=request.deadline, trace_id=request.request_id
+            )
+        except Refused as error:
+            raise Refused("InvalidCredentials", error.message) from None
+        request.notes.access_key = access_key
+        if not matches(known.secret):
+            raise _refused()
+        if known.principal.session is None or not known.principal.session.has_own_rights:
+            raise Refused("InvalidCredentials", "this API accepts temporary credentials only of a role or of a sign-in")
+        return known
+
+
+def pair(authorization: str) -> str:
+    """`ACCESS:SECRET` of an Authorization header. Raises Refused (InvalidCredentials)."""
+    scheme, _, token = authorization.strip().partition(" ")
+    token = token.strip()
+    match scheme.lower():
+        case "bearer":
+            return token
+        case "basic":
+            try:
+                text = base64.b64decode(token, validate=True).decode()
+            except (binascii.Error, ValueError):
+                raise _refused() from None
+            if base64.b64encode(text.encode()).decode() != token:  # the decoder ignores the unused bits at the end
+                raise _refused()
+            return text
+        case _:
+            raise Refused(
+                "InvalidCredentials", "the Authorization header is neither 'Bearer ACCESS:SECRET' nor HTTP Basic"
+            )
+
+
+def _given_key(authorization: str) -> tuple[str, Callable[[str], bool]]:
+    """The access key in an Authorization header, and a function that compares a secret with the header's secret."""
+    access_key, _, given = pair(authorization).partition(":")
+    return access_key, lambda secret: hmac.compare_digest(given.encode(), secret.encode())
+
+
+def _refused() -> Refused:
+    return Refused("InvalidCredentials", "the access key or the secret key is wrong")
+
+
+def require_recent(claim: Claim) -> None:
+    """Raises Refused (RequestTimeTooSkewed)."""
+    now = int(time.time())
+    if (skew_s := abs(now - claim.signed_at)) > SKEW_S_MAX:
+        message = f"the time of the signature is {skew_s} s from the server's clock; at most {SKEW_S_MAX} s are allowed"
+        raise Refused("RequestTimeTooSkewed", message, detail={"server_time": str(now)})
+
+
+def _use_once(claim: Claim, used: OrderedDict[int, None]) -> None:
+    """Raises Refused (RequestTimeTooSkewed) if the nonce was used. The command of each release answers that error with
+    a new signature, so it gets past a proxy that has repeated its request."""
+    if (nonce := int(claim.nonce, 16)) in used:
+        message = "this signature has been used already; each request needs a new one"
+        raise Refused("RequestTimeTooSkewed", message, detail={"server_time": str(int(time.time()))})
+    used[nonce] = None
+    if len(used) > USED_SIGNATURES_MAX:
+        used.popitem(last=False)
+
+
+def as_signed(request: Request, claim: Claim, key: RequestKey) -> Request:
+    """The request decrypted, and without anything that was added on its way. Raises Refused (InvalidHeader)."""
+    headers = {name: request.headers[name] for name in (*claim.names, *_UNSIGNED) if name in request.headers}
+    for name, value in headers.items():
+        if name.endswith(SECRET_SUFFIX):
+            try:
+                headers[name] = key.decrypt(bytes.fromhex(value)).decode()
+            except ValueError:
+                raise Refused("InvalidHeader", f"{name} of a signed request must be encrypted") from None
+    match claim.content:
+        case "none":
+            return replace(request, headers=headers, body=NO_BODY, length=0)
+        case "plain":
+            return replace(request, headers=headers)
+        case "encrypted":
+            length = max(0, (request.length or 0) - TAG_BYTES) or None  # with 0, a handler might not read the tag
+            return replace(request, headers=headers, body=_Decrypted(request.body, key), length=length)
+
+
+class _Decrypted:
+    """The plain bytes of an encrypted body. Raises Refused (BadDigest) in place of the last byte of a changed body."""
+
+    def __init__(self, body: RequestBody, key: RequestKey) -> None:
+        self._pieces = aiter(body)
+        self._decryption = Decryption(key.cipher())
+        self._is_whole = False
+
+    def __aiter__(self) -> "_Decrypted":
+        return self
+
+    async def __anext__(self) -> bytes:
+        while not self._is_whole:
+            piece = await anext(self._pieces, None)
+            try:
+                plain = self._decryption.end() if piece is None else self._decryption.feed(piece)
+            except ValueError:
+                raise Refused("BadDigest", "the body was changed on its way to the server") from None
+            self._is_whole = piece is None
+            if plain:
+                return plain
+        raise StopAsyncIteration

@@ -1,0 +1,43 @@
+"""The condition keys of server-side encryption. Pure."""
+
+from collections.abc import Callable
+from contextlib import suppress
+
+from api.core.encryption.choice import Choice
+from api.core.encryption.headers import ALGORITHMS, CUSTOMER, KEY_ID, SSE
+from cluster.errors import Refused
+from metaraft.protocol.encryption import Encryption
+
+type _Facts = dict[str, str | tuple[str, ...]]
+
+_SSE, _KEY_ID, _CUSTOMER = f"s3:{SSE}", f"s3:{KEY_ID}", f"s3:{CUSTOMER}algorithm"
+
+ENCRYPTION_KEYS = frozenset({_SSE, _KEY_ID, _CUSTOMER})
+
+
+def upload_facts(facts: _Facts, encryption: Encryption | None) -> _Facts:
+    """The facts of a request that continues an upload, with the encryption of that upload.
+
+    Only the request that creates an upload names its mode. A policy that requires a mode must allow the other requests.
+    """
+    facts = {key: value for key, value in facts.items() if key not in ENCRYPTION_KEYS}
+    if encryption is None:
+        return facts
+    return facts | choice_facts(Choice(encryption.mode, encryption.key.name if encryption.mode == "kms" else ""))
+
+
+def choice_facts(choice: Choice | None) -> _Facts:
+    """The facts of a request that asks for this encryption."""
+    if choice is None or choice.mode is None:
+        return {}
+    if choice.mode == "customer":
+        return {_CUSTOMER: "AES256"}
+    return {_SSE: ALGORITHMS[choice.mode], **({_KEY_ID: choice.key_id} if choice.key_id else {})}
+
+
+def with_key_arn(facts: _Facts, arn_of: Callable[[str], str]) -> _Facts:
+    """The facts with the ARN of the named key, however the request spells its id."""
+    if isinstance(key_id := facts.get(_KEY_ID), str):
+        with suppress(Refused):  # the handler refuses an invalid id
+            return facts | {_KEY_ID: arn_of(key_id)}
+    return facts

@@ -1,0 +1,222 @@
+"""What the metadata has about identities and buckets, as the values that decisions are made by."""
+
+from collections.abc import Mapping
+from dataclasses import replace
+from functools import lru_cache
+
+import msgspec
+from blake3 import blake3
+
+from api.core.access.policies.acl import canned_acl
+from api.core.access.policies.condition_keys import claim_keys, tag_keys
+from api.core.access.policies.decision import Attached, Bucket, Caller
+from api.core.access.policies.document import EVERYTHING, Policy, parse
+from api.core.access.policies.statements import Kind
+from api.core.access.principal import Principal, account_id
+from api.core.access.sessions import Session
+from api.runtime.http.timestamps import iso_second
+from cluster.errors import Corrupt, Refused
+from metaraft.protocol.iam.model import (
+    BUCKET_ACL,
+    BUCKET_OWNERSHIP,
+    BUCKET_POLICY,
+    BUCKET_PUBLIC_ACCESS_BLOCK,
+    AccessKey,
+    Acl,
+    Ownership,
+    PublicAccessBlock,
+    Role,
+    User,
+)
+from metaraft.protocol.iam.queries import AppliedPolicy, IdentityFound, RoleIdentityFound
+from metaraft.protocol.queries.buckets import BucketAccessFound
+
+DEFAULT_BLOCK = PublicAccessBlock()
+NO_BLOCK = PublicAccessBlock(block_acls=False, ignore_acls=False)
+"""That of a bucket whose owner has deleted it."""
+
+REMOVED = b"\xc0"
+"""The value (nil) of an ownership setting or public access block that was removed: not the same as one never set."""
+
+BUCKET_TAGS = "tagging"
+"""The name of the setting with the tags of a bucket."""
+
+_PRINCIPAL_TAG = "aws:principaltag"
+
+_SEPARATOR = "\0"
+"""Precedes each incarnation after the document of a stored policy. JSON cannot contain it."""
+
+encode_setting = msgspec.msgpack.Encoder().encode
+_decode_acl = msgspec.msgpack.Decoder(Acl.__value__).decode
+_decode_ownership = msgspec.msgpack.Decoder(Ownership.__value__).decode
+_decode_tags = msgspec.msgpack.Decoder(dict[str, str]).decode
+_decode_block = msgspec.msgpack.Decoder(PublicAccessBlock).decode
+
+
+@lru_cache(maxsize=1024)
+def compiled(stored: str, kind: Kind, bucket: str = "") -> Policy:
+    """A stored policy. Raises Corrupt if it is not valid: it was when it was stored."""
+    document, *incarnations = stored.split(_SEPARATOR)
+    try:
+        policy = parse(document, kind, bucket)
+    except Refused as error:
+        raise Corrupt("BadPolicy", f"a stored policy is not valid: {error.message}") from error
+    return policy.bind(tuple(incarnations)) if incarnations else policy
+
+
+def stored_policy(document: str, incarnations: tuple[str, ...]) -> str:
+    """A bucket or trust policy as it is stored: one value, so that document and incarnations change together."""
+    return _SEPARATOR.join((document, *incarnations))
+
+
+def document_of(stored: str) -> str:
+    """The document of a stored bucket or trust policy."""
+    return stored.partition(_SEPARATOR)[0]
+
+
+# ---- identities
+
+
+def incarnation_of(entity: User | Role) -> str:
+    """What distinguishes a user or role from others of the same name. It covers the time of creation, because the
+    operator can give the id of a removed user to a new one."""
+    unique_id = entity.canonical_id if isinstance(entity, User) else entity.role_id
+    text = f"{unique_id} {entity.created_ms}"
+    return blake3(text.encode(), derive_key_context="trilith 2026 incarnation v1").hexdigest(8)
+
+
+def user_arn(user: User) -> str:
+    """The ARN by which policies name a user."""
+    resource = f"user{user.path}{user.name}" if user.account else "root"
+    return f"arn:aws:iam::{account_id(user.owner)}:{resource}"
+
+
+def principal_of(key: AccessKey, user: User, caller: Caller | None = None) -> Principal:
+    """The principal of a key. `caller` None: the user is an account of its own, without policies."""
+    shown = user.display_name or user.name
+    return Principal(user.owner, "user", shown, key.access_key, identity=caller, sender=user.name, rates=user.rates)
+
+
+def identity_of(found: IdentityFound) -> Principal:
+    """The principal of a key with all policies that apply to it."""
+    key, user = found.key, found.user
+    number = account_id(user.owner)
+    facts = {"aws:username": user.name, "aws:userid": user.canonical_id, **tag_keys(_PRINCIPAL_TAG, user.tags)}
+    caller = Caller(
+        "user" if user.account else "root",
+        user.owner,
+        number,
+        user_arn(user),
+        identity_policies=tuple(map(_attached, found.policies)),
+        boundary=None if found.boundary is None else compiled(found.boundary.document, "identity"),
+        key_policy=compiled(key.policy, "identity") if key.policy else None,
+        facts=facts,
+        incarnation=incarnation_of(user),
+    )
+    return principal_of(key, user, caller)
+
+
+def user_session(parent: Principal, session: Session) -> Principal:
+    """The principal of temporary credentials that a user or an account has got for itself, or (with a `name`) for a
+    federated user. Such a user has no rights but those that the session's policies name."""
+    own = parent.caller
+    facts = {**own.facts, **session_facts(session)}
+    policies = tuple(compiled(document, "identity") for document in session.policies)
+    caller = replace(own, session_policies=policies, facts=facts)
+    if session.name:
+        facts.pop("aws:username", None)
+        caller = replace(
+            caller,
+            kind="session",
+            arn=f"arn:aws:sts::{own.account_id}:federated-user/{session.name}",
+            parent_arn=own.arn,
+            superuser=False,
+            identity_policies=(_OF_ROOT,) if own.kind == "root" else own.identity_policies,
+            facts={**facts, "aws:userid": f"{own.account_id}:{session.name}"},
+        )
+    kind = parent.kind if caller.superuser else "user"
+    return replace(parent, kind=kind, access_key="", secret="", identity=caller, session=session)
+
+
+def role_session(found: RoleIdentityFound, session: Session) -> Principal:
+    """The principal of an assumed role."""
+    role = found.role
+    number = account_id(role.account)
+    facts = {"aws:userid": f"{role.role_id}:{session.name}", **tag_keys(_PRINCIPAL_TAG, role.tags)}
+    facts |= session_facts(session)
+    caller = Caller(
+        "session",
+        role.account,
+        number,
+        f"arn:aws:sts::{number}:assumed-role/{role.name}/{session.name}",
+        f"arn:aws:iam::{number}:role{role.path}{role.name}",
+        identity_policies=tuple(map(_attached, found.policies)),
+        boundary=None if found.boundary is None else compiled(found.boundary.document, "identity"),
+        session_policies=tuple(compiled(document, "identity") for document in session.policies),
+        facts=facts,
+        incarnation=incarnation_of(role),
+    )
+    shown, sender = f"{role.name}/{session.name}", f"{session.provider} {dict(session.claims).get('sub', role.role_id)}"
+    return Principal(role.account, "user", shown, identity=caller, session=session, sender=sender)
+
+
+def session_facts(session: Session) -> dict[str, str | tuple[str, ...]]:
+    """The condition keys of temporary credentials. A session tag overrides a tag of the role or user."""
+    facts = claim_keys(session.provider.partition(":oidc-provider/")[2], session.claims)
+    facts |= tag_keys(_PRINCIPAL_TAG, dict(session.tags))
+    facts |= {"aws:tokenissuetime": iso_second(session.issued_s * 1000), "aws:multifactorauthpresent": "false"}
+    optional = {"aws:federatedprovider": session.provider, "aws:sourceidentity": session.source_identity}
+    return facts | {key: value for key, value in optional.items() if value}
+
+
+_OF_ROOT = Attached("the root of the account", EVERYTHING)
+
+
+def _attached(policy: AppliedPolicy) -> Attached:
+    name = f"policy {policy.name} of {policy.source.kind} {policy.source.name}"
+    return Attached(name, compiled(policy.document, "identity"))
+
+
+# ---- buckets
+
+
+def bucket_rules(found: BucketAccessFound) -> Bucket:
+    """The access rules of a bucket. One without settings has the defaults."""
+    row, settings = found.bucket, found.settings
+    policy = settings.get(BUCKET_POLICY)
+    return Bucket(
+        owner=row.owner,
+        account_id=account_id(row.owner),
+        policy=None if policy is None else compiled(policy.decode(), "bucket", row.name),
+        acl=acl_of(settings, row.owner),
+        ownership=ownership_of(settings),
+        block=block_of(settings),
+    )
+
+
+def tags_in(setting: bytes | None) -> Mapping[str, str]:
+    """The tags of a bucket, from the value of BUCKET_TAGS."""
+    return {} if setting is None else _decode_tags(setting)
+
+
+def acl_of(settings: Mapping[str, bytes], owner: str) -> Acl:
+    """The ACL of a bucket: by default private."""
+    stored = settings.get(BUCKET_ACL)
+    return canned_acl("private", owner) if stored is None else _decode_acl(stored)
+
+
+def ownership_of(settings: Mapping[str, bytes]) -> Ownership:
+    """Who owns the objects in a bucket: by default its owner; the writer if the setting was removed (S3: 'Controlling
+    ownership of objects')."""
+    stored = settings.get(BUCKET_OWNERSHIP)
+    if stored == REMOVED:
+        return "ObjectWriter"
+    return "BucketOwnerEnforced" if stored is None else _decode_ownership(stored)
+
+
+def block_of(settings: Mapping[str, bytes]) -> PublicAccessBlock:
+    """The public access block of a bucket."""
+    stored = settings.get(BUCKET_PUBLIC_ACCESS_BLOCK)
+    if stored == REMOVED:
+        return NO_BLOCK
+    return DEFAULT_BLOCK if stored is None else _decode_block(stored)

@@ -1,0 +1,309 @@
+"""Actions that a policy may name, with the type of resource that each applies to.
+
+Sources: Service Authorization Reference, 'Actions defined by Amazon S3', '... by AWS IAM' and '... by AWS STS'; API
+references of single operations for actions that it lacks.
+"""
+
+from collections.abc import Iterable
+from difflib import get_close_matches
+from functools import cache, lru_cache
+from typing import Literal
+
+from api.core.access.policies.faults import PolicyFault, shown
+
+type ResourceType = Literal["bucket", "object", "user", "group", "role", "policy", "key", "cluster", "none", "other"]
+"""`none`: the action has no resource of its own. `cluster`: its resource is `*` alone. `other`: access points and more
+that do not exist here."""
+
+_TABLE: dict[tuple[str, ResourceType], str] = {
+    ("s3", "bucket"): """
+        CreateBucket CreateBucketMetadataTableConfiguration DeleteBucket DeleteBucketMetadataTableConfiguration
+        DeleteBucketPolicy DeleteBucketWebsite GetAccelerateConfiguration GetAnalyticsConfiguration GetBucketAbac
+        GetBucketAcl GetBucketCORS GetBucketDefaultStorageClass GetBucketLocation GetBucketLogging
+        GetBucketMetadataTableConfiguration GetBucketNotification GetBucketObjectLockConfiguration
+        GetBucketOwnershipControls GetBucketPolicy GetBucketPolicyStatus GetBucketPublicAccessBlock
+        GetBucketRequestPayment GetBucketTagging GetBucketVersioning GetBucketWebsite GetEncryptionConfiguration
+        GetIntelligentTieringConfiguration GetInventoryConfiguration GetLifecycleConfiguration GetMetricsConfiguration
+        GetReplicationConfiguration ListBucket ListBucketMultipartUploads ListBucketVersions ListTagsForResource
+        PauseReplication PutAccelerateConfiguration PutAnalyticsConfiguration PutBucketAbac PutBucketAcl PutBucketCORS
+        PutBucketDefaultStorageClass PutBucketLogging PutBucketNotification PutBucketObjectLockConfiguration
+        PutBucketOwnershipControls PutBucketPolicy PutBucketPublicAccessBlock PutBucketRequestPayment PutBucketTagging
+        PutBucketVersioning PutBucketWebsite PutEncryptionConfiguration PutIntelligentTieringConfiguration
+        PutInventoryConfiguration PutLifecycleConfiguration PutMetricsConfiguration PutReplicationConfiguration
+        TagResource UntagResource UpdateBucketMetadataAnnotationTableConfiguration
+        UpdateBucketMetadataInventoryTableConfiguration UpdateBucketMetadataJournalTableConfiguration
+    """,
+    ("s3", "object"): """
+        AbortMultipartUpload BypassGovernanceRetention DeleteObject DeleteObjectAnnotation DeleteObjectTagging
+        DeleteObjectVersion DeleteObjectVersionTagging GetObject GetObjectAcl GetObjectAnnotation GetObjectAttributes
+        GetObjectLegalHold GetObjectRetention GetObjectTagging GetObjectTorrent GetObjectVersion GetObjectVersionAcl
+        GetObjectVersionAttributes GetObjectVersionForReplication GetObjectVersionTagging GetObjectVersionTorrent
+        InitiateReplication ListMultipartUploadParts ListObjectAnnotations ObjectOwnerOverrideToBucketOwner PutObject
+        PutObjectAcl PutObjectAnnotation PutObjectLegalHold PutObjectRetention PutObjectTagging PutObjectVersionAcl
+        PutObjectVersionTagging ReplicateDelete ReplicateObject ReplicateTags RestoreObject UpdateObjectEncryption
+    """,
+    ("s3", "none"): """
+        CreateJob CreateStorageLensGroup GetAccessPoint GetAccountPublicAccessBlock ListAccessGrantsInstances
+        ListAccessPoints ListAccessPointsForObjectLambda ListAllMyBuckets ListJobs ListMultiRegionAccessPoints
+        ListStorageLensConfigurations ListStorageLensGroups PutAccessPointPublicAccessBlock
+        PutAccountPublicAccessBlock PutStorageLensConfiguration
+    """,
+    ("s3", "other"): """
+        AssociateAccessGrantsIdentityCenter CreateAccessGrant CreateAccessGrantsInstance CreateAccessGrantsLocation
+        CreateAccessPoint CreateAccessPointForObjectLambda CreateMultiRegionAccessPoint DeleteAccessGrant
+        DeleteAccessGrantsInstance DeleteAccessGrantsInstanceResourcePolicy DeleteAccessGrantsLocation
+        DeleteAccessPoint DeleteAccessPointForObjectLambda DeleteAccessPointPolicy
+        DeleteAccessPointPolicyForObjectLambda DeleteJobTagging DeleteMultiRegionAccessPoint
+        DeleteStorageLensConfiguration DeleteStorageLensConfigurationTagging DeleteStorageLensGroup DescribeJob
+        DescribeMultiRegionAccessPointOperation DissociateAccessGrantsIdentityCenter GetAccessGrant
+        GetAccessGrantsInstance GetAccessGrantsInstanceForPrefix GetAccessGrantsInstanceResourcePolicy
+        GetAccessGrantsLocation GetAccessPointConfigurationForObjectLambda GetAccessPointForObjectLambda
+        GetAccessPointPolicy GetAccessPointPolicyForObjectLambda GetAccessPointPolicyStatus
+        GetAccessPointPolicyStatusForObjectLambda GetDataAccess GetJobTagging GetMultiRegionAccessPoint
+        GetMultiRegionAccessPointPolicy GetMultiRegionAccessPointPolicyStatus GetMultiRegionAccessPointRoutes
+        GetStorageLensConfiguration GetStorageLensConfigurationTagging GetStorageLensDashboard GetStorageLensGroup
+        ListAccessGrants ListAccessGrantsLocations ListCallerAccessGrants PutAccessGrantsInstanceResourcePolicy
+        PutAccessPointConfigurationForObjectLambda PutAccessPointPolicy PutAccessPointPolicyForObjectLambda
+        PutJobTagging PutMultiRegionAccessPointPolicy PutStorageLensConfigurationTagging
+        SubmitMultiRegionAccessPointRoutes UpdateAccessGrantsLocation UpdateJobPriority UpdateJobStatus
+        UpdateStorageLensGroup
+    """,
+    ("iam", "user"): """
+        AttachUserPolicy ChangePassword CreateAccessKey CreateLoginProfile CreateServiceSpecificCredential CreateUser
+        DeactivateMFADevice DeleteAccessKey DeleteLoginProfile DeleteSSHPublicKey DeleteServiceSpecificCredential
+        DeleteSigningCertificate DeleteUser DeleteUserPermissionsBoundary DeleteUserPolicy DetachUserPolicy
+        EnableMFADevice GetAccessKeyLastUsed GetLoginProfile GetMFADevice GetSSHPublicKey GetUser GetUserPolicy
+        ListAccessKeys ListAttachedUserPolicies ListGroupsForUser ListMFADevices ListSSHPublicKeys
+        ListServiceSpecificCredentials ListSigningCertificates ListUserPolicies ListUserTags
+        PutUserPermissionsBoundary PutUserPolicy ResetServiceSpecificCredential ResyncMFADevice TagUser UntagUser
+        UpdateAccessKey UpdateLoginProfile UpdateSSHPublicKey UpdateServiceSpecificCredential UpdateSigningCertificate
+        UpdateUser UploadSSHPublicKey UploadSigningCertificate
+    """,
+    ("iam", "group"): """
+        AddUserToGroup AttachGroupPolicy CreateGroup DeleteGroup DeleteGroupPolicy DetachGroupPolicy GetGroup
+        GetGroupPolicy ListAttachedGroupPolicies ListGroupPolicies PutGroupPolicy RemoveUserFromGroup UpdateGroup
+    """,
+    ("iam", "role"): """
+        AttachRolePolicy CreateRole CreateServiceLinkedRole DeleteRole DeleteRolePermissionsBoundary DeleteRolePolicy
+        DeleteServiceLinkedRole DetachRolePolicy GetRole GetRolePolicy GetServiceLinkedRoleDeletionStatus
+        ListAttachedRolePolicies ListInstanceProfilesForRole ListRolePolicies ListRoleTags PassRole
+        PutRolePermissionsBoundary PutRolePolicy TagRole UntagRole UpdateAssumeRolePolicy UpdateRole
+        UpdateRoleDescription
+    """,
+    ("iam", "policy"): """
+        CreatePolicy CreatePolicyVersion DeletePolicy DeletePolicyVersion GetPolicy GetPolicyVersion
+        ListEntitiesForPolicy ListPolicyTags ListPolicyVersions SetDefaultPolicyVersion TagPolicy UntagPolicy
+    """,
+    ("iam", "none"): """
+        CreateAccountAlias DeleteAccountAlias DeleteAccountPasswordPolicy DeleteCloudFrontPublicKey
+        DisableOrganizationsRootCredentialsManagement DisableOrganizationsRootSessions
+        DisableOutboundWebIdentityFederation EnableOrganizationsRootCredentialsManagement
+        EnableOrganizationsRootSessions EnableOutboundWebIdentityFederation GenerateCredentialReport
+        GetAccountAuthorizationDetails GetAccountEmailAddress GetAccountName GetAccountPasswordPolicy
+        GetAccountSummary GetCloudFrontPublicKey GetContextKeysForCustomPolicy GetCredentialReport
+        GetOrganizationsAccessReport GetOutboundWebIdentityFederationInfo GetServiceLastAccessedDetails
+        GetServiceLastAccessedDetailsWithEntities ListAccountAliases ListCloudFrontPublicKeys ListDelegationRequests
+        ListGroups ListInstanceProfiles ListOpenIDConnectProviders ListOrganizationsFeatures ListPolicies ListRoles
+        ListSAMLProviders ListSTSRegionalEndpointsStatus ListServerCertificates ListUsers ListVirtualMFADevices
+        SetSTSRegionalEndpointStatus SetSecurityTokenServicePreferences SimulateCustomPolicy UpdateAccountEmailAddress
+        UpdateAccountName UpdateAccountPasswordPolicy UpdateCloudFrontPublicKey UploadCloudFrontPublicKey
+    """,
+    ("iam", "other"): """
+        AcceptDelegationRequest AddClientIDToOpenIDConnectProvider AddRoleToInstanceProfile AssociateDelegationRequest
+        CreateDelegationRequest CreateInstanceProfile CreateOpenIDConnectProvider CreateSAMLProvider
+        CreateVirtualMFADevice DeleteInstanceProfile DeleteOpenIDConnectProvider DeleteSAMLProvider
+        DeleteServerCertificate DeleteVirtualMFADevice GenerateOrganizationsAccessReport
+        GenerateServiceLastAccessedDetails GetContextKeysForPrincipalPolicy GetDelegationRequest
+        GetHumanReadableSummary GetInstanceProfile GetOpenIDConnectProvider GetSAMLProvider GetServerCertificate
+        ListInstanceProfileTags ListMFADeviceTags ListOpenIDConnectProviderTags ListPoliciesGrantingServiceAccess
+        ListSAMLProviderTags ListServerCertificateTags RejectDelegationRequest RemoveClientIDFromOpenIDConnectProvider
+        RemoveRoleFromInstanceProfile SendDelegationToken SimulatePrincipalPolicy TagInstanceProfile TagMFADevice
+        TagOpenIDConnectProvider TagSAMLProvider TagServerCertificate UntagInstanceProfile UntagMFADevice
+        UntagOpenIDConnectProvider UntagSAMLProvider UntagServerCertificate UpdateOpenIDConnectProviderThumbprint
+        UpdateSAMLProvider UpdateServerCertificate UploadServerCertificate
+    """,
+    ("kms", "key"): "Decrypt GenerateDataKey",
+    ("sts", "role"): """
+        AssumeRole AssumeRoleWithSAML AssumeRoleWithWebIdentity SetSourceIdentity TagSession
+    """,
+    ("sts", "none"): """
+        DecodeAuthorizationMessage GetAccessKeyInfo GetCallerIdentity GetDelegatedAccessToken GetServiceBearerToken
+        GetSessionToken GetWebIdentityToken TagGetWebIdentityToken
+    """,
+    ("sts", "other"): """
+        AssumeRoot GetFederationToken SetContext
+    """,
+    ("trilith", "bucket"): "CreateSnapshots ImportVersions ManageSnapshots ReadSnapshots",
+    ("trilith", "cluster"): """
+        ManageDisks RestoreObjects RunChecks
+        ManageNamedKeys ManageQuotas ManageSettings ManageTargets ManageUsers ReadNamedKeys ReadStatus ReadTargets
+        ReadUsers Restart
+        TraceRequests
+    """,
+}
+
+ACTIONS: dict[str, ResourceType] = {
+    f"{service}:{name}": resource for (service, resource), names in _TABLE.items() for name in names.split()
+}
+"""All actions by their exact names."""
+
+CLUSTER_ACTIONS = frozenset(action for action, resource in ACTIONS.items() if resource == "cluster")
+"""The actions of administrators. They reach beyond an account, so an Allow has them only if it names their service:
+neither `*` nor `NotAction` grants them. A Deny covers them like all others."""
+
+READ_SNAPSHOTS = "trilith:ReadSnapshots"
+CREATE_SNAPSHOTS = "trilith:CreateSnapshots"
+MANAGE_SNAPSHOTS = "trilith:ManageSnapshots"
+IMPORT_VERSIONS = "trilith:ImportVersions"
+
+PAST_ACTIONS = frozenset({READ_SNAPSHOTS, CREATE_SNAPSHOTS, MANAGE_SNAPSHOTS, IMPORT_VERSIONS})
+"""The actions that read or write a bucket's past. They are none of S3, so that policies which were written for the
+present do not grant them: neither `s3:*` nor `NotAction` does. `*` does in an identity policy. A bucket policy grants
+only `READ_SNAPSHOTS`, and only by name, because `s3:*` allows replacing that policy."""
+
+_BY_LOWER = {action.lower(): action for action in ACTIONS}
+
+
+class _Names:
+    """The names of one service. A pattern is matched with all of them at once, because a policy may have a thousand.
+
+    It is a nondeterministic automaton in one integer: a bit is set if the pattern so far matches a name up to there.
+    """
+
+    def __init__(self, names: list[str]) -> None:
+        text = "".join(f"{name.lower()}\n" for name in names)
+        places: dict[str, int] = {}
+        for place, each in enumerate(text):
+            places[each] = places.get(each, 0) | 1 << place
+        self._ends = places.pop("\n")
+        self._places = places
+        self._inside = (1 << len(text)) - 1 - self._ends
+        self._starts = (self._ends << 1 | 1) & self._inside
+        self._names = [(name, text.index(f"{name.lower()}\n") + len(name)) for name in names]
+
+        self._ending = lru_cache(maxsize=1024)(self._names_ending)  # many patterns stand for the same names
+
+    def _names_ending(self, places: int) -> frozenset[str]:
+        bits = f"{places:0{self._ends.bit_length()}b}"
+        return frozenset([name for name, end in self._names if bits[-1 - end] == "1"])
+
+    def matching(self, pattern: str) -> frozenset[str]:
+        """The names that match a pattern in lower case."""
+        reached = self._starts
+        for each in pattern:
+            if each == "*":  # the carry of the sum runs from the first bit of a name to its end
+                reached |= (self._inside + (reached & self._inside)) ^ self._inside
+            else:
+                reached = (reached & (self._inside if each == "?" else self._places.get(each, 0))) << 1
+            if not reached:
+                return frozenset()
+        return self._ending(reached & self._ends)
+
+
+@cache
+def _names_of(service: str) -> _Names:
+    return _Names([action for action in ACTIONS if action.startswith(f"{service}:")])
+
+
+_OTHER_SERVICES = """
+    apigateway athena cloudfront cloudtrail cloudwatch cognito-identity dynamodb ec2 ecr ecs eks elasticmapreduce es
+    events firehose glue kinesis kms lakeformation lambda logs organizations rds redshift s3-object-lambda s3-outposts
+    s3express s3tables sagemaker secretsmanager sns sqs ssm states tag xray
+"""
+
+OTHER_SERVICES = frozenset(_OTHER_SERVICES.split())
+"""Well-known services that are no part of this store, so nothing here matches their actions, except for two of `kms`.
+Other prefixes may be typing errors."""
+
+
+@lru_cache(maxsize=4096)
+def actions_of(pattern: str) -> frozenset[str]:
+    """The actions that a string of `Action` stands for, maybe none; case does not matter. Raises PolicyFault if it does
+    not have the form of an action."""
+    lower = pattern.lower()
+    if lower in _BY_LOWER:
+        return frozenset({_BY_LOWER[lower]})
+    if lower == "*":
+        return frozenset(ACTIONS)
+    service, colon, name = lower.partition(":")
+    if not colon or not name or "*" in service or "?" in service:
+        raise PolicyFault(f"{shown(pattern)} is not an action; write SERVICE:NAME, such as s3:GetObject, or *")
+    return _names_of(service).matching(lower) if service in ("s3", "iam", "kms", "sts", "trilith") else frozenset()
+
+
+def cluster_actions_in(patterns: Iterable[str]) -> frozenset[str]:
+    """The `CLUSTER_ACTIONS` that strings of `Action` name by their service."""
+    return CLUSTER_ACTIONS & frozenset[str]().union(*(actions_of(pattern) for pattern in patterns if pattern != "*"))
+
+
+def matching_actions(pattern: str) -> frozenset[str]:
+    """As `actions_of`, but also raises PolicyFault if there is no such action and its service is not a known one."""
+    found = actions_of(pattern)
+    if not found and pattern.lower().partition(":")[0] not in OTHER_SERVICES:
+        needed = action_of(pattern.removeprefix("s3:"))  # people write the name of the operation
+        near = [needed] if needed in ACTIONS else get_close_matches(pattern, ACTIONS, 1)
+        raise PolicyFault(
+            f"{shown(pattern)} matches no action of s3, iam or sts" + (f"; did you mean {near[0]}?" if near else "")
+        )
+    return found
+
+
+_OPERATIONS_OF = {
+    "CreateBucketMetadataTableConfiguration": "CreateBucketMetadataConfiguration",
+    "DeleteBucketMetadataTableConfiguration": "DeleteBucketMetadataConfiguration",
+    "DeleteObject": "DeleteObjects",
+    "GetAccelerateConfiguration": "GetBucketAccelerateConfiguration",
+    "GetAnalyticsConfiguration": "GetBucketAnalyticsConfiguration ListBucketAnalyticsConfigurations",
+    "GetBucketCORS": "GetBucketCors",
+    "GetBucketMetadataTableConfiguration": "GetBucketMetadataConfiguration",
+    "GetBucketNotification": "GetBucketNotificationConfiguration",
+    "GetBucketObjectLockConfiguration": "GetObjectLockConfiguration",
+    "GetBucketPublicAccessBlock": "GetPublicAccessBlock",
+    "GetEncryptionConfiguration": "GetBucketEncryption",
+    "GetIntelligentTieringConfiguration": (
+        "GetBucketIntelligentTieringConfiguration ListBucketIntelligentTieringConfigurations"
+    ),
+    "GetInventoryConfiguration": "GetBucketInventoryConfiguration ListBucketInventoryConfigurations",
+    "GetLifecycleConfiguration": "GetBucketLifecycleConfiguration",
+    "GetMetricsConfiguration": "GetBucketMetricsConfiguration ListBucketMetricsConfigurations",
+    "GetObject": "GetPart HeadObject SelectObjectContent",
+    "GetReplicationConfiguration": "GetBucketReplication",
+    "ListAllMyBuckets": "ListBuckets",
+    "ListBucket": "CreateSession HeadBucket ListObjects ListObjectsV2",
+    "ListBucketMultipartUploads": "ListMultipartUploads",
+    "ListBucketVersions": "ListObjectVersions",
+    "ListMultipartUploadParts": "ListParts",
+    "PutAccelerateConfiguration": "PutBucketAccelerateConfiguration",
+    "PutAnalyticsConfiguration": "DeleteBucketAnalyticsConfiguration PutBucketAnalyticsConfiguration",
+    "PutBucketCORS": "DeleteBucketCors PutBucketCors",
+    "PutBucketNotification": "PutBucketNotificationConfiguration",
+    "PutBucketObjectLockConfiguration": "PutObjectLockConfiguration",
+    "PutBucketOwnershipControls": "DeleteBucketOwnershipControls",
+    "PutBucketPublicAccessBlock": "DeletePublicAccessBlock PutPublicAccessBlock",
+    "PutBucketTagging": "DeleteBucketTagging",
+    "PutEncryptionConfiguration": "DeleteBucketEncryption PutBucketEncryption",
+    "PutIntelligentTieringConfiguration": (
+        "DeleteBucketIntelligentTieringConfiguration PutBucketIntelligentTieringConfiguration"
+    ),
+    "PutInventoryConfiguration": "DeleteBucketInventoryConfiguration PutBucketInventoryConfiguration",
+    "PutLifecycleConfiguration": "DeleteBucketLifecycle PutBucketLifecycleConfiguration",
+    "PutMetricsConfiguration": "DeleteBucketMetricsConfiguration PutBucketMetricsConfiguration",
+    "PutObject": (
+        "CompleteMultipartUpload CopyObject CreateMultipartUpload PostObject RenameObject UploadPart UploadPartCopy"
+    ),
+    "PutReplicationConfiguration": "DeleteBucketReplication PutBucketReplication",
+}
+"""Operations of S3 that need an action of another name. Those that only directory buckets have (CreateSession,
+RenameObject) need the closest one."""
+
+_OTHER_NAMES = {name: f"s3:{action}" for action, names in _OPERATIONS_OF.items() for name in names.split()}
+
+
+@lru_cache(maxsize=64)
+def action_of(operation: str, *, version: bool = False) -> str:
+    """The action that an operation of S3's API needs; `version`: on a version named by the request. The operation may
+    need more: reading the source of a copy, or setting tags and ACLs."""
+    action = _OTHER_NAMES.get(operation, f"s3:{operation}")
+    if version and (of_version := action.replace("Object", "ObjectVersion", 1)) in ACTIONS:
+        return of_version
+    return action

@@ -1,0 +1,268 @@
+"""The `Condition` element: operators on condition keys.
+
+A request meets it if it meets each operator for each key. Rules for a single one, where an operator is negated if its
+name has `Not`:
+
+| | key has values | key is missing |
+|---|---|---|
+| operator | a value of the policy matches | false |
+| negated operator | no value of the policy matches | true |
+| ForAllValues:operator | it holds for each value of the request | true |
+| ForAnyValue:operator | it holds for a value of the request | false |
+| operator with IfExists | as without | true |
+| Null | `false` matches | `true` matches |
+
+A set without values counts as missing; for ForAllValues, ForAnyValue and Null, so does empty text. Several values of a
+request without ForAllValues or ForAnyValue match if one of them does. A value that the operator cannot read, such as
+text for a number, matches nothing.
+Sources: IAM User Guide, 'Condition operators', 'Conditions with multiple context keys or values' and 'Set operators
+for multivalued context keys'.
+"""
+
+import base64
+import binascii
+import ipaddress
+import re
+from collections.abc import Callable
+from datetime import UTC, datetime
+from decimal import Decimal
+from difflib import get_close_matches
+from functools import lru_cache
+from operator import eq, ge, gt, le, lt
+from typing import Any, NamedTuple
+
+from api.core.access.policies.faults import PolicyFault, shown
+from api.core.access.policies.patterns import ArnPatterns, Context, PatternSet, Token, Variable, split_arn, tokens
+
+_OPERATOR = re.compile(r"(?:(ForAllValues|ForAnyValue):)?([A-Za-z]+?)(IfExists)?")
+
+type Test = Callable[[str, Context], bool]
+"""Whether a value of a request matches one of the policy."""
+
+type Compile = Callable[[list[str], bool], tuple[Test, frozenset[Variable]]]
+"""From the values of the policy, and whether it has variables, to a test and the variables in them."""
+
+
+class Condition:
+    """One operator on one key, compiled."""
+
+    __slots__ = (
+        "_if_missing",
+        "_negated",
+        "_plain",
+        "_test",
+        "key",
+        "operator",
+        "qualifier",
+        "values",
+        "variables",
+        "written_key",
+    )
+
+    def __init__(self, operator: str, key: str, values: list[str], *, variables: bool) -> None:
+        """Raises PolicyFault if a policy may not have it."""
+        match = _OPERATOR.fullmatch(operator)
+        qualifier, name, if_exists = match.groups("") if match else ("", "", "")
+        if name not in _OPERATORS or (name == "Null" != operator):
+            near = get_close_matches(operator, _OPERATORS, 1)
+            hint = f"; did you mean {near[0]}?" if near else ""
+            raise PolicyFault(f"{shown(operator)} is not a condition operator{hint}")
+        if ":" not in key:
+            raise PolicyFault(f"{operator}: {shown(key)} is not a condition key; write SERVICE:NAME")
+        compile_values, self._negated = _OPERATORS[name]
+        try:
+            self._test, self.variables = compile_values(values, variables)
+        except PolicyFault as fault:
+            raise PolicyFault(f"{operator}: {key}: {fault}") from None
+        self.operator, self.key, self.values, self.qualifier = name, key.lower(), tuple(values), qualifier
+        self.written_key = key
+        self._plain = not qualifier and name != "Null"
+        self._if_missing = bool(if_exists) or (self._negated if not qualifier else qualifier == "ForAllValues")
+
+    @property
+    def restricts(self) -> bool:
+        """Whether a request must have the key, with one of the values."""
+        return not self._negated and not self._if_missing and self.operator != "Null"
+
+    @property
+    def negated(self) -> bool:
+        return self._negated
+
+    def holds(self, context: Context) -> bool:
+        """Whether a request with these values meets it."""
+        value = context.get(self.key)
+        if self._plain and isinstance(value, str):
+            return self._test(value, context) is not self._negated
+        if self.operator == "Null":
+            return self._test("false" if value else "true", context)
+        if not value:
+            return self._if_missing
+        if not self.qualifier:
+            return any(self._test(each, context) for each in value) is not self._negated
+        each_holds = (
+            self._test(each, context) is not self._negated for each in ((value,) if isinstance(value, str) else value)
+        )
+        return all(each_holds) if self.qualifier == "ForAllValues" else any(each_holds)
+
+
+# ---- tests of single values
+
+
+def _strings(*, wildcards: bool = False, any_case: bool = False) -> Compile:
+    def compile_values(values: list[str], variables: bool) -> tuple[Test, frozenset[Variable]]:
+        parsed = [tokens(value, wildcards=wildcards, variables=variables) for value in values]
+        if not any_case:
+            patterns = PatternSet(parsed)
+            return patterns.matches, patterns.variables
+        folded = PatternSet(tuple(map(_lower, value)) for value in parsed)
+
+        def matches(text: str, context: Context) -> bool:
+            if folded.variables:
+                context = {key: value.lower() for key, value in context.items() if isinstance(value, str)}
+            return folded.matches(text.lower(), context)
+
+        return matches, folded.variables
+
+    return compile_values
+
+
+def _lower(token: Token) -> Token:
+    match token:
+        case str():
+            return token.lower()
+        case Variable(key, str() as default):
+            return Variable(key, default.lower())
+        case _:
+            return token
+
+
+def _arns(values: list[str], variables: bool) -> tuple[Test, frozenset[Variable]]:
+    patterns = ArnPatterns([[tokens(part, variables=variables) for part in split_arn(value)] for value in values])
+    return patterns.matches, patterns.variables
+
+
+def _read_by[T](read: Callable[[str], T], what: str, compare: Callable[[T, T], bool]) -> Compile:
+    """An operator that reads both sides as values of another type. `read` raises ValueError."""
+    read = lru_cache(maxsize=1024)(read)  # all statements of a policy read the same values of a request
+
+    def compile_values(values: list[str], variables: bool) -> tuple[Test, frozenset[Variable]]:
+        del variables  # they are allowed in strings and ARNs alone
+        wanted = []
+        for value in values:
+            try:
+                wanted.append(read(value))
+            except ValueError:
+                raise PolicyFault(f"{shown(value)} is not {what}") from None
+
+        def matches(text: str, context: Context) -> bool:
+            del context
+            try:
+                found = read(text)
+            except ValueError:
+                return False
+            for value in wanted:  # noqa: SIM110 - any() with a generator takes twice the time
+                if compare(found, value):
+                    return True
+            return False
+
+        return matches, frozenset()
+
+    return compile_values
+
+
+def _number(text: str) -> Decimal:
+    if not re.fullmatch(r"[+-]?[0-9]{1,40}(\.[0-9]{1,40})?", text):
+        raise ValueError
+    return Decimal(text)
+
+
+def _moment(text: str) -> float:
+    """Seconds since 1970 of a date in a W3C format or in epoch seconds. Four digits are a year; without an offset, the
+    time is UTC."""
+    if re.fullmatch(r"[0-9]{5,20}(\.[0-9]{1,9})?", text):
+        return float(text)
+    if re.fullmatch(r"[0-9]{4}(-[0-9]{2})?", text):
+        text = f"{text}-01-01"[:10]
+    elif not re.fullmatch(r"[0-9]{4}-[0-9]{2}-[0-9]{2}(T[0-9:.]+(Z|[+-][0-9:]+)?)?", text):
+        raise ValueError
+    moment = datetime.fromisoformat(text)
+    return (moment if moment.tzinfo else moment.replace(tzinfo=UTC)).timestamp()
+
+
+def _boolean(text: str) -> bool:
+    if text.lower() not in ("true", "false"):
+        raise ValueError
+    return text.lower() == "true"
+
+
+class _Network(NamedTuple):
+    """Addresses of which the bits in `mask` are those of `address`."""
+
+    version: int
+    address: int
+    mask: int
+
+
+def _network(text: str) -> _Network:
+    if not re.fullmatch(r"[0-9a-fA-F:.]+(/[0-9]{1,3})?", text):
+        raise ValueError  # a netmask or a zone, which ipaddress accepts
+    network = ipaddress.ip_network(text, strict=False)
+    mapped = network.network_address.ipv4_mapped if isinstance(network, ipaddress.IPv6Network) else None
+    if mapped is not None and network.prefixlen >= 96:
+        network = ipaddress.ip_network(f"{mapped}/{network.prefixlen - 96}")
+    return _Network(network.version, int(network.network_address), int(network.netmask))
+
+
+def _within(found: _Network, wanted: _Network) -> bool:
+    return found.version == wanted.version and found.address & wanted.mask == wanted.address
+
+
+def _binary(values: list[str], variables: bool) -> tuple[Test, frozenset[Variable]]:
+    del variables
+    wanted = set()
+    for value in values:
+        try:
+            wanted.add(base64.b64decode(value, validate=True))
+        except (binascii.Error, ValueError):
+            raise PolicyFault(f"{shown(value)} is not in base64") from None
+    return (lambda text, _: text.encode() in wanted), frozenset()
+
+
+def _ordered(
+    prefix: str, read: Callable[[str], Decimal] | Callable[[str], float], what: str
+) -> dict[str, tuple[Compile, bool]]:
+    """The six operators that compare numbers or dates."""
+    compare: dict[str, Callable[[Any, Any], bool]] = {
+        "Equals": eq,
+        "LessThan": lt,
+        "LessThanEquals": le,
+        "GreaterThan": gt,
+        "GreaterThanEquals": ge,
+    }
+    found = {prefix + name: (_read_by(read, what, function), False) for name, function in compare.items()}
+    return found | {f"{prefix}NotEquals": (_read_by(read, what, eq), True)}
+
+
+_ADDRESS = _read_by(_network, "an IP address or a range such as 203.0.113.0/24", _within)
+_BOOLEAN = _read_by(_boolean, "true or false", eq)
+
+_OPERATORS: dict[str, tuple[Compile, bool]] = {
+    "StringEquals": (_strings(), False),
+    "StringNotEquals": (_strings(), True),
+    "StringEqualsIgnoreCase": (_strings(any_case=True), False),
+    "StringNotEqualsIgnoreCase": (_strings(any_case=True), True),
+    "StringLike": (_strings(wildcards=True), False),
+    "StringNotLike": (_strings(wildcards=True), True),
+    **_ordered("Numeric", _number, "a number"),
+    **_ordered("Date", _moment, "a date such as 2030-01-31T12:00:00Z, nor seconds since 1970"),
+    "Bool": (_BOOLEAN, False),
+    "BinaryEquals": (_binary, False),
+    "IpAddress": (_ADDRESS, False),
+    "NotIpAddress": (_ADDRESS, True),
+    "ArnEquals": (_arns, False),
+    "ArnLike": (_arns, False),
+    "ArnNotEquals": (_arns, True),
+    "ArnNotLike": (_arns, True),
+    "Null": (_BOOLEAN, False),
+}
+"""How each operator reads its values, and whether it is negated."""

@@ -1,0 +1,100 @@
+"""Finds the parts of a valid policy that do not have the effect that their author expects. Pure.
+
+A misspelt action, or a condition key that no request has, is stored as in AWS. A Deny that rests on one refuses
+nothing or everything, and no error shows that.
+"""
+
+import re
+from collections.abc import Collection, Iterator
+from itertools import islice
+
+from api.core.access.policies.actions import matching_actions
+from api.core.access.policies.condition_keys import (
+    CALL,
+    OF_MINIO,
+    SESSION_CLAIMS,
+    SUPPLIED,
+    actions_with,
+    family_of,
+    spelling_hint,
+)
+from api.core.access.policies.document import Policy, place_of
+from api.core.access.policies.faults import PolicyFault, shown
+from api.core.access.policies.statements import Kind, Statement, require_applicable
+
+WARNINGS_MAX = 50
+"""Warnings about one policy (chosen: the search for a similar action takes milliseconds)."""
+
+_VARIABLE = re.compile(r"\$\{[^}]*\}")
+_MISPLACED_BUCKET = re.compile(r"arn:[^:]*:s3:(?!\**:\**:)")
+"""An ARN of S3 with a region or an account, which no bucket has. A missing colon puts the bucket's name there."""
+
+
+def lint(policy: Policy, kind: Kind, providers: Collection[str]) -> list[str]:
+    """The first warnings about a policy. `providers`: the configured issuers, as condition keys name them."""
+    found = (
+        f"{place_of(statement.number, statement.sid)}: {warning}"
+        for statement in policy.statements
+        if CALL not in statement.keys
+        for warnings in (_of_actions(statement), _of_resources(statement), _of_keys(statement, kind, providers))
+        for warning in warnings
+    )
+    return list(islice(found, WARNINGS_MAX))
+
+
+def _of_actions(statement: Statement) -> Iterator[str]:
+    element = "NotAction" if statement.except_actions else "Action"
+    foreign = []
+    for name in statement.written_actions:
+        try:
+            if not matching_actions(name):
+                foreign.append(name)
+        except PolicyFault as fault:
+            yield f"{element}: {fault}"
+    if foreign:
+        yield f"{element}: {', '.join(map(shown, foreign))} of another service: no request here matches"
+
+
+def _of_resources(statement: Statement) -> Iterator[str]:
+    element = "NotResource" if statement.except_resources else "Resource"
+    for resource in statement.written_resources:
+        if resource != resource.rstrip():
+            yield f"{element}: {shown(resource)} ends in white space, so it matches only names that end in it too"
+        if _MISPLACED_BUCKET.match(_VARIABLE.sub("*", resource)):
+            yield f"{element}: {shown(resource)} matches nothing; write arn:aws:s3:::BUCKET, with three colons"
+    if not statement.except_actions and not statement.except_resources:
+        patterns = [_VARIABLE.sub("*", resource) for resource in statement.written_resources]
+        try:
+            require_applicable(statement.written_actions, patterns, each=not statement.allows)
+        except PolicyFault as fault:
+            yield str(fault)
+
+
+def _of_keys(statement: Statement, kind: Kind, providers: Collection[str]) -> Iterator[str]:
+    if not statement.actions:
+        return
+    effect = "Allow" if statement.allows else "Deny"
+    for condition in statement.conditions:
+        if why := _why_missing(condition.key, statement, kind, providers):
+            result = "this condition always holds" if condition.holds({}) else f"this {effect} never applies"
+            yield f"Condition: {shown(condition.written_key)}: {why}, so {result}{spelling_hint(condition.key)}"
+    for key in sorted(statement.keys - {condition.key for condition in statement.conditions}):
+        if why := _why_missing(key, statement, kind, providers):
+            yield f"the variable {shown(f'${{{key}}}')} of this {effect} never has a value: {why}{spelling_hint(key)}"
+
+
+def _why_missing(key: str, statement: Statement, kind: Kind, providers: Collection[str]) -> str | None:
+    """Why no request that a statement is about has a key; None if one may have it."""
+    if (family := family_of(key)) in SUPPLIED:
+        is_idle = statement.actions.isdisjoint(actions_with(family))
+        return "no request for these actions has this key" if is_idle else None
+    if key in OF_MINIO:
+        return None
+    for provider in providers:
+        if (claim := key.removeprefix(f"{provider.lower()}:")) != key:
+            if kind == "trust" or claim in SESSION_CLAIMS:
+                return None
+            return f"only trust policies see this claim; a session has {', '.join(SESSION_CLAIMS)}"
+    if key.rpartition(":")[2] in SESSION_CLAIMS:
+        return "no configured issuer has this name"
+    return "no request here has this key"

@@ -1,0 +1,46 @@
+"""Decides whether a caller could find a key in a listing, and so may learn that the key is missing. Pure."""
+
+from collections.abc import Iterator
+from itertools import accumulate
+
+from api.core.access.policies.decision import Bucket, Caller, Decision, decide
+from api.core.access.policies.patterns import Context
+
+READS = frozenset(
+    f"s3:GetObject{version}{what}" for version in ("", "Version") for what in ("", "Acl", "Attributes", "Tagging")
+)
+"""Actions that report a missing object to those who could list it."""
+
+_OF_LISTINGS = ("s3:prefix", "s3:delimiter", "s3:max-keys")
+
+_FOLDERS_MAX = 16
+"""Folders above a key that are tried as the prefix, from the top (chosen): each costs a decision."""
+
+
+def decide_listing(
+    caller: Caller, action: str, arn: str, context: Context, bucket: Bucket | None, key: str
+) -> Decision:
+    """Whether `decide` allows some listing that shows a key. The parameters of listings in `context` do not count.
+
+    S3 takes the key itself as the prefix, so a Deny of that prefix decides unless it only asks for a delimiter.
+    """
+    general = {name: value for name, value in context.items() if name not in _OF_LISTINGS} | {"s3:max-keys": "1"}
+
+    def listing(prefix: str, delimiter: str = "") -> Decision:
+        given = {"s3:prefix": prefix, "s3:delimiter": delimiter} if delimiter else {"s3:prefix": prefix}
+        return decide(caller, action, arn, general | given, bucket)
+
+    first = listing(key)
+    if first.allowed:
+        return first
+    second = listing(key, "/")
+    if second.by != "nothing":
+        return second
+    return next((found for found in (listing(*each) for each in _wider(key)) if found.allowed), first)
+
+
+def _wider(key: str) -> Iterator[tuple[str, str]]:
+    """Prefix and delimiter of the listings of folders that show a key."""
+    yield key[: key.rfind("/") + 1], "/"
+    for folder in accumulate((f"{name}/" for name in key.split("/", _FOLDERS_MAX)[:-1]), initial=""):
+        yield folder, ""

@@ -1,0 +1,282 @@
+"""Policies that were written for MinIO. Pure.
+
+Such a policy is stored as it was given, with the further element `"Dialect": "MinIO"`. It is translated to the
+statements of IAM when it is compiled, so decisions know only IAM's actions. A request that one of MinIO's own actions
+decides names that action in the condition key `CALL`.
+"""
+
+import json
+import re
+from collections.abc import Iterable, Iterator, Mapping
+from difflib import get_close_matches
+from typing import Any
+
+import msgspec
+
+from api.core.access.policies.actions import ACTIONS, actions_of, matching_actions
+from api.core.access.policies.condition_keys import CALL, CALL_KEY, OF_MINIO, known_key, spelling_hint
+from api.core.access.policies.conditions import Condition
+from api.core.access.policies.faults import PolicyFault, shown
+from api.core.access.policies.json_text import Object, members, texts
+from api.core.access.policies.minio_actions import ADMINISTRATION, COVERED, ON_ALL_OBJECTS, OWN, PARTS, own_actions
+from api.core.access.policies.statements import ELEMENTS
+from cluster.errors import Refused
+from cluster.text import decode_json
+from metaraft.protocol.iam.model import DIALECT
+
+OF_ROOT = "/keys-of-root/"
+"""The path of the users that stand for further keys of the root user. They have the policy `ADMINISTRATOR`."""
+ADMINISTRATOR = "arn:aws:iam::aws:policy/ClusterAdministrator"
+
+type Json = dict[str, Any]
+
+_VERSION = "2012-10-17"
+_EVERYTHING = {"Action": ["*", "trilith:*"], "Resource": "*"}
+_NOTHING = {"Effect": "Allow", "Action": "kms:Status", "Resource": "*"}  # a policy of IAM needs a statement
+
+_WHOLE_BUCKET = re.compile(r"(arn:aws:s3:::[^/]+)/\**")
+"""MinIO matches a request for a bucket as `BUCKET/`, so this resource also covers the bucket."""
+_ALL = re.compile(r"\*|arn:aws:s3:::\*+(/\**)?")
+_KEY = "arn:minio:kms:::"
+
+_NEVER_MISSING = ("aws:referer", "aws:useragent", "s3:versionid")
+"""In MinIO, a request without one of these condition keys has the empty text as its value."""
+
+
+def from_minio(text: bytes) -> str:
+    """The document to store for an identity policy that a client of MinIO sends. Such a client shows no warning, so a
+    mistyped name is an error. Raises Refused (MalformedPolicy)."""
+    try:
+        stored = marked(decode_json(text, dict[str, Any]))
+    except ValueError as error:
+        raise Refused("MalformedPolicy", f"the policy is not valid: {error}") from None
+    for action in unknown_actions(stored):
+        hint = "".join(f"; did you mean {near}?" for near in get_close_matches(action, [*OWN, *ACTIONS], 1))
+        raise Refused("MalformedPolicy", f"the policy is not valid: there is no action {shown(action)}{hint}")
+    return stored
+
+
+def marked(document: Mapping[str, Any]) -> str:
+    """The document to store for a policy of MinIO. Raises Refused (MalformedPolicy)."""
+    try:
+        policy: Json = {DIALECT: "MinIO", "Version": _VERSION} | _elements(document, ("Version", "Id", "Statement"))
+        policy["Statement"] = [_elements(one, ELEMENTS) for one in listed(policy.get("Statement"))]
+    except PolicyFault as fault:
+        raise Refused("MalformedPolicy", f"the policy is not valid: {fault}") from None
+    return msgspec.json.encode(policy).decode()
+
+
+def as_given(stored: str) -> str:
+    """A stored policy as MinIO's clients read it."""
+    policy = json.loads(stored)
+    return msgspec.json.encode(policy).decode() if isinstance(policy, dict) and policy.pop(DIALECT, None) else stored
+
+
+def unknown_actions(stored: str) -> Iterator[str]:
+    """The actions in a result of `marked` that neither MinIO nor this server has."""
+    for statement in json.loads(stored)["Statement"]:
+        for action in map(str, listed(statement.get("Action")) + listed(statement.get("NotAction"))):
+            try:
+                is_known = own_actions([action]) or matching_actions(action) or not action.startswith("kms:")
+            except PolicyFault:
+                is_known = False
+            if not is_known:
+                yield action
+
+
+def is_administrator(document: Mapping[str, Any]) -> bool:
+    """Whether a policy allows everything in MinIO, as the built-in `consoleAdmin` does."""
+    if has_deny(document):
+        return False
+    general = [one for one in listed(document.get("Statement")) if not one.get("Condition") and _is_about_all(one)]
+    actions = [action for one in general for action in listed(one.get("Action"))]
+    return "*" in actions or ("admin:*" in actions and "s3:*" in actions)
+
+
+def has_deny(document: Mapping[str, Any]) -> bool:
+    """Whether the policy has a Deny statement. A user who loses such a policy may gain rights."""
+    return any(not isinstance(one, dict) or one.get("Effect") != "Allow" for one in listed(document.get("Statement")))
+
+
+def merged_policy(documents: Iterable[str]) -> str:
+    """One document with the statements of several, to be shown."""
+    statements = [one for document in documents for one in listed(json.loads(document)["Statement"])]
+    return json.dumps({"Version": _VERSION, "Statement": statements})
+
+
+def listed(value: Any) -> list[Any]:
+    """An element that has no value, one value or a list, as a list."""
+    return value if isinstance(value, list) else [value] if value else []
+
+
+def _elements(given: object, known: tuple[str, ...]) -> Json:
+    """MinIO ignores the letter case of elements, and drops unknown ones. A mistyped `Condition` must not be dropped."""
+    if not isinstance(given, Mapping):
+        raise PolicyFault(f"{shown(given)} is not a JSON object")
+    names, found = {name.lower(): name for name in known}, {}
+    for written, value in given.items():
+        name = names.get(written.lower())
+        if name is None and (near := get_close_matches(written.lower(), names, 1, cutoff=0.75)):
+            raise PolicyFault(f"{shown(written)} is no element; did you mean {names[near[0]]}?")
+        if name in found:
+            raise PolicyFault(f"{name} is given twice")
+        if name and value:
+            found[name] = value
+    return found
+
+
+# ---- the translation of identity policies
+
+
+def translated(policy: Object) -> list[tuple[int, Json]]:
+    """The statements of IAM for a policy, each with the number of its origin. Raises PolicyFault."""
+    found: list[tuple[int, Json]] = []
+    for number, value in enumerate(listed(policy["Statement"]), 1):
+        try:
+            given = members(value, "the statement", ELEMENTS)
+            if given.get("Effect") not in ("Allow", "Deny") or ("Action" in given) == ("NotAction" in given):
+                raise PolicyFault("it needs the Effect Allow or Deny, and either Action or NotAction")
+            conditions = _conditions(given.get("Condition", Object()))
+            for part in (*_of_storage(given), *_of_administration(given)):
+                both = {operator: dict(keys) for operator, keys in conditions.items()}
+                for operator, keys in part.get("Condition", {}).items():
+                    both.setdefault(operator, {}).update(keys)
+                found.append((number, {"Effect": given["Effect"], **part} | ({"Condition": both} if both else {})))
+        except PolicyFault as fault:
+            raise PolicyFault(f"statement {number}: {fault}") from None
+    if is_administrator(policy):
+        return [(1, {"Effect": "Allow", **_EVERYTHING})]
+    return found or [(1, _NOTHING)]
+
+
+def _of_storage(given: Object) -> Iterator[Json]:
+    """The statements for all actions but `admin:` and `kms:`."""
+    element = "Action" if "Action" in given else "NotAction"
+    written = texts(given[element], element)
+    actions = [one for one in written if not own_actions([one]) or (actions_of(one) and not one.startswith("kms:"))]
+    actions = [one for one in actions if not one.startswith("admin:")]
+    if "s3:GetObjectVersion" in actions and "s3:GetObject" not in actions:
+        actions.append("s3:GetObject")
+    matched = set[str]().union(*map(actions_of, actions))
+    added = [one for action, more in COVERED.items() if action in matched for one in more.split() if one not in matched]
+    if element == "NotAction":
+        added += [one for action, more in ON_ALL_OBJECTS.items() if action in matched for one in more]
+    covered = matched.union(added) if element == "Action" else ACTIONS.keys() - matched.union(added)
+    if actions and element == "Action" and all(one.startswith("sts:") for one in actions):
+        yield {"Action": actions} | (_resources(given) or {"Resource": ["*"]})
+    elif actions or element == "NotAction":
+        yield from _on_resources(given, {element: actions + added or [_NOTHING["Action"]]}, covered)
+    of_acls = {one for action, more in ON_ALL_OBJECTS.items() if action in covered for one in more}
+    if of_acls and (element == "Action" or given["Effect"] == "Deny"):
+        objects, written_on = _objects_of_buckets(given), _resources(given).get("Resource", ())
+        is_implied = of_acls <= covered and "Resource" in objects and {*objects["Resource"]} <= {*written_on}
+        if objects and not is_implied:
+            yield {"Action": sorted(of_acls)} | objects
+    own = own_actions(written)
+    for name, action in PARTS.items():
+        is_idle = name == "s3:ForceDeleteBucket" and given["Effect"] == "Allow"  # MinIO also needs s3:DeleteBucket
+        if (name in own) == (element == "Action") and action not in covered and not is_idle:
+            yield from _on_resources(given, {"Action": action, "Condition": {"StringEquals": {CALL: name}}}, {action})
+
+
+def _on_resources(given: Object, part: Json, actions: set[str]) -> Iterator[Json]:
+    """A part of a statement with its resources. `actions` are all actions that the part covers."""
+    if len(found := _resources(given)) != 1:
+        raise PolicyFault("it needs either Resource or NotResource")
+    [(element, resources)] = found.items()
+    buckets = [whole[1] for one in resources if (whole := _WHOLE_BUCKET.fullmatch(one))]
+    with_buckets = [*dict.fromkeys(resources + buckets)]
+    if not any("*" in one.rstrip("*") or "?" in one or f"{one}/" in resources for one in buckets):
+        yield part | {element: with_buckets}
+        return
+    # The resource `*-logs` would also match the object `other/x-logs`, so actions on objects must not get it.
+    rest = {name: value for name, value in part.items() if name == "Condition"}
+    for types, patterns in ((("object",), resources), (("bucket", "none"), with_buckets)):
+        if some := sorted(one for one in actions if one.startswith("s3:") and ACTIONS[one] in types):
+            yield rest | {"Action": some, element: patterns}
+
+
+def _objects_of_buckets(given: Object) -> dict[str, list[str]]:
+    """The element for all objects of the buckets that a statement covers; empty if it covers no bucket."""
+    [(element, resources)] = _resources(given).items()
+    grants, found = (given["Effect"] == "Allow") == (element == "Resource"), []
+    for one in resources:
+        bucket = whole[1] if (whole := _WHOLE_BUCKET.fullmatch(one)) else one
+        is_wider = "*" in bucket.rstrip("*") or "?" in bucket  # `*-logs/*` also matches the object `other/x-logs/k`
+        if "/" not in bucket and not (grants and is_wider):
+            found.append(one if one.endswith("*") else f"{bucket}/*")
+    if found:
+        return {element: [*dict.fromkeys(found)]}
+    return {"Resource": ["*"]} if element == "NotResource" else {}
+
+
+def _resources(given: Object) -> dict[str, list[str]]:
+    found = {name: texts(given[name], name) for name in ("Resource", "NotResource") if name in given}
+    for resource in (one for resources in found.values() for one in resources):
+        if resource != "*" and not re.match(r"arn:aws:(s3:::[^/]|(iam|kms|sts):)", resource):
+            raise PolicyFault(f"Resource: {shown(resource)} is not like arn:aws:s3:::BUCKET")
+    return {name: [*map(_with_variables, resources)] for name, resources in found.items()}
+
+
+def _of_administration(given: Object) -> Iterator[Json]:
+    """The statements for `admin:` and `kms:` actions. As with `trilith:` actions, `NotAction` allows none of them."""
+    denies, is_about_all = given["Effect"] == "Deny", _is_about_all(given)
+    keys = [one.removeprefix(_KEY) for one in map(str, listed(given.get("Resource"))) if one.startswith(_KEY)]
+    if "Action" in given:
+        written = texts(given["Action"], "Action")
+        general = ("admin:", "kms:") if denies or keys else "admin:"
+        own = own_actions(one for one in written if is_about_all or one.startswith(general))
+    else:
+        own = {*OWN} - own_actions(texts(given["NotAction"], "NotAction")) if denies and is_about_all else set()
+    if not (calls := sorted(one for one in own if not one.startswith("s3:"))):
+        return
+    for service in ("admin:", "kms:"):
+        if own >= own_actions([f"{service}*"]):
+            calls = [one for one in calls if not one.startswith(service)] + [f"{service}*"]
+    of_keys = {"StringLikeIfExists": {CALL_KEY: keys}} if keys else {}
+    yield _EVERYTHING | {"Condition": {"StringLike": {CALL: calls}, **of_keys}}
+    elsewhere = {one if ":" in one else f"iam:{one}" for name in own for one in ADMINISTRATION.get(name, "").split()}
+    if denies and "admin:*" in calls:
+        elsewhere = {"iam:*", "trilith:*"}
+    if elsewhere:
+        yield {"Action": sorted(elsewhere), "Resource": "*", "Condition": {"Null": {CALL: "true"}}}
+
+
+def _conditions(given: object) -> dict[str, Json]:
+    found: dict[str, Json] = {}
+
+    def add(operator: str, key: str, values: list[str]) -> None:
+        keys = found.setdefault(operator, {})
+        free = [one for one in (key, key.upper()) if one not in keys]  # IAM ignores the letter case of keys
+        if not free:
+            raise PolicyFault(f"Condition: {operator} has {shown(key)} twice")
+        keys[free[0]] = values
+
+    for operator, keys in members(given, "Condition").items():
+        if not keys:
+            raise PolicyFault(f"Condition: {operator} has no condition key")
+        for written, wanted in members(keys, f"Condition: {operator}").items():
+            if not (known_key(written, 3) or known_key(f"{written}/tag", 3) or written.lower() in OF_MINIO):
+                raise PolicyFault(f"Condition: {shown(written)} is not a condition key{spelling_hint(written)}")
+            key = "aws:username" if written == "aws:userid" else written
+            values = [*map(_with_variables, texts(wanted, f"Condition: {operator}: {key}", scalars=True))]
+            condition = Condition(operator, key, values, variables=True)
+            if_missing = in_minio = condition.holds({})
+            if condition.key in _NEVER_MISSING and operator.startswith("String"):
+                in_minio = condition.holds({condition.key: ""})
+            elif operator in ("NumericNotEquals", "DateNotEquals"):
+                in_minio = False
+            add(f"{operator}IfExists" if in_minio and not if_missing else operator, key, values)
+            if if_missing and not in_minio:
+                add("Null", key, ["false"])
+    return found
+
+
+def _with_variables(text: str) -> str:
+    """In MinIO the id of a user is its name, and what is no variable is plain text."""
+    return re.sub(r"\$(?=\{(?![^\s,'{}]+(,\s*'[^']*')?\}))", "${$}", text.replace("${aws:userid}", "${aws:username}"))
+
+
+def _is_about_all(statement: Mapping[str, Any]) -> bool:
+    resources = listed(statement.get("Resource"))
+    return not statement.get("NotResource") and (not resources or any(_ALL.fullmatch(str(one)) for one in resources))

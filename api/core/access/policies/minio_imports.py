@@ -1,0 +1,204 @@
+"""Keeps the policies that come from a MinIO from allowing more than they did there. Pure.
+
+A policy from `mc admin` does what it says (`api.core.access.policies.minio`). MinIO ignores some of what a policy says,
+and its owner may never have noticed. So an import removes what MinIO ignores, and names what can still allow more.
+
+Sources: the responses of MinIO 2023-08 to 2025-01, which `tests/migration/test_permissions.py` compares with this
+server's.
+"""
+
+import re
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+import msgspec
+
+from api.core.access.policies.actions import actions_of
+from api.core.access.policies.condition_keys import OF_MINIO
+from api.core.access.policies.conditions import Condition
+from api.core.access.policies.faults import PolicyFault
+from api.core.access.policies.minio import Json, has_deny, listed
+from api.core.access.policies.minio_actions import COVERED, ON_VERSIONS, PARTS, own_actions
+from api.core.access.policies.minio_buckets import decoded_policy, policy_for_s3
+
+_IDLE_ALONE = {
+    version: current
+    for current, version in ON_VERSIONS.items()
+    if version not in ("s3:GetObjectVersion", "s3:ListBucketVersions")
+}
+"""The actions on versions that allow nothing in MinIO, each with the action that decides these requests there."""
+
+_OF_ANY_CALLER = frozenset(
+    {"aws:currenttime", "aws:epochtime", "aws:referer", "aws:securetransport", "aws:sourceip", "aws:useragent"}
+    | {"s3:delimiter", "s3:max-keys", "s3:prefix"}
+)
+"""The condition keys that have the same value in both servers, and with or without a signature."""
+
+_OF_ANONYMOUS: dict[str, tuple[str, ...]] = dict.fromkeys(OF_MINIO, ()) | {
+    "aws:principaltype": ("Anonymous",),
+    "aws:userid": ("",),
+    "aws:username": ("",),
+    "ldap:username": ("",),
+}
+"""The condition keys about the caller, with the values that an anonymous request has in MinIO."""
+
+_NAME_OF_CALLER = re.compile(r"\$(?=\{(aws:user|aws:groups|jwt:|ldap:))")
+"""The start of a variable that has no value in an anonymous request. MinIO then takes the variable as plain text."""
+
+_FOR_USERS_TOO = (
+    "users get with their keys what it makes public, and see the bucket in their lists, whereas MinIO gives that only "
+    "to requests without a key"
+)
+
+
+def narrowed(policy: Mapping[str, Any]) -> Json:
+    """An identity policy without the actions that allow nothing in MinIO."""
+    statements = [_without_idle_actions(one) if isinstance(one, dict) else one for one in _statements(policy)]
+    return {**policy, "Statement": statements} if statements != _statements(policy) else {**policy}
+
+
+def differences(policy: Mapping[str, Any]) -> Iterator[str]:
+    """How the result of `narrowed` differs from the policy in MinIO, or can allow other requests than that did."""
+    equal_keys = _OF_ANY_CALLER | _OF_ANONYMOUS.keys() - {"aws:principaltype"}
+    for statement in (one for one in _statements(policy) if isinstance(one, dict)):
+        yield from _differences(statement, equal_keys)
+
+
+def imported_policy(document: bytes, bucket: str) -> tuple[bytes, list[str]]:
+    """The document to set for a bucket policy of MinIO, and a clause for each difference. The document is empty if no
+    statement has an effect in MinIO.
+
+    MinIO asks a bucket policy only about anonymous requests. So the statements get a condition that limits them to
+    those requests. A policy that only makes something public stays as it is, because `mc anonymous` could not withdraw
+    it otherwise. Such a policy gives users nothing that they cannot have without a signature.
+    """
+    if (policy := decoded_policy(document)) is None:
+        return document, []  # the parser of policies names the fault
+    try:
+        found = [_for_anonymous(one) for one in policy["Statement"]]
+        statements = [_with_actions_of_minio(one) for one in found if one]
+        lines = [line for one in found if one for line in _differences(one, _OF_ANY_CALLER)]
+        allowed = _matched(
+            [str(each) for one in statements if one.get("Effect") == "Allow" for each in listed(one.get("Action"))]
+        )
+        if any(current in allowed and version not in allowed for current, version in ON_VERSIONS.items()):
+            lines.append("it makes only current versions public")
+        if has_deny({"Statement": statements}) or any(map(_depends_on_caller, policy["Statement"])):
+            statements = [*map(_only_anonymous, statements)]
+        elif statements:
+            lines.append(_FOR_USERS_TOO)
+    except (PolicyFault, msgspec.ValidationError):
+        return document, []
+    if idle := [str(number) for number, one in enumerate(found, 1) if not one]:
+        lines.append(f"statement {', '.join(idle)} is left out, because it fits no anonymous request")
+    if statements != policy["Statement"]:
+        document = msgspec.json.encode(policy | {"Version": "2012-10-17", "Statement": statements})
+    return policy_for_s3(document, bucket) or b"", [*dict.fromkeys(lines)]
+
+
+def _statements(policy: Mapping[str, Any]) -> list[Any]:
+    return listed(policy.get("Statement"))
+
+
+def _matched(patterns: list[str]) -> set[str]:
+    return set[str]().union(*map(actions_of, patterns))
+
+
+def _granting_element(statement: Json) -> str:
+    """The element in which a further action would allow more."""
+    return "Action" if statement.get("Effect") == "Allow" else "NotAction"
+
+
+def _idle_actions(statement: Json) -> list[str]:
+    """The entries of a statement that would allow a request on a version here, and allow none in MinIO."""
+    written = [*map(str, listed(statement.get(_granting_element(statement))))]
+    matched = _matched(written)
+    idle = {version for version, current in _IDLE_ALONE.items() if current not in matched}
+    return [one for one in written if idle & actions_of(one)]
+
+
+def _without_idle_actions(statement: Json) -> Json:
+    if not (idle := _idle_actions(statement)):
+        return statement
+    element = _granting_element(statement)
+    # A statement needs an action, and no request needs this one.
+    return statement | {element: [one for one in listed(statement[element]) if one not in idle] or ["s3:ReplicateTags"]}
+
+
+def _conditions(statement: Json) -> Iterator[tuple[str, str, Any]]:
+    """The operator, the key and the values of each condition."""
+    operators = statement.get("Condition")
+    for operator, keys in operators.items() if isinstance(operators, dict) else ():
+        yield from ((operator, key, values) for key, values in (keys.items() if isinstance(keys, dict) else ()))
+
+
+def _differences(statement: Json, equal_keys: frozenset[str]) -> Iterator[str]:
+    """`equal_keys` are the condition keys whose values are the same in both servers."""
+    yield from (f"{action} is left out, because MinIO ignores it" for action in _idle_actions(statement))
+    for operator, key, _ in _conditions(statement):
+        if operator == "Null" or key.lower() not in equal_keys:
+            yield f"the condition {operator} on {key} can hold for other requests than in MinIO"
+    for resource in map(str, listed(statement.get("Resource")) + listed(statement.get("NotResource"))):
+        if re.fullmatch(r"[^/]*[*?][^/]*", resource) and not resource.endswith("*"):
+            yield f"the resource {resource} also covers buckets, which MinIO may not match with it"
+    actions = [*map(str, listed(statement.get("Action")))]
+    matched = _matched(actions or ["s3:*"])
+    if statement.get("Effect") != "Allow":
+        if "s3:ListBucket" in matched and "s3:ListBucketVersions" not in matched:
+            yield "a Deny of listing also covers the listing of versions"
+        return
+    for part, action in PARTS.items():
+        if action in matched and part not in own_actions(actions):
+            yield f"{action} also allows {part} here"
+    if "s3:GetObjectVersion" in matched and "s3:GetObject" not in matched:
+        yield "s3:GetObjectVersion alone allows reading, which it does not in MinIO's releases of 2023"
+    if "s3:GetObjectAcl" in matched or "s3:PutObjectAcl" in matched:
+        yield "the rights on objects include their ACLs, for which MinIO needs a right on the bucket's policy"
+
+
+# ---- bucket policies
+
+
+def _for_anonymous(given: Json) -> Json | None:
+    """A statement as it applies to an anonymous request in MinIO, without conditions and variables about the caller.
+    None if it applies to no such request. Raises PolicyFault or msgspec.ValidationError if it is malformed."""
+    principal = given.get("Principal")
+    names = listed(principal.get("AWS") if isinstance(principal, dict) else principal)
+    if not any(set(str(name)) == {"*"} for name in names):
+        return None
+    statement = given if names == ["*"] else given | {"Principal": "*"}
+    kept: dict[str, Json] = {}
+    for operator, keys in msgspec.convert(given.get("Condition") or {}, dict[str, dict[str, Any]]).items():
+        for key, values in keys.items():
+            if key.lower() not in _OF_ANONYMOUS:
+                kept.setdefault(operator, {})[key] = values
+                continue
+            texts = [one if isinstance(one, str) else str(one).lower() for one in listed(values) or [values]]
+            if not Condition(operator, key, texts, variables=False).holds(_OF_ANONYMOUS):
+                return None
+    if kept != (given.get("Condition") or {}):
+        statement = {name: value for name, value in (statement | {"Condition": kept}).items() if value}
+    escaped = _NAME_OF_CALLER.sub("${$}", msgspec.json.encode(statement).decode())
+    return msgspec.json.decode(escaped, type=dict[str, Any])
+
+
+def _with_actions_of_minio(given: Json) -> Json:
+    """A statement that bars all requests that its actions bar in MinIO, and grants no further ones."""
+    element = "NotAction" if _granting_element(given) == "Action" else "Action"
+    if not (written := [*map(str, listed(given.get(element)))]):
+        return _without_idle_actions(given)
+    written += ["s3:GetObject"] * ("s3:GetObjectVersion" in written and "s3:GetObject" not in written)
+    matched = _matched(written)
+    added = [one for action, more in COVERED.items() if action in matched for one in more.split() if one not in matched]
+    return given | {element: written + added}
+
+
+def _depends_on_caller(statement: Json) -> bool:
+    has_variable = b"${" in msgspec.json.encode(statement)
+    return has_variable or any(key.lower() not in _OF_ANY_CALLER for _, key, _ in _conditions(statement))
+
+
+def _only_anonymous(statement: Json) -> Json:
+    conditions = statement.get("Condition") or {}
+    anonymous = conditions.get("StringEquals", {}) | {"aws:PrincipalType": ["Anonymous"]}
+    return statement | {"Condition": conditions | {"StringEquals": anonymous}}

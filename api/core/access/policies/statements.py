@@ -1,0 +1,342 @@
+"""Statements of a policy: reads, checks and compiles them.
+
+S3 refuses a bucket policy with an unknown action or condition key, or with an action that applies to none of its
+resources. IAM stores such policies, and what is unknown matches nothing; `lint` finds these parts. The programs of
+feature level 2 are as strict with all policies as with those of buckets.
+"""
+
+import re
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+from typing import Literal
+
+from api.core.access.policies.actions import (
+    ACTIONS,
+    CLUSTER_ACTIONS,
+    OTHER_SERVICES,
+    PAST_ACTIONS,
+    READ_SNAPSHOTS,
+    actions_of,
+    cluster_actions_in,
+    matching_actions,
+)
+from api.core.access.policies.condition_keys import known_key, spelling_hint
+from api.core.access.policies.conditions import Condition
+from api.core.access.policies.faults import PolicyFault, PrincipalFault, shown
+from api.core.access.policies.json_text import Object, members, text_of, texts
+from api.core.access.policies.patterns import ArnPatterns, Context, PatternSet, Token, Variable, split_arn, tokens
+from api.core.access.policies.principals import Names, principal
+
+type Kind = Literal["identity", "bucket", "trust"]
+
+ELEMENTS = (
+    "Sid",
+    "Effect",
+    "Principal",
+    "NotPrincipal",
+    "Action",
+    "NotAction",
+    "Resource",
+    "NotResource",
+    "Condition",
+)
+
+_SOURCE_IP = "aws:sourceip"
+_FEDERATED_AT_LEVEL_2 = re.compile(r"Federated:[\w.:/~-]+", re.ASCII)
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class Statement:
+    """One statement, compiled."""
+
+    number: int
+    """From 1, as in the document."""
+    sid: str
+    allows: bool
+    actions: frozenset[str] = field(repr=False)
+    principals: frozenset[str]
+    """Names as in `principals`; none in an identity policy."""
+    except_principals: bool
+    """The statement has `NotPrincipal`."""
+    resources: PatternSet
+    arns: ArnPatterns | None
+    """Resources with wildcards before the last component."""
+    except_resources: bool
+    conditions: tuple[Condition, ...]
+    needed: frozenset[str]
+    """Keys of variables in negated elements of an Allow. It does not apply to a request without one of them, to which
+    it would allow more than to any other."""
+    keys: frozenset[str]
+    """Condition keys that it depends on."""
+    written_actions: tuple[str, ...]
+    """The strings of `Action` or `NotAction`."""
+    except_actions: bool
+    written_resources: tuple[str, ...]
+    """The strings of `Resource` or `NotResource`."""
+
+    def means(self, names: Names) -> bool:
+        """Whether it is about a caller."""
+        if self.except_principals:
+            return not names.excepted(self.principals, allows=self.allows)
+        return not self.principals.isdisjoint(names.every)
+
+    def may_cover(self, arn: str) -> bool:
+        """Whether its resources match for some request."""
+        if self.resources.variables or self.arns is not None:
+            return True
+        return self.resources.matches(arn, {}) is not self.except_resources
+
+    def applies(self, arn: str, context: Context) -> bool:
+        """Whether resource and conditions match. The action is looked up before, see `document.Policy`."""
+        matched = self.resources.matches(arn, context) or (self.arns is not None and self.arns.matches(arn, context))
+        if matched is self.except_resources:
+            return False
+        if self.conditions and not self.is_met(context):
+            return False
+        return not self.needed or all(isinstance(context.get(key), str) for key in self.needed)
+
+    def is_met(self, context: Context) -> bool:
+        """Whether all conditions hold. If the client may have any of several addresses, an Allow must hold for each
+        address, and a Deny for one."""
+        if _SOURCE_IP in self.keys and isinstance(addresses := context.get(_SOURCE_IP), tuple) and addresses:
+            return (all if self.allows else any)(self.is_met({**context, _SOURCE_IP: one}) for one in addresses)
+        for condition in self.conditions:  # noqa: SIM110 - all() with a generator takes twice the time
+            if not condition.holds(context):
+                return False
+        return True
+
+
+@dataclass(frozen=True, slots=True)
+class StatementReader:
+    """Reads the statements of one policy. All methods raise PolicyFault."""
+
+    kind: Kind
+    bucket: str
+    """The name of the bucket of a bucket policy."""
+    variables: bool
+    """Whether the version of the policy has variables."""
+    level: int
+    """The feature level whose programs must be able to read the policy."""
+
+    @property
+    def strict(self) -> bool:
+        """Whether parts that can have no effect are refused."""
+        return self.kind == "bucket" or self.level < 3
+
+    def read(self, number: int, value: object) -> Statement:
+        """Compile a statement."""
+        given = members(value, "the statement", ELEMENTS)
+        sid = text_of(given["Sid"], "Sid") if "Sid" in given else ""
+        if self.kind != "bucket" and sid and not (sid.isascii() and sid.isalnum()):
+            raise PolicyFault(f"Sid: {shown(sid)} has other characters than A-Z, a-z and 0-9")
+        effect = given.get("Effect")
+        if effect not in ("Allow", "Deny"):
+            raise PolicyFault(f"Effect: {shown(effect)} is neither Allow nor Deny" if effect else "Effect is missing")
+        allows = effect == "Allow"
+        try:
+            principals, except_principals = self._principals(given)
+        except PolicyFault as fault:
+            raise PrincipalFault(str(fault)) from None
+        names, except_actions = _either(given, "Action")
+        if except_actions and self.kind == "trust":
+            raise PolicyFault("NotAction: a trust policy names its actions")
+        resources, except_resources = self._resources(given)
+        actions = [self._actions(name) for name in names]
+        if self.strict and not except_actions and not except_resources:
+            require_applicable(names, resources, each=self.kind == "bucket")
+        matched = frozenset[str]().union(*actions)
+        matched = frozenset(ACTIONS) - matched if except_actions else matched
+        if allows:
+            matched -= CLUSTER_ACTIONS if except_actions else CLUSTER_ACTIONS - cluster_actions_in(names)
+            matched -= PAST_ACTIONS if except_actions else self._withheld(names)
+        elif not except_actions and "s3:*" in map(str.lower, names):  # reads are denied by their action of S3
+            matched |= PAST_ACTIONS - {READ_SNAPSHOTS}
+        plain, arns = self._compile(resources)
+        conditions = self._conditions(given.get("Condition", Object()))
+        variables = plain.variables | (arns.variables if arns else frozenset())
+        negated = [variables] if except_resources else []
+        negated += [condition.variables for condition in conditions if condition.negated]
+        variables = variables.union(*(condition.variables for condition in conditions))
+        if self.strict:
+            self._require_known(conditions, variables)
+        return Statement(
+            number,
+            sid,
+            allows,
+            matched,
+            principals,
+            except_principals,
+            plain,
+            arns,
+            except_resources,
+            conditions,
+            frozenset(each.key for part in negated for each in part if allows and each.default is None),
+            frozenset([each.key for each in variables] + [condition.key for condition in conditions]),
+            tuple(names),
+            except_actions,
+            tuple(resources),
+        )
+
+    def _withheld(self, names: list[str]) -> frozenset[str]:
+        """The `PAST_ACTIONS` that an Allow with these strings of `Action` lacks, although they may match."""
+        if self.kind == "identity":
+            return frozenset()
+        is_named = any(actions_of(name) == {READ_SNAPSHOTS} for name in names)
+        return PAST_ACTIONS - {READ_SNAPSHOTS} if is_named else PAST_ACTIONS
+
+    def _principals(self, given: Object) -> tuple[frozenset[str], bool]:
+        if self.kind == "identity":
+            if found := {"Principal", "NotPrincipal"} & given.keys():
+                raise PolicyFault(f"{found.pop()}: only policies of buckets and roles have it")
+            return frozenset(), False
+        element, excepted = _which(given, "Principal")
+        if given[element] == "*":
+            return frozenset({"*"}), excepted
+        listed = members(given[element], element)
+        if not listed:
+            raise PolicyFault(f"{element}: it names nobody; write *, or an object such as {{'AWS': '123456789012'}}")
+        names = {_named(element, principal, kind, each) for kind in listed for each in texts(listed[kind], kind)}
+        for name in names:
+            if self.level < 3 and name.startswith("Federated:") and not _FEDERATED_AT_LEVEL_2.fullmatch(name):
+                raise PolicyFault(f"{element}: {shown(name)} has other characters than letters, digits and _.:/~-")
+        return frozenset(names), excepted
+
+    def _actions(self, name: str) -> frozenset[str]:
+        found = _named("Action", matching_actions if self.strict else actions_of, name)
+        if self.kind == "bucket" and name != "*" and not name.lower().startswith("s3:") and found != {READ_SNAPSHOTS}:
+            raise PolicyFault(f"Action: {shown(name)} is not an action of s3, which alone a bucket policy controls")
+        if self.level < 3 and cluster_actions_in([name]):
+            raise PolicyFault(f"Action: {shown(name)} is an action of administrators")
+        if self.level < 3 and name != "*" and found & PAST_ACTIONS:
+            raise PolicyFault(f"Action: {shown(name)} is an action on a bucket's past")
+        if self.kind == "trust" and not all(each.startswith("sts:") and ACTIONS[each] == "role" for each in found):
+            raise PolicyFault(f"Action: {shown(name)} is not an action that a role's trust policy controls")
+        return found
+
+    def _resources(self, given: Object) -> tuple[list[str], bool]:
+        if self.kind == "trust":
+            if found := {"Resource", "NotResource"} & given.keys():
+                raise PolicyFault(f"{found.pop()}: a trust policy is about its role alone, and has none")
+            return ["*"], False
+        resources, excepted = _either(given, "Resource")
+        if not self.strict:
+            resources = list(map(_completed, resources))
+        for resource in resources:
+            if resource != "*":
+                _named("Resource", self._check_resource, resource)
+        return resources, excepted
+
+    def _check_resource(self, resource: str) -> None:
+        _, partition, service, region, account, last = split_arn(resource)
+        if self.strict:
+            is_valid = partition == "aws" and service in ("s3", "iam", "sts", *OTHER_SERVICES)
+        else:
+            is_valid = partition in ("aws", "*") and {*service}.isdisjoint("*?$")
+        if not is_valid:
+            raise PolicyFault(f"{shown(resource)} does not start with arn:aws: and a service such as s3 or iam")
+        if self.strict and self.variables and "$" in region + account:
+            raise PolicyFault(f"{shown(resource)} has a variable before the last component")
+        if self.kind == "bucket":
+            after = last.removeprefix(self.bucket)
+            if service != "s3" or after == last or after[:1] not in ("", "/", "*", "?"):
+                raise PolicyFault(
+                    f"{shown(resource)} is outside this bucket; write arn:aws:s3:::{self.bucket} or"
+                    f" arn:aws:s3:::{self.bucket}/KEY"
+                )
+
+    def _require_known(self, conditions: tuple[Condition, ...], variables: frozenset[Variable]) -> None:
+        for condition in conditions:
+            if not known_key(condition.key, self.level):
+                message = f"{shown(condition.written_key)} is not a condition key of s3, iam, sts or aws"
+                raise PolicyFault(f"Condition: {condition.operator}: {message}{spelling_hint(condition.key)}")
+        of_conditions = frozenset[Variable]().union(*(condition.variables for condition in conditions))
+        for variable in sorted(variables, key=lambda each: each.key):
+            key, element = variable.key, "Condition" if variable in of_conditions else "Resource"
+            if not known_key(key, self.level) or (self.level < 3 and not {*key}.isdisjoint(",'")):
+                message = f"the variable {shown(f'${{{key}}}')} names no condition key{spelling_hint(key)}"
+                raise PolicyFault(f"{element}: {message}")
+
+    def _compile(self, resources: list[str]) -> tuple[PatternSet, ArnPatterns | None]:
+        plain, arns = [], []
+        for resource in resources:
+            parts = ["*"] if resource == "*" else split_arn(resource)
+            if any("*" in part or "?" in part for part in parts[:5]) and resource != "*":
+                arns.append([_named("Resource", self._tokens, part) for part in parts])
+            else:
+                plain.append(_named("Resource", self._tokens, resource))
+        return PatternSet(plain), ArnPatterns(arns) if arns else None
+
+    def _tokens(self, text: str) -> tuple[Token, ...]:
+        return tokens(text, variables=self.variables)
+
+    def _conditions(self, value: object) -> tuple[Condition, ...]:
+        found = []
+        for operator, keys in members(value, "Condition").items():
+            by_key = members(keys, f"Condition: {operator}")
+            if not by_key:
+                raise PolicyFault(f"Condition: {operator} has no condition key")
+            for key, values in by_key.items():
+                wanted = texts(values, f"Condition: {operator}: {key}", scalars=True)
+                found.append(_named("Condition", Condition, operator, key, wanted, variables=self.variables))
+        return tuple(found)
+
+
+def require_applicable(names: Sequence[str], resources: Sequence[str], *, each: bool) -> None:
+    """Raises PolicyFault if none of the actions applies to the resources, or with `each` if one of them does not."""
+    types = frozenset[str]().union(*map(resource_types, resources))
+    idle = [name for name in names if (found := actions_of(name)) and not any(ACTIONS[one] in types for one in found)]
+    if idle and (each or len(idle) == len(names)):
+        raise PolicyFault(
+            f"Action: {shown(idle[0])} never applies to Resource {shown(resources[0])}"
+            + (" or another of the statement" if len(resources) > 1 else "")
+            + "; actions on objects need BUCKET/KEY, those on buckets BUCKET alone"
+        )
+
+
+def _completed(resource: str) -> str:
+    """An ARN with `*` for the components that are missing at its end (IAM User Guide, 'Identify AWS resources with
+    Amazon Resource Names')."""
+    return resource + ":*" * (5 - resource.count(":")) if resource.startswith("arn:") else resource
+
+
+def resource_types(resource: str) -> frozenset[str]:
+    """The types of resources that a pattern can match, as in ACTIONS."""
+    if resource == "*":
+        return frozenset(ACTIONS.values())
+    _, _, service, _, _, last = split_arn(resource)
+    start = re.split(r"[*?]|\$\{", last, maxsplit=1)[0]
+    found = {"other"}
+    if not last.strip("*"):
+        found.add("none")
+    if service == "s3":
+        found |= {"object"} if "/" in last else {"bucket"} if start == last else {"bucket", "object"}
+    if service == "kms" and (start.startswith("key/") or (start != last and "key/".startswith(start))):
+        found.add("key")
+    if service == "iam":
+        found |= {
+            each
+            for each in ("user", "group", "role", "policy")
+            if start.startswith(f"{each}/") or (start != last and f"{each}/".startswith(start))
+        }
+    return frozenset(found)
+
+
+def _which(given: Object, element: str) -> tuple[str, bool]:
+    """Which of an element and its negation a statement has, and whether it is the negation."""
+    negation = f"Not{element}"
+    if (element in given) == (negation in given):
+        raise PolicyFault(f"{element}: a statement has either {element} or {negation}")
+    return (negation, True) if negation in given else (element, False)
+
+
+def _either(given: Object, element: str) -> tuple[list[str], bool]:
+    name, negated = _which(given, element)
+    return texts(given[name], name), negated
+
+
+def _named[**P, T](element: str, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+    """Call a function, and put the element before the fault that it finds."""
+    try:
+        return function(*args, **kwargs)
+    except PolicyFault as fault:
+        raise PolicyFault(f"{element}: {fault}") from None

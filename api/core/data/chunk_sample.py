@@ -1,0 +1,32 @@
+"""Reads a sample of the chunks, at a cost that does not grow with their number.
+
+Chunk ids are hashes, so any range of ids is a random sample. The ids of each scheme are cut into `STRETCHES`, and one
+page is read of each. If that page covers its stretch, as in a small cluster, the sample has all chunks.
+"""
+
+from msgspec.structs import replace
+
+from api.core.data.chunk_rows import Place
+from chunkd.protocol.chunk_format import HASH_BYTES
+from metaraft.protocol.calls import MetaCalls
+from metaraft.protocol.queries.chunks import ListChunks, ListedChunk
+
+STRETCHES = 17
+"""A prime number, so that the stretches do not begin where the stewards begin their slices (chosen)."""
+
+_ID_MAX = (1 << 8 * HASH_BYTES) - 1
+
+
+async def read_sample(meta: MetaCalls, query: ListChunks) -> list[tuple[ListedChunk, float]]:
+    """Some of the chunks that a query lists, each with the number of chunks that it stands for."""
+    sample: dict[Place, tuple[ListedChunk, float]] = {}
+    cursor: bytes | None = b""
+    while cursor is not None:
+        page = await meta.read(replace(query, cursor=cursor))
+        before, cursor, weight = cursor, page.cursor, 1.0
+        if cursor is not None and cursor[:-HASH_BYTES] == before[:-HASH_BYTES]:
+            start, reached = int.from_bytes(before[-HASH_BYTES:]), int.from_bytes(cursor[-HASH_BYTES:])
+            stop = max(reached, min(start + _ID_MAX // STRETCHES, _ID_MAX))
+            cursor, weight = cursor[:-HASH_BYTES] + stop.to_bytes(HASH_BYTES), (stop - start) / (reached - start)
+        sample |= {chunk.place: (chunk, weight) for chunk in page.chunks}
+    return [*sample.values()]

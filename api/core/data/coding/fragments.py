@@ -1,0 +1,121 @@
+"""The format of fragments: how a chunk becomes a stripe of k + m fragments. Pure.
+
+A fragment is an ordinary chunk with an id of its own: a payload, and then a trailer. The payloads of the data fragments
+are consecutive slices of the chunk, cut at block boundaries. The trailer makes the fragments of all stripes distinct,
+even those of zeros. It also has the chunk's hash list, against which decoded blocks are verified.
+`docs/internals/fragments.md` specifies the bytes.
+"""
+
+import struct
+from typing import NamedTuple
+
+from api.core.data.coding.reed_solomon import solve
+from chunkd.protocol import chunk_format
+from chunkd.protocol.chunk_format import HASH_BYTES, block_count, hash_blocks
+from cluster.limits import BLOCK_BYTES, CHUNK_BYTES, MIB
+from metaraft.protocol.model import Coded
+
+MAGIC = b"TRIFRAGM"
+FORMAT = 1
+
+_END = struct.Struct("<32sQBBBB8s")
+
+
+class Fragment(NamedTuple):
+    """A fragment to store. Its bytes are `blocks`, which are whole blocks of the payload, and then `tail`."""
+
+    fragment_id: bytes
+    hashes: bytes
+    blocks: memoryview
+    tail: bytes
+
+    @property
+    def size(self) -> int:
+        """The length of the fragment."""
+        return len(self.blocks) + len(self.tail)
+
+
+class Shape:
+    """The sizes in the stripe of a chunk of `length` bytes. Byte `at` of the chunk is byte `at % slice_bytes` of data
+    fragment `at // slice_bytes`."""
+
+    def __init__(self, scheme: Coded, length: int) -> None:
+        self.scheme = scheme
+        self.length = length
+        self.slice_bytes = -(-block_count(length) // scheme.k) * BLOCK_BYTES
+        self.hashes_bytes = block_count(length) * HASH_BYTES
+
+    def payload_bytes(self, index: int) -> int:
+        """The length of a fragment's payload. The last data fragments may have a short one, or none."""
+        start = index * self.slice_bytes if index < self.scheme.k else 0
+        return max(0, min(self.slice_bytes, self.length - start))
+
+    def fragment_bytes(self, index: int) -> int:
+        """The length of a fragment with its trailer."""
+        return self.payload_bytes(index) + self.hashes_bytes + _END.size
+
+    def slices(self, data: memoryview) -> dict[int, memoryview]:
+        """The payloads of the data fragments in the bytes of the chunk, by index."""
+        return {index: data[index * self.slice_bytes :][: self.slice_bytes] for index in range(self.scheme.k)}
+
+    def hashes_of(self, hashes: bytes, index: int) -> bytes:
+        """The hashes of a data fragment's whole blocks, from the hash list of the chunk."""
+        first, count = index * self.slice_bytes // BLOCK_BYTES, self.payload_bytes(index) // BLOCK_BYTES
+        return hashes[first * HASH_BYTES :][: count * HASH_BYTES]
+
+    @property
+    def stripe_bytes(self) -> int:
+        """The memory for all payloads, if each starts at a multiple of `slice_bytes`."""
+        return self.scheme.disks * self.slice_bytes
+
+
+def buffer_bytes(scheme: Coded) -> int:
+    """The size of a buffer for any stripe of a scheme, in whole huge pages."""
+    return -(-Shape(scheme, CHUNK_BYTES).stripe_bytes // (2 * MIB)) * 2 * MIB
+
+
+def encode(scheme: Coded, data: memoryview, hashes: bytes, parity: memoryview) -> list[Fragment]:
+    """The fragments of a chunk with this hash list. They refer to `data`, and to `parity`, which is overwritten.
+
+    In both, a fragment starts at a multiple of `slice_bytes`. Raises Unavailable (CoderBroken).
+    """
+    shape = Shape(scheme, len(data))
+    step = shape.slice_bytes
+    known = shape.slices(data)
+    wanted = {scheme.k + row: parity[row * step :][: shape.payload_bytes(scheme.k)] for row in range(scheme.m)}
+    solve(scheme.k, scheme.m, known, wanted)
+    fragments = [_fragment(shape, hashes, index, one, shape.hashes_of(hashes, index)) for index, one in known.items()]
+    return fragments + [_fragment(shape, hashes, index, one) for index, one in wanted.items()]
+
+
+def encode_one(scheme: Coded, data: memoryview, hashes: bytes, index: int) -> Fragment:
+    """One fragment of `encode`, without the work for the others. Raises Unavailable (CoderBroken)."""
+    shape = Shape(scheme, len(data))
+    known = shape.slices(data)
+    if index in known:
+        return _fragment(shape, hashes, index, known[index], shape.hashes_of(hashes, index))
+    parity = memoryview(bytearray(shape.payload_bytes(index)))
+    solve(scheme.k, scheme.m, known, {index: parity})
+    return _fragment(shape, hashes, index, parity)
+
+
+def is_data_fragment(shape: Shape, hashes: bytes, index: int, rest: bytes, fragment_id: bytes) -> bool:
+    """Whether an id names a data fragment of the chunk with this hash list. `rest` is what the fragment's payload
+    has after its last whole block."""
+    if rest and not hashes.endswith(hash_blocks(rest)):
+        return False
+    own = shape.hashes_of(hashes, index) + hash_blocks(rest + _trailer(shape, hashes, index))
+    return fragment_id == chunk_format.chunk_id(shape.fragment_bytes(index), own)
+
+
+def _fragment(shape: Shape, hashes: bytes, index: int, payload: memoryview, hashed: bytes | None = None) -> Fragment:
+    """`hashed` has the hashes of the payload's whole blocks, if they are known."""
+    blocks = payload[: len(payload) // BLOCK_BYTES * BLOCK_BYTES]
+    tail = bytes(payload[len(blocks) :]) + _trailer(shape, hashes, index)
+    own = (hash_blocks(blocks) if hashed is None else hashed) + hash_blocks(tail)
+    return Fragment(chunk_format.chunk_id(shape.fragment_bytes(index), own), own, blocks, tail)
+
+
+def _trailer(shape: Shape, hashes: bytes, index: int) -> bytes:
+    chunk_id = chunk_format.chunk_id(shape.length, hashes)
+    return hashes + _END.pack(chunk_id, shape.length, shape.scheme.k, shape.scheme.m, index, FORMAT, MAGIC)

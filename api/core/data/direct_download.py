@@ -1,0 +1,73 @@
+"""Sends a range without a background task: a small range that one call has fetched, or pieces from the page cache of
+this host. A `Download` takes over if the pieces end early, the client stalls, or other downloads wait for memory."""
+
+from collections.abc import Callable, Iterator
+from math import inf
+
+import trio
+
+from api.core.data.buffers import HELD_S, Buffer
+from api.core.data.download import Download
+
+
+class DirectDownload:
+    """The bytes [start, stop) of an object, with the methods of a `Download` that has begun.
+
+    The pieces are `first` and then `more`, and `loan` accounts for their memory. `download_from` makes a download from
+    an offset of the object on.
+    """
+
+    def __init__(
+        self,
+        first: memoryview,
+        more: Iterator[memoryview],
+        start: int,
+        stop: int,
+        loan: Buffer,
+        download_from: Callable[[int], Download],
+    ) -> None:
+        self._piece = first
+        self._more = more
+        self._at = start + len(first)
+        self._stop = stop
+        self._loan = loan
+        self._turn_until = inf if self._at == stop else trio.current_time() + HELD_S
+        self._download_from = download_from
+        self._is_first_taken = False
+        self._rest: Download | None = None
+
+    def end(self) -> None:
+        """Release all memory. It is called once."""
+        if self._rest is None:
+            self._loan.release()
+        else:
+            self._rest.end()
+
+    def take_back(self, unsent: int) -> int:
+        """See `Download.take_back`."""
+        return (self._rest or self._hand_over()).take_back(unsent)
+
+    def __aiter__(self) -> "DirectDownload":
+        return self
+
+    async def __anext__(self) -> memoryview:
+        if self._rest is not None:
+            return await anext(self._rest)
+        if not self._is_first_taken:
+            self._is_first_taken = True
+            return self._piece
+        if self._at == self._stop:
+            raise StopAsyncIteration
+        await trio.lowlevel.checkpoint()  # neither the page cache nor a fast client makes this task wait
+        if (self._loan.is_wanted and trio.current_time() >= self._turn_until) or not (piece := next(self._more, None)):
+            return await anext(self._hand_over())
+        self._at += len(piece)
+        self._piece = piece
+        return piece
+
+    def _hand_over(self) -> Download:
+        self._rest = self._download_from(self._at)
+        self._more = iter(())
+        self._piece.release()
+        self._loan.release()
+        return self._rest

@@ -1,0 +1,247 @@
+"""Streams a range of an object to a client: in order, each byte once, with pauses of any length.
+
+A background task fetches pieces, and the request's task takes them. When the client stops reading, the request gives
+back the bytes that it has not sent. It then holds no memory of the pool and no connection to a daemon, until it
+continues at the exact offset. The metadata may be unavailable meanwhile because of an election, or a daemon because of
+a restart. The download retries such errors for a while, because a client cannot retry half of a download.
+
+If the steward rewrites the version, the parts and chunks that the download knows will go. The download then opens the
+version again, and continues at the same offset.
+"""
+
+from collections.abc import Awaitable, Callable
+from math import inf
+
+import trio
+
+from api.core.data.buffers import HELD_S, PIECE_BYTES, SMALL_BYTES, Buffer, BufferPool
+from api.core.data.pipe import Pipe, filled
+from api.core.data.replica_reader import Sink
+from api.core.data.segments import Pages
+from cluster.errors import OutcomeUnknown, TrilithError, Unavailable
+from cluster.limits import CHUNK_BYTES
+
+_DIRECT_BYTES = SMALL_BYTES
+"""A range up to this size is fetched whole before it is sent, so no task or connection waits for the client."""
+
+_PATIENCE_S = 30.0
+"""How long a download that has begun retries after Unavailable. Clients give up after 50 to 60 s of silence."""
+
+_RETRY_S = 1.0
+
+_FINAL = frozenset({"ObjectGone", "ShuttingDown"})
+"""Errors that are not retried."""
+
+_REOPENINGS_MAX = 3
+"""How often a download opens its version again without getting a byte (chosen)."""
+
+type Fetch = Callable[[Sink, list[Buffer]], Awaitable[None]]
+
+type Reopen = Callable[[int], Awaitable[tuple[Pages, Fetch]]]
+"""The version as it is stored now, from an offset on. Raises Unavailable (ObjectGone) if it was deleted."""
+
+
+class Download:
+    """The bytes [start, stop) of an object, in pieces; a piece is valid until the next one is requested."""
+
+    def __init__(
+        self,
+        nursery: trio.Nursery,
+        buffers: BufferPool,
+        pages: Pages,
+        fetch: Fetch,
+        start: int,
+        stop: int,
+        reopen: Reopen | None = None,
+    ) -> None:
+        self._nursery = nursery
+        self._pool = buffers
+        self._pages = pages
+        self._fetch = fetch
+        self._reopen = reopen
+        self._is_stale = False
+        self._at = start
+        self._stop = stop
+        self._buffers: list[Buffer] = []
+        self._stream: _StreamSink | None = None
+        self._pipe: Pipe | None = None
+        self._piece: memoryview | None = None
+        self._slow = False
+        self._grows_at = inf
+        self._held_since = inf
+
+    async def begin(self) -> None:
+        """Fetch from the present offset, until the first piece is there. Raises what `Reader.open` raises."""
+        for left in reversed(range(_REOPENINGS_MAX + 1)):
+            if self._is_stale and self._reopen is not None:
+                self._pages, self._fetch = await self._reopen(self._at)
+                self._is_stale = False
+            try:
+                await self._begin()
+            except Unavailable as error:
+                if not (left and self._may_reopen(error)):
+                    raise
+                self.end()
+            else:
+                return
+
+    def _may_reopen(self, error: TrilithError) -> bool:
+        self._is_stale = error.code == "ObjectGone" and self._reopen is not None
+        return self._is_stale
+
+    async def _begin(self) -> None:
+        if self._stream is not None:
+            await self._stream.ended.wait()  # the previous fetch may use `_pages` until it has ended
+        self._pages.return_to(self._at)
+        left = self._stop - self._at
+        self._buffers = await self._acquire(left)
+        if left <= _DIRECT_BYTES:
+            sink = _BufferSink()
+            await self._fetch(sink, self._buffers)
+            self._pipe = filled(b"".join(sink.pieces))
+            return
+        if left > CHUNK_BYTES and self._buffers[0].size == SMALL_BYTES:
+            self._grows_at = self._at + CHUNK_BYTES
+        self._stream = _StreamSink(self._nursery, self._fetch, self._buffers)
+        self._pipe = self._stream.pipe
+        await self._pipe.wait_first()
+        self._held_since = trio.current_time()
+
+    def end(self) -> None:
+        """Stop fetching, and release all buffers."""
+        if self._stream is not None:
+            self._stream.scope.cancel()
+        self._pipe = None
+        self._grows_at = self._held_since = inf
+        buffers, self._buffers = self._buffers, []
+        for buffer in buffers:
+            buffer.release()
+
+    def take_back(self, unsent: int) -> int:
+        """Pause the download. The last `unsent` bytes of the last piece were not used, and begin the next piece.
+
+        Returns about how much memory stays in use.
+        """
+        if self._piece is not None:  # otherwise a stack frame that refers to the piece would hold its memory
+            self._piece.release()
+        self._at -= unsent
+        self._slow = True
+        self.end()
+        return self._pages.held_bytes
+
+    def __aiter__(self) -> "Download":
+        return self
+
+    async def __anext__(self) -> memoryview:
+        """The next piece. Raises what `Reader.open` raises: the bytes so far are right, and no more follow."""
+        if self._at >= self._grows_at:
+            self._maybe_grow()
+        if trio.current_time() >= self._held_since + HELD_S and self._buffers[0].is_wanted:
+            self.end()  # downloads take turns, because each may last for hours
+        while True:
+            if self._pipe is None:
+                if self._at == self._stop:
+                    raise StopAsyncIteration
+                await self._resume()
+            assert self._pipe is not None
+            try:
+                piece = await anext(self._pipe)
+            except (Unavailable, OutcomeUnknown) as error:
+                if error.code in _FINAL and not self._may_reopen(error):
+                    raise
+                self.end()
+                continue
+            piece = self._pages.decryption.plain(self._at, piece)
+            self._at += len(piece)
+            self._piece = piece
+            return piece
+
+    async def _resume(self) -> None:
+        until = trio.current_time() + _PATIENCE_S
+        while True:
+            try:
+                await self.begin()
+            except (Unavailable, OutcomeUnknown) as error:
+                self.end()
+                if error.code in _FINAL or trio.current_time() >= until:
+                    raise
+            else:
+                return
+            await trio.sleep(_RETRY_S)
+
+    def _maybe_grow(self) -> None:
+        """Switch from a small buffer to a piece buffer if one is free. The client has kept up for a whole chunk."""
+        self._grows_at = self._at + CHUNK_BYTES
+        piece = self._pool.maybe_acquire_nowait(PIECE_BYTES)
+        if piece is not None:
+            piece.release()
+            self._slow = False
+            self.end()
+
+    async def _acquire(self, length: int) -> list[Buffer]:
+        """One buffer or two for the pieces of a range, big ones while memory is plentiful. Raises SlowDown.
+
+        A slow client gets a small buffer, because it takes little at a time and the rest must be read again.
+        """
+        if self._slow or length <= _DIRECT_BYTES:
+            return [await self._pool.acquire(SMALL_BYTES)]
+        size = PIECE_BYTES
+        first = self._pool.maybe_acquire_nowait(size)
+        if first is None:
+            size = SMALL_BYTES
+            first = await self._pool.acquire(size)
+        second = self._pool.maybe_acquire_nowait(size) if length > CHUNK_BYTES else None
+        return [first] if second is None else [first, second]
+
+
+class _BufferSink:
+    """Sink of a small range: collects everything."""
+
+    def __init__(self) -> None:
+        self.pieces: list[bytes] = []
+
+    async def ready(self, linger_s: float = inf) -> bool:
+        return True
+
+    async def take(self, piece: memoryview, linger_s: float = inf) -> bool:
+        self.pieces.append(bytes(piece))
+        return True
+
+
+class _StreamSink:
+    """Sink of a long range. A background task fetches the pieces; the request's task takes them, perhaps slowly."""
+
+    def __init__(self, nursery: trio.Nursery, fetch: Fetch, buffers: list[Buffer]) -> None:
+        self.pipe = Pipe()
+        self.scope = trio.CancelScope()
+        self.ended = trio.Event()
+        nursery.start_soon(self._run, fetch, [buffer.keep() for buffer in buffers])
+
+    async def _run(self, fetch: Fetch, buffers: list[Buffer]) -> None:
+        """Read everything. Ends the pipe, without an error only when all bytes were passed on."""
+        error: Exception | None = Unavailable("ShuttingDown", "this process is shutting down", retry_after_s=1.0)
+        try:
+            with self.scope:
+                await fetch(self, buffers)
+                error = None
+        except Exception as failure:  # noqa: BLE001 - carried to the request's task, which raises it
+            error = failure
+        finally:
+            self.pipe.end(error)
+            for buffer in buffers:
+                buffer.release()
+            self.ended.set()
+
+    async def ready(self, linger_s: float = inf) -> bool:
+        if self.pipe.is_requested:
+            return True
+        with trio.move_on_after(linger_s) as scope:
+            await self.pipe.wait_requested()
+        return not scope.cancelled_caught
+
+    async def take(self, piece: memoryview, linger_s: float = inf) -> bool:
+        if self.pipe.send_nowait(piece):
+            return True
+        with trio.move_on_after(linger_s) as scope:
+            await self.pipe.send(piece)
+        return not scope.cancelled_caught

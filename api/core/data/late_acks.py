@@ -1,0 +1,197 @@
+"""What a writer reports after a commit: late acknowledgements, and chunks that have too few replicas.
+
+A commit waits only until its chunks are durable. `LateAcks` adds the replicas that arrive later to the metadata.
+`ShortReports` names the chunks that still lack replicas or have several in one zone, so that the steward repairs them.
+"""
+
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+from itertools import islice
+
+import trio
+
+from api.core.data.nodes import Nodes
+from chunkd.protocol.client import ChunkClient
+from cluster.config import Config
+from cluster.errors import TrilithError
+from cluster.log import get_logger
+from cluster.lost_reports import flag_disks
+from metaraft.protocol.client import Metadata
+from metaraft.protocol.commands.chunks import AddHolders, StoredChunk
+from metaraft.protocol.model import Scheme
+
+_log = get_logger("writer")
+
+_BATCH_MAX = 1000
+_QUEUE_MAX = 10_000
+_TRIES = 3
+_ZONES = 2
+
+
+class ShortReports:
+    """Reports chunks with too few replicas to the chunk daemons, where the steward reads them.
+
+    Daemons keep reports in memory, so each report goes to two zones.
+
+    The queue is bounded. After an overflow the next report has a flag, which makes the steward scan all chunks.
+    """
+
+    def __init__(self, nodes: Nodes, config: Config) -> None:
+        self._nodes = nodes
+        self._config = config
+        self._timings = config.timings
+        self._in_flight: dict[object, bytes] = {}
+        self._all_sent = trio.lowlevel.ParkingLot()
+        self._queue = nodes.queued_reports
+        self._queued = trio.Event()
+
+    def add(self, chunk_id: bytes) -> None:
+        """Queue a chunk."""
+        if len(self._queue) < _QUEUE_MAX:
+            self._queue[chunk_id] = None
+            self._queued.set()
+        else:
+            self.note_dropped()
+
+    def note_sending(self, upload: object, chunk_id: bytes) -> None:
+        """A committed upload still has files in flight."""
+        self._in_flight[upload] = chunk_id
+
+    def note_sent(self, upload: object) -> None:
+        """The last transfer of a committed upload has ended."""
+        if self._in_flight.pop(upload, None) and not self._in_flight:
+            self._all_sent.unpark_all()
+
+    def note_dropped(self) -> None:
+        """Queue the flag that reports were lost."""
+        self._nodes.dropped_reports += 1
+        self._queued.set()
+
+    async def run(self) -> None:
+        """Report until cancelled: at once, and then once per `timings.late_acks_s`."""
+        while True:
+            await self._queued.wait()
+            ids, dropped = tuple(islice(self._queue, _BATCH_MAX)), self._nodes.dropped_reports
+            if not await self._report(ids, dropped=dropped > 0):
+                await trio.sleep(self._timings.reconnect_s)
+                continue
+            self._nodes.dropped_reports -= dropped
+            for chunk_id in ids:
+                del self._queue[chunk_id]
+            if not self._queue and not self._nodes.dropped_reports:
+                self._queued = trio.Event()
+            await trio.sleep(self._timings.late_acks_s)
+
+    async def wait_sent(self) -> None:
+        """Wait until no committed upload has files in flight."""
+        if self._in_flight:
+            await self._all_sent.park()
+
+    async def finish(self, wait_s: float) -> None:
+        """Report all that is queued or in flight. If no daemon takes it, leave a flag on the disks of this host.
+
+        The report goes to all daemons at once, because there is no time to wait for one that hangs.
+        """
+        ids = (*self._queue, *self._in_flight.values())
+        dropped = self._nodes.dropped_reports > 0 or len(ids) > _BATCH_MAX
+        is_known = not (ids or dropped)
+
+        async def report(node: ChunkClient) -> None:
+            nonlocal is_known
+            with suppress(TrilithError):
+                await node.note_short(ids[:_BATCH_MAX], dropped=dropped, deadline=trio.current_time() + wait_s)
+                is_known = True
+
+        async with trio.open_nursery() as nursery:
+            for node in () if is_known else self._nodes.responding():
+                nursery.start_soon(report, node)
+        if not is_known:
+            await flag_disks(self._config, wait_s)
+
+    async def _report(self, ids: tuple[bytes, ...], *, dropped: bool) -> bool:
+        """Send the report, and return whether a daemon took it. Daemons that are reliably up are tried first."""
+        states = {state.name: state for state in self._nodes.status()}
+        zones = set[str]()
+        for node in sorted(self._nodes.responding(), key=lambda node: states[node.name].liveness != "up"):
+            if len(zones) < _ZONES and (zone := states[node.name].zone) not in zones:
+                with suppress(TrilithError):
+                    await node.note_short(ids, dropped=dropped, deadline=trio.current_time() + self._timings.connect_s)
+                    zones.add(zone)
+                    if dropped:  # otherwise this process would not know of the loss until its next poll
+                        await self._nodes.read_status(node)
+        return bool(zones)
+
+
+class LateAcks:
+    """Reports acknowledgements that came after their commit: one command per `timings.late_acks_s` and API process.
+
+    Durability does not depend on them, because the commit had its write quorum. So the queue is bounded, and an
+    acknowledgement that cannot be reported is dropped. `on_dropped` is then called with the chunk's id.
+    """
+
+    def __init__(self, meta: Metadata, config: Config, on_dropped: Callable[[bytes], object]) -> None:
+        self._meta = meta
+        self._on_dropped = on_dropped
+        self._timings = config.timings
+        self._queue: deque[tuple[Scheme, StoredChunk]] = deque()
+        self._is_finished = False
+        self._sending: AddHolders | None = None
+        self._queued = trio.Event()
+
+    def add(self, scheme: Scheme, chunk: StoredChunk) -> None:
+        """Queue further acknowledgements of a chunk; drop them if the queue is full or finished."""
+        if len(self._queue) >= _QUEUE_MAX or self._is_finished:
+            _log.warning("late_acks_dropped", chunk=chunk.chunk_id.hex(), queued=len(self._queue))
+            self._on_dropped(chunk.chunk_id)
+            return
+        self._queue.append((scheme, chunk))
+        self._queued.set()
+
+    async def run(self) -> None:
+        """Report until cancelled."""
+        while True:
+            await self._queued.wait()
+            await trio.sleep(self._timings.late_acks_s)
+            if self._queue:
+                self._sending = self._take()
+                await self._report(self._sending)
+                self._sending = None
+            else:
+                self._queued = trio.Event()
+
+    async def finish(self, wait_s: float) -> None:
+        """Report all that is left at once, and drop what is not committed in time."""
+        deadline = trio.current_time() + wait_s
+        self._is_finished = True
+        batches = [self._sending] if self._sending else []
+        while self._queue:
+            batches.append(self._take())
+        with trio.move_on_at(deadline), suppress(TrilithError):
+            while batches:
+                await self._meta.commit(batches[-1], deadline=deadline)
+                batches.pop()
+        for batch in batches:
+            for chunk in batch.chunks:
+                self._on_dropped(chunk.chunk_id)
+
+    def _take(self) -> AddHolders:
+        """The next command: chunks of one scheme."""
+        scheme = self._queue[0][0]
+        chunks: list[StoredChunk] = []
+        while self._queue and self._queue[0][0] == scheme and len(chunks) < _BATCH_MAX:
+            chunks.append(self._queue.popleft()[1])
+        return AddHolders(scheme=scheme, chunks=tuple(chunks))
+
+    async def _report(self, batch: AddHolders) -> None:
+        for _ in range(_TRIES):
+            try:
+                await self._meta.commit(batch, deadline=trio.current_time() + self._timings.metadata_deadline_s)
+            except TrilithError as error:
+                _log.info("late_acks_failed", chunks=len(batch.chunks), code=error.code, reason=error.message)
+                await trio.sleep(self._timings.reconnect_s)
+            else:
+                return
+        _log.warning("late_acks_dropped", chunks=len(batch.chunks))
+        for chunk in batch.chunks:
+            self._on_dropped(chunk.chunk_id)

@@ -1,0 +1,214 @@
+"""Where the disks really are: on which host, drive and file system. Pure.
+
+Zones decide where replicas go, but a zone is only a name that an operator or a command gave to a disk. This module
+compares zones and replicas with the hardware.
+
+* A disk's host is the host in the address of its daemon. Unix sockets and loopback addresses are one host.
+* Its drive and file system are those that its daemon last reported (`cluster.volumes`).
+* A chunk is **crowded** if its replicas share a host or a drive although the cluster has a further one. A whole
+  stripe is crowded if the loss of one host or drive destroys it, although the disks could carry it better.
+* Replicas that are on two or more hosts, and on as many as possible, are not crowded even if some share a drive.
+"""
+
+import re
+from bisect import bisect_left
+from collections import Counter, defaultdict
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import Literal, Self
+
+from api.core.data.nodes import Nodes
+from api.core.data.space import disks_in_use, host_of_disk
+from chunkd.protocol.messages import NodeStatus
+from cluster.local.hints import set_zone
+from cluster.ports import host_of
+from cluster.volumes import Capacity
+from metaraft.protocol.classes import pool_disks, taking_disks
+from metaraft.protocol.model import Coded, Disk, Scheme, SpaceInfo
+from metaraft.protocol.queries.chunks import ListedChunk
+from metaraft.protocol.redundancy import redundancy
+from metaraft.protocol.zones import Zones
+
+type Shared = Literal["host", "drive"]
+
+
+@dataclass(frozen=True, slots=True)
+class Site:
+    """The place of a disk. `host` is empty for this machine, and `drive` is empty if it is not known."""
+
+    name: str
+    disk_id: bytes
+    zone: str
+    host: str
+    drive: str = ""
+    pool: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class WrongZone:
+    """The disk `name` shares a host or a drive with the disk `beside`, and belongs into that disk's `zone`."""
+
+    name: str
+    beside: str
+    shared: Shared
+    zone: str
+
+    def describe(self, folder: str) -> str:
+        """The fault, and the command that corrects it in the cluster of `folder`."""
+        return f"{self.fault}; {set_zone(self.name, self.zone, folder)} corrects that"
+
+    @property
+    def fault(self) -> str:
+        """What is wrong."""
+        place = f"on the {self.shared} of {self.beside} but in another zone"
+        return f"{self.name} is {place}, so both may get replicas of one chunk"
+
+
+class Layout:
+    """The sites of the disks in use, sorted by name."""
+
+    def __init__(self, sites: Iterable[Site]) -> None:
+        self.sites = sorted(sites, key=lambda site: name_order(site.name))
+        self._names = {site.disk_id: site.name for site in self.sites}
+        pools = {site.disk_id: site.pool for site in self.sites if site.pool}
+        # A drive below several hosts counts once for each of them, because no choice of zones could separate both.
+        self._domains: dict[Shared, Zones] = {
+            "host": Zones({site.disk_id: site.host for site in self.sites}, pools),
+            "drive": Zones(
+                {site.disk_id: f"{site.host} {site.drive or site.disk_id.hex()}" for site in self.sites}, pools
+            ),
+        }
+        if self._domains["host"].count == len({site.drive for site in self.sites} - {""}) == 1:
+            del self._domains["drive"]  # a disk that has not named its drive is no proof of a second one
+        self._domains = {shared: one for shared, one in self._domains.items() if 1 < one.count < len(self.sites)}
+
+    @classmethod
+    def of(cls, space: SpaceInfo, nodes: Nodes) -> Self:
+        """The layout as this process knows it."""
+        statuses = {node.disk_id: node.status for node in nodes.status()}
+        sites, has_hosts = [], any(host_of(node.address) for node in nodes.up()) or any(map(host_of_disk, space.disks))
+        for disk in disks_in_use(space):
+            node, status = nodes.node(disk.disk_id), statuses.get(disk.disk_id)
+            drive = status.volume.drive if status is not None and status.disk_id == disk.disk_id else ""
+            host = (host_of(node.address) if node else "") or host_of_disk(disk)
+            if has_hosts and node is None and not disk.address:  # missing since a restore, so its host is not known
+                host = disk.zone
+            sites.append(Site(disk.node, disk.disk_id, disk.zone, host, drive, disk.pool))
+        return cls(sites)
+
+    @property
+    def may_crowd(self) -> bool:
+        """Whether any chunk can be crowded."""
+        return bool(self._domains)
+
+    def crowding(self, scheme: Scheme, *holders: Collection[bytes]) -> tuple[Shared, tuple[str, ...]] | None:
+        """What the files of a crowded chunk share, and the names of the disks that share it. Otherwise None.
+
+        `holders` are the disks of its replicas, or those of each fragment.
+        """
+        for shared, domains in self._domains.items():
+            if _is_crowded(scheme, holders, domains):
+                disks = [one for one in self._names if any(one in some for some in holders)]
+                groups = grouped(disks, domains.by_disk.__getitem__)
+                return shared, tuple(self._names[disk_id] for disk_id in max(groups.values(), key=len))
+            if not isinstance(scheme, Coded) and len({*map(domains.by_disk.get, holders[0])} - {None}) > 1:
+                break  # hosts come first, and are spread as far as possible
+        return None
+
+    def count_crowded(self, chunks: Iterable[ListedChunk]) -> int:
+        """How many of the chunks are crowded. Many chunks have the same disks, so each set of disks is judged once."""
+        sets = Counter((chunk.scheme, (*map(frozenset, chunk.file_holders),)) for chunk in chunks if self.may_crowd)
+        return sum(count for (scheme, holders), count in sets.items() if self.crowding(scheme, *holders))
+
+    def wrong_zones(self, copies: int) -> Iterator[WrongZone]:
+        """The disks whose zones allow several of a chunk's `copies` replicas to share a host or a drive."""
+        if len(self.sites) <= copies:  # every disk gets every chunk, whatever its zone
+            return
+        named = set()
+        for shared, domains in self._domains.items():
+            for sites in grouped(self.sites, lambda site: domains.by_disk[site.disk_id]).values():  # noqa: B023
+                first = next((site for site in sites if site.zone == site.host), sites[0])
+                for site in sites:
+                    if site.zone != first.zone and site.name not in named:
+                        yield WrongZone(site.name, first.name, shared, first.zone)
+                named |= {site.name for site in sites}
+
+
+def _is_crowded(scheme: Scheme, holders: Sequence[Collection[bytes]], domains: Zones) -> bool:
+    if not isinstance(scheme, Coded):
+        return domains.is_crowded(scheme, holders[0])
+    is_whole = redundancy(scheme, holders).state == "whole"
+    is_fragile = is_whole and not domains.is_stripe_durable(scheme, holders)
+    return is_fragile and domains.carries(scheme, domains.pool(scheme.pool))
+
+
+def capacity(statuses: Iterable[NodeStatus]) -> Capacity:
+    """The space of these disks. Those on one file system together have no more than that file system."""
+    groups = grouped(statuses, lambda status: status.volume.file_system or status.disk_id.hex())
+    total = free = 0
+    for disks in groups.values():
+        total += min(sum(one.bytes_total for one in disks), max(one.volume_total or one.bytes_total for one in disks))
+        free += min(sum(one.bytes_free for one in disks), max(one.volume_free or one.bytes_free for one in disks))
+    return Capacity(total, free, len(groups))
+
+
+def capacity_of(nodes: Nodes, among: Collection[bytes] | None = None) -> Capacity:
+    """The space of the disks in use whose daemons respond; of all, or `among` some."""
+    responding = {node.disk_id for node in nodes.responding() if among is None or node.disk_id in among}
+    return capacity(node.status for node in nodes.status() if node.status and node.disk_id in responding)
+
+
+def usable_bytes(
+    disks: Collection[Disk], statuses: Iterable[NodeStatus], copies: int, reserve: int, pool: int = 0
+) -> int | None:
+    """How many more bytes of objects fit if each has `copies` replicas in different zones, or on different disks if the
+    zones are too few. Each file system keeps `reserve` bytes free. None if too few disks take chunks."""
+    room = partial(_room, reserve=reserve)
+    is_by_zone = Zones.of(pool_disks(disks, pool)).count >= copies
+    active = taking_disks(disks, pool)
+    domains = {disk.disk_id: disk.zone if is_by_zone else disk.node for disk in active}
+    taking = [status for status in statuses if status.disk_id in domains]
+    rooms = sorted(map(room, grouped(taking, lambda status: domains[status.disk_id]).values()), reverse=True)
+    if len(rooms) < copies:
+        return None
+    # The largest zones take only one replica each, so the other zones must have room for the other replicas.
+    return min(room(taking) // copies, *(sum(rooms[largest:]) // (copies - largest) for largest in range(copies)))
+
+
+def usable_coded_bytes(
+    disks: Collection[Disk], statuses: Iterable[NodeStatus], scheme: Coded, reserve: int
+) -> int | None:
+    """The same for coded objects: a disk takes one fragment of each stripe, and a zone at most m. None if the disks
+    that take chunks cannot carry the scheme."""
+    zones, active = Zones.of(disks), {disk.disk_id for disk in taking_disks(disks, scheme.pool)}
+    taking = [status for status in statuses if status.disk_id in active]
+    if not zones.carries(scheme, [status.disk_id for status in taking]):
+        return None
+    by_zone = grouped(taking, lambda status: repr(zones.domain(status.disk_id))).values()
+    rooms = [(_room(zone, reserve), [_room([status], reserve) for status in zone]) for zone in by_zone]
+
+    def is_too_much(share: int) -> bool:
+        """`share` is the size of one fragment of all stripes together."""
+        taken = (min(scheme.m * share, room, sum(min(share, one) for one in each)) for room, each in rooms)
+        return sum(taken) < scheme.disks * share
+
+    return scheme.k * (bisect_left(range(_room(taking, reserve) // scheme.disks + 1), True, key=is_too_much) - 1)
+
+
+def _room(statuses: Iterable[NodeStatus], reserve: int) -> int:
+    found = capacity(statuses)
+    return max(0, found.bytes_free - reserve * found.file_systems)
+
+
+def name_order(name: str) -> list[str]:
+    """The key that sorts `chunk-2` before `chunk-10`."""
+    return [part.zfill(20) if part.isdigit() else part for part in re.split(r"(\d+)", name)]
+
+
+def grouped[T, K](items: Iterable[T], key: Callable[[T], K]) -> dict[K, list[T]]:
+    """The items by their keys, in their order."""
+    groups = defaultdict(list)
+    for item in items:
+        groups[key(item)].append(item)
+    return groups

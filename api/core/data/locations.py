@@ -1,0 +1,150 @@
+"""Where the chunks of one read are: the holders of replicas, or the fragments of a stripe.
+
+Locations are looked up in batches, and again when they are older than `timings.renew_s`. The steward may change the
+scheme of a part during a read. The chunk keeps its id then, and the read follows it once the old files are garbage.
+
+A disk may have a file that its row does not name, for example if the writer ended before it had reported the last
+replica. So after the holders have failed, a read also asks the other disks.
+"""
+
+from collections.abc import Awaitable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from typing import Protocol
+
+import trio
+from msgspec.structs import replace
+
+from api.core.data.replica_reader import ReadContext
+from api.core.data.segments import Page, Segment, gone
+from chunkd.protocol.client import ChunkClient
+from cluster.errors import Refused, TrilithError
+from metaraft.protocol.command_and_query import Query
+from metaraft.protocol.model import DEFAULT_SPACE, Coded, Scheme
+from metaraft.protocol.queries.chunks import GetHolders
+from metaraft.protocol.queries.stripes import GetStripes, ListedStripe
+
+_HOLDERS_MAX = 1000
+"""Chunks in one query for holders."""
+
+_STRIPES_MAX = 32
+"""Stripes in one query: 256 MiB of content, and some 50 KB of memory (chosen)."""
+
+type Location = tuple[bytes, ...] | ListedStripe
+
+
+class Ask(Protocol):
+    """Runs a query."""
+
+    def __call__[T](self, query: Query[T], /) -> Awaitable[T]:
+        """Raises what the metadata raises."""
+
+
+class Locations:
+    """The locations for one read, starting with the `stripes` that came with its version.
+
+    The methods raise Unavailable (ObjectGone) for a chunk that is garbage, and what the metadata raises.
+    """
+
+    def __init__(self, ask: Ask, stripes: Iterable[ListedStripe], renew_s: float) -> None:
+        self._ask = ask
+        self._renew_s = renew_s
+        self._stripes = {(stripe.scheme, stripe.chunk_id): stripe for stripe in stripes}
+        self._stripes_at = trio.current_time()
+
+    async def of(self, page: Page, number: int) -> Location:
+        """The location of a page's segment."""
+        segment, now = page.segments[number], trio.current_time()
+        scheme, chunk_id = segment.scheme, segment.chunk_id
+        found: Location | None
+        if isinstance(scheme, Coded):
+            if (scheme, chunk_id) not in self._stripes or now > self._stripes_at + self._renew_s:
+                listed = await self._ask(GetStripes(_ids(page, number, _STRIPES_MAX), scheme))
+                self._stripes, self._stripes_at = {(scheme, one.chunk_id): one for one in listed.stripes}, now
+            found = self._stripes.get((scheme, chunk_id))
+        else:
+            if chunk_id not in page.holders or now > page.read_at + self._renew_s:
+                chunk_ids = _ids(page, number, _HOLDERS_MAX)
+                holders = await self._holders(scheme, chunk_ids)
+                page.holders.update({one: holders.get(one, ()) for one in chunk_ids})
+                page.read_at = now
+            found = page.holders.get(chunk_id)
+        return found or await self.anywhere(segment)
+
+    def stripes_from(self, page: Page, number: int) -> Iterator[tuple[Segment, ListedStripe]]:
+        """A page's segments as they are stored, from this one on, as far as they have stripes that are known."""
+        for segment in map(Segment.as_stored, page.segments[number : number + _STRIPES_MAX]):
+            if not isinstance(segment.scheme, Coded):
+                return
+            if (stripe := self._stripes.get((segment.scheme, segment.chunk_id))) is None:
+                return
+            yield segment, stripe
+
+    async def anywhere(self, segment: Segment) -> Location:
+        """The present location of a segment's chunk, under any scheme."""
+        chunk_ids = (segment.chunk_id,)
+        holders = await self._holders(segment.scheme, chunk_ids)
+        if holders:
+            return holders[segment.chunk_id]
+        with suppress(Refused):  # by a member of a release without stripes
+            if stripes := (await self._ask(GetStripes(chunk_ids))).stripes:
+                return max(stripes, key=lambda stripe: stripe.count)
+        raise gone()
+
+    async def holders(self, context: ReadContext, segment: Segment) -> tuple[bytes, ...]:
+        """The present holders of a chunk's replicas, and the other disks that have the chunk."""
+        holders = await self._holders(segment.scheme, (segment.chunk_id,))
+        if not holders:
+            raise gone()
+        return (await _with_other_disks(context, [*holders.items()]))[0]
+
+    async def again(self, context: ReadContext, stripe: ListedStripe) -> ListedStripe:
+        """A stripe with its present holders, and the other disks that have its fragments."""
+        for found in (await self._ask(GetStripes((stripe.chunk_id,), stripe.scheme))).stripes:
+            fragments = found.fragments
+            disks = await _with_other_disks(context, [(one.fragment_id, one.holders) for one in fragments])
+            return replace(
+                found, fragments=tuple(replace(one, holders=some) for one, some in zip(fragments, disks, strict=True))
+            )
+        raise gone()
+
+    async def _holders(self, scheme: Scheme, chunk_ids: tuple[bytes, ...]) -> dict[bytes, tuple[bytes, ...]]:
+        found = await self._ask(GetHolders(scheme, chunk_ids, converted=True))
+        return {chunk_id: chunk.holders for chunk_id, chunk in found.chunks.items() if not chunk.garbage}
+
+
+async def find_replicas(
+    wanted: Mapping[ChunkClient, Sequence[bytes]], deadline: float, space: int = DEFAULT_SPACE
+) -> dict[bytes, set[bytes]]:
+    """Which of the wanted chunks each node has, by disk id. Nodes that do not respond are left out."""
+    found: dict[bytes, set[bytes]] = {}
+
+    async def query(node: ChunkClient, ids: Sequence[bytes]) -> None:
+        with suppress(TrilithError):
+            there = await node.have(ids, deadline=deadline, space=space)
+            found[node.disk_id] = {chunk_id for chunk_id, has in zip(ids, there, strict=True) if has}
+
+    async with trio.open_nursery() as nursery:
+        for node, ids in wanted.items():
+            if ids:
+                nursery.start_soon(query, node, ids)
+    return found
+
+
+async def _with_other_disks(
+    context: ReadContext, files: list[tuple[bytes, tuple[bytes, ...]]]
+) -> list[tuple[bytes, ...]]:
+    """For the id and the holders of each file, return these holders and the other disks that have the file."""
+    wanted = {
+        node: [one for one, holders in files if node.disk_id not in holders] for node in context.nodes.responding()
+    }
+    found = await find_replicas(wanted, trio.current_time() + context.timings.slow_replica_s, context.space)
+    return [
+        (*holders, *(disk_id for disk_id, ids in found.items() if one in ids and disk_id not in holders))
+        for one, holders in files
+    ]
+
+
+def _ids(page: Page, number: int, limit: int) -> tuple[bytes, ...]:
+    """The chunks of a segment and of the following ones that have its scheme."""
+    following = page.segments[number : number + limit]
+    return tuple(dict.fromkeys(one.chunk_id for one in following if one.scheme == following[0].scheme))

@@ -1,0 +1,576 @@
+"""The chunk daemons as one API process sees them: connections, states, and the order in which they are used.
+
+Rules:
+* The nodes are the daemons in the configuration, plus the daemons of registered disks that the configuration does not
+  name. A node whose disk was removed is dropped.
+* A node is up while it is connected. Its status is polled every `timings.reconnect_s`, or in turn with many others
+  (`chunkd.protocol.poll_schedule`). A node that has answered no poll for `DOWN_S` is silent. A daemon can be both up
+  and silent, because a hung process keeps its connection.
+* An unknown disk is registered automatically, unless it replaces another disk (`api.core.data.space.may_register`). A
+  replacement stays unused until an operator registers it.
+* A daemon is sent the present revision after each start, and deletes nothing before it has that revision.
+* Writes go to disks that are registered, active and up. The order is that of weighted rendezvous hashing, with distinct
+  failure zones first. A disk comes last if it is full, has just failed, or is not reliably up
+  (`chunkd.protocol.failure_detector`). A slow disk (`chunkd.protocol.slow_detector`) comes just before those. A write
+  is refused at its start if, by their last status, too few disks can take a chunk (`api.core.data.write_targets`).
+* Reads go to the least busy, fastest holder.
+"""
+
+import math
+import random
+from collections import defaultdict, deque
+from collections.abc import Callable, Collection, Iterable, Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+from functools import partial
+from typing import Self
+
+import msgspec
+import trio
+
+from api.core.data.freeing import Freeing
+from api.core.data.space import (
+    SpaceView,
+    added_daemons,
+    disks_in_use,
+    disks_of_node,
+    host_of_disk,
+    in_use,
+    may_register,
+    was_removed,
+)
+from api.core.data.write_targets import WriteTargets, too_few
+from api.runtime.workers.states import WorkerStates
+from chunkd.protocol.client import ChunkClient, NodeStatus
+from chunkd.protocol.failure_detector import DOWN_S, FailureDetector, Liveness
+from chunkd.protocol.hash_lists import HashLists
+from chunkd.protocol.latency import LatencyEstimate
+from chunkd.protocol.poll_schedule import POLLS_MAX, PollSchedule
+from chunkd.protocol.slow_detector import SlowDetector
+from cluster.config import ChunkdConfig, Config, address
+from cluster.errors import Refused, TrilithError, Unavailable
+from cluster.identity import NodeIdentity
+from cluster.idle import TICK_S, doze, is_idle, note_activity
+from cluster.log import get_logger
+from cluster.placement import cached_at
+from cluster.ports import host_of
+from metaraft.protocol.calls import MetaCalls
+from metaraft.protocol.client import Metadata
+from metaraft.protocol.commands.disks import RegisterDisk
+from metaraft.protocol.model import Disk, Scheme, SpaceInfo
+
+_log = get_logger("nodes")
+
+_BACKOFF_S = 3.0
+"""How long a node comes last after it failed or did not respond (chosen, not measured)."""
+
+_POLLS_TIMED = 10
+
+_CACHED_SHARE = 0.05
+"""Cost of a read from the page cache, as a share of one from the disk (chosen)."""
+
+
+@dataclass(frozen=True, slots=True)
+class NodeState:
+    """The state of a node, with the disk that the metadata has for it.
+
+    `status` is the last status received on the present connection. `unused` is true if the daemon's disk was replaced,
+    or is not registered yet. `liveness` and `responded_at` (trio clock) describe the daemon on this disk; they ignore a
+    response that reports a failed disk or another disk. `silent` is true if the daemon has not responded at all for
+    `DOWN_S`. `latency_s` is the average time to the first byte of this process's recent reads. `round_trip_s` is the
+    duration of the quickest recent poll, or 0 if that is not known.
+    """
+
+    name: str
+    disk_id: bytes
+    zone: str
+    connected: bool
+    registered: bool
+    unused: bool
+    status: NodeStatus | None
+    liveness: Liveness = "up"
+    responded_at: float = 0.0
+    latency_s: float = 0.0
+    silent: bool = False
+    round_trip_s: float = 0.0
+
+    @property
+    def nearly_full(self) -> bool | None:
+        """Whether garbage on its disk must be deleted soon; None: unknown."""
+        if self.unused:
+            return False
+        return self.status.nearly_full if self.connected and self.status is not None else None
+
+
+class Nodes:
+    """All chunk daemons, by disk id."""
+
+    def __init__(
+        self,
+        clients: Iterable[ChunkClient],
+        meta: Metadata,
+        config: Config,
+        me: NodeIdentity,
+        connect: Callable[[ChunkdConfig, Config, NodeIdentity], ChunkClient] = ChunkClient,
+    ) -> None:
+        """`clients` belong to the configured nodes.
+
+        `connect` creates the clients of nodes that are discovered later.
+        """
+        self._nodes = {client.disk_id: client for client in clients}
+        self._meta = MetaCalls(meta, config.timings)
+        self._config = config
+        self.me = me
+        self._connect = connect
+        self._configured = {node.name: node for node in config.chunkd}
+        self._removed: dict[str, ChunkdConfig] = {}
+        self._kept: dict[str, trio.CancelScope] = {}
+        self._disks: dict[bytes, Disk] = {}
+        self._followed: tuple[Disk, ...] | None = None
+        self._targets = WriteTargets(())
+        self._discovered = trio.Event()
+        self.disks_changed = trio.Event()  # set and replaced at each change
+        self._timings = config.timings
+        self.space = SpaceView(meta, config)
+        self.freeing = Freeing()
+        self.workers = WorkerStates(settings_checked_at=-math.inf)  # of this process; each poll carries them
+        self.queued_reports: dict[bytes, None] = {}  # ids of short chunks, until a daemon has them
+        self.dropped_reports = 0  # of short chunks, until a daemon knows of their loss
+        self.is_extra = (
+            False  # an extra process reports its workers to its first process instead (`api.operator.extras`)
+        )
+        self.traced = trio.lowlevel.ParkingLot()  # woken by each status that shows a reader of a trace
+        self.polls = PollSchedule(config.timings.reconnect_s, self._skip_poll)
+        self._latencies = defaultdict[bytes, LatencyEstimate](
+            partial(LatencyEstimate, config.limits.chunk_connections_max)
+        )
+        self.first_piece_s: dict[bytes, float] = {}
+        """How long the last get from each disk has waited for its first piece."""
+        self._backoff_until: dict[bytes, float] = {}
+        self._detectors = defaultdict[bytes, FailureDetector](lambda: FailureDetector(trio.current_time()))
+        self._slow = defaultdict[bytes, SlowDetector](SlowDetector)
+        self._answered_at = defaultdict[str, float](trio.current_time)
+        self._skipped_since: dict[str, float] = {}  # the last real response, if polls were skipped after it
+        self._polls_s = defaultdict[str, deque[float]](lambda: deque([0.0], _POLLS_TIMED))
+        self._status: dict[bytes, NodeStatus] = {}
+        self._status_connection: dict[bytes, int] = {}
+        self._introduced: dict[bytes, tuple[bytes, int]] = {}  # boot id and feature level
+        self._registered: set[bytes] = set()
+        self._unused: set[str] = set()
+        self._all_registered = trio.Event()
+        self._answered = defaultdict[str, trio.Event](trio.Event)
+
+    @classmethod
+    def of(cls, config: Config, me: NodeIdentity, meta: Metadata, hash_lists: HashLists | None = None) -> Self:
+        """The nodes of a configuration. They share one cache, so that its size does not grow with the disks."""
+        connect = partial(ChunkClient, hash_lists=hash_lists or HashLists())
+        return cls([connect(node, config, me) for node in config.chunkd], meta, config, me, connect)
+
+    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        """Keep all connections open, and poll each node.
+
+        Reports that it has started once the first attempts have begun.
+        """
+        async with trio.open_nursery() as nursery:
+            for node in self._nodes.values():
+                self._start(node, nursery)
+            nursery.start_soon(self._discover, nursery)
+            nursery.start_soon(self.polls.run)
+            task_status.started()
+
+    async def wait_registered(self) -> None:
+        """Wait until every disk of the configuration is registered."""
+        await self._all_registered.wait()
+
+    async def wait_answered(self, name: str | None = None) -> None:
+        """Wait for the first status of one daemon, or of all that are known to the metadata."""
+        if name is None:
+            await self._discovered.wait()
+        for each in [node.name for node in self._nodes.values()] if name is None else [name]:
+            await self._answered[each].wait()
+
+    def up(self) -> list[ChunkClient]:
+        """The connected nodes whose disks are in use."""
+        return [node for node in self._nodes.values() if self._is_up(node)]
+
+    def not_up(self) -> list[str]:
+        """Names of the daemons that are down, or on a disk that is not in use."""
+        return [node.name for node in self._nodes.values() if not self._is_up(node)]
+
+    def responding(self) -> list[ChunkClient]:
+        """The nodes that are up and not silent.
+
+        A node with a failed disk is included, because it still serves reads.
+        """
+        return [node for node in self.up() if not self._is_silent(node)]
+
+    def is_settled(self) -> bool:
+        """Whether each daemon is either connected or silent, so that none is merely starting."""
+        is_known = all(node.connected or self._is_silent(node) for node in self._nodes.values())
+        return is_known and self._discovered.is_set()
+
+    def node(self, disk_id: bytes) -> ChunkClient | None:
+        """The node with that disk, up or not."""
+        return self._nodes.get(disk_id)
+
+    def status(self) -> list[NodeState]:
+        """Every node: those of the configuration first, in its order."""
+        now = trio.current_time()
+        return [
+            NodeState(
+                name=node.name,
+                disk_id=disk_id,
+                zone=self._disks.get(disk_id, node).zone,
+                connected=node.connected,
+                registered=disk_id in self._registered,
+                unused=node.name in self._unused,
+                status=self.last_status(node),
+                liveness=self._detectors[disk_id].state(now),
+                responded_at=self._detectors[disk_id].responded_at,
+                latency_s=self._latencies[disk_id].first_byte_s(now),
+                silent=self._is_silent(node),
+                round_trip_s=min(self._polls_s[node.name]),
+            )
+            for disk_id, node in self._nodes.items()
+        ]
+
+    def last_status(self, node: ChunkClient) -> NodeStatus | None:
+        """The last status that was received on the node's present connection."""
+        return self._status.get(node.disk_id) if self._status_connection.get(node.disk_id) == node.connections else None
+
+    def known_apis(self) -> set[str]:
+        """The API processes of all hosts, as their daemons have last reported them. A phrase stands for the processes
+        of a host that has never responded."""
+        reports = {disk_id: status.pollers for disk_id, status in self._status.items() if disk_id in self._nodes}
+        hosts = {disk_id: host_of_disk(disk) for disk_id, disk in self._disks.items() if disk_id in self._nodes}
+        unknown = set(hosts.values()) - {
+            "",
+            *(hosts.get(disk_id) for disk_id, report in reports.items() if report.heard),
+        }
+        return {f"host {host}" for host in unknown}.union(*(report.apis for report in reports.values()))
+
+    def targets(self, space: SpaceInfo) -> WriteTargets:
+        """The zones and the placement of the disks of a space."""
+        if space.disks != self._targets.disks:
+            self._targets = WriteTargets(space.disks)
+        return self._targets
+
+    def too_few(self, space: SpaceInfo, scheme: Scheme) -> Unavailable | None:
+        """Why no chunk of a scheme can be stored now (NoSpace, TooFewDisks), or None. A daemon without a status counts
+        as ok."""
+        targets = self.targets(space)
+        disk_ids = targets.spread(scheme.pool)
+
+        def among(some: list[bytes]) -> Unavailable | None:
+            return too_few(targets.zones, scheme, {one: self._state(one) for one in some if self._has_up(one)})
+
+        return among(disk_ids[: 2 * scheme.disks]) and among(disk_ids)  # a few disks usually suffice
+
+    def for_put(
+        self, chunk_id: bytes, space: SpaceInfo, pool: int = 0, count: int | None = None, per_drive: int = 1
+    ) -> list[ChunkClient]:
+        """The nodes that may get a chunk of a pool, best first: registered, active, up; slow and failing ones last.
+        If nothing is wrong with the best `count` disks, only those are returned."""
+        placement, now = self.targets(space).placement(pool), trio.current_time()
+
+        best = [disk.disk_id for disk in placement.order(chunk_id, None, per_drive)[:count]]
+        if (
+            all(map(self._has_up, best))
+            and not self.failing(best)
+            and not any(self._slow[one].is_slow(now) for one in best)
+        ):
+            return [self._nodes[disk_id] for disk_id in best]
+        order = [disk.disk_id for disk in placement.order(chunk_id, {node.disk_id for node in self.up()}, per_drive)]
+        failing = self.failing(order)
+        order.sort(key=lambda disk_id: (disk_id in failing, self._slow[disk_id].is_slow(now)))
+        return [self._nodes[disk_id] for disk_id in order]
+
+    def failing(self, disk_ids: Iterable[bytes]) -> set[bytes]:
+        """The disks on which a put is likely to fail: they are full, have just failed, or are not reliably up."""
+        now = trio.current_time()
+        return {one for one in disk_ids if self._state(one) != "ok" or self._is_backing_off(one, now)}
+
+    def is_failing(self, node: ChunkClient) -> bool:
+        """Whether the node's disk is `failing`."""
+        return bool(self.failing([node.disk_id]))
+
+    def responds(self, disk_id: bytes) -> bool:
+        """Whether a get from this disk is likely to be answered."""
+        node = self._nodes.get(disk_id)
+        return node is not None and node.connected and not self._is_backing_off(disk_id, trio.current_time())
+
+    def note_put(self, node: ChunkClient, took_s: float, fastest_s: float, *, complete: bool) -> None:
+        """Compare a put with the fastest put of the same chunk. `complete` is false if the put was cancelled."""
+        detector, now = self._slow[node.disk_id], trio.current_time()
+        was_slow = detector.is_slow(now)
+        detector.note_put(now, took_s, fastest_s, complete=complete)
+        if detector.is_slow(now) and not was_slow:
+            _log.warning("node_slow", node=node.name, put_s=round(took_s, 3), fastest_s=round(fastest_s, 3))
+
+    def cached_at(self, chunk_id: bytes, chunk_bytes: int, holders: Collection[bytes]) -> bytes | None:
+        """As `cluster.placement.cached_at`, among the holders on this host if there are any."""
+        local = [disk_id for disk_id in holders if disk_id in self._nodes and self._nodes[disk_id].on_this_host]
+        return cached_at(chunk_id, chunk_bytes, local or holders)
+
+    def for_get(self, holders: Iterable[bytes], cached_at: bytes | None = None) -> list[ChunkClient]:
+        """The holders of a chunk, in the order to try; those that are not up, or have just failed, come last.
+
+        The holder `cached_at` comes first, unless it is much slower or busier than another. Without one, so do the
+        holders on this host.
+        """
+        nodes = [self._nodes[disk_id] for disk_id in holders if disk_id in self._nodes]
+        if len(nodes) < 2:
+            return nodes
+        random.shuffle(nodes)
+        now = trio.current_time()
+
+        def cost(node: ChunkClient) -> tuple[bool, bool, float]:
+            is_near = node.on_this_host if cached_at is None else node.disk_id == cached_at
+            share = _CACHED_SHARE if is_near else 1.0
+            is_backing_off = self._is_backing_off(node.disk_id, now)
+            return not node.connected, is_backing_off, share * self._latencies[node.disk_id].cost(now)
+
+        return sorted(nodes, key=cost)
+
+    def back_off(self, node: ChunkClient) -> None:
+        """Prefer other nodes for a while: this one failed, or did not respond."""
+        self._backoff_until[node.disk_id] = trio.current_time() + _BACKOFF_S
+
+    @contextmanager
+    def reading(self, node: ChunkClient) -> Iterator[LatencyEstimate]:
+        """Count a read from that node; the caller adds its time to the first byte."""
+        latency = self._latencies[node.disk_id]
+        latency.in_flight += 1
+        try:
+            yield latency
+        finally:
+            latency.in_flight -= 1
+
+    def _has_up(self, disk_id: bytes) -> bool:
+        return disk_id in self._nodes and self._is_up(self._nodes[disk_id])
+
+    def _is_up(self, node: ChunkClient) -> bool:
+        return node.connected and node.name not in self._unused
+
+    def _is_silent(self, node: ChunkClient) -> bool:
+        return trio.current_time() - self._answered_at[node.name] >= DOWN_S
+
+    def _state(self, disk_id: bytes) -> str:
+        status = self._status.get(disk_id)
+        return "ok" if status is None else status.state
+
+    def _is_backing_off(self, disk_id: bytes, now: float) -> bool:
+        """Whether the disk's node has just failed, or is not reliably up."""
+        return self._backoff_until.get(disk_id, 0.0) > now or self._detectors[disk_id].state(now) != "up"
+
+    async def _discover(self, nursery: trio.Nursery) -> None:
+        """Follow the disks that are registered and removed."""
+        while True:
+            with suppress(TrilithError):  # the metadata is unavailable; the nodes are still the same
+                if (info := await self.space.read()).disks != self._followed:
+                    self._follow(info, nursery)
+                    self.disks_changed.set()
+                    self.disks_changed = trio.Event()
+                self._discovered.set()
+            await doze(self._timings.reconnect_s)
+
+    def _follow(self, info: SpaceInfo, nursery: trio.Nursery) -> None:
+        """Connect to new nodes, and drop those that were removed or have moved."""
+        self._followed, self._disks = info.disks, {disk.disk_id: disk for disk in info.disks}
+        for disk in disks_in_use(info):
+            if (client := self._nodes.get(disk.disk_id)) and host_of_disk(disk) and not host_of(client.address):
+                client.published = address(disk.address)
+        for name, node in tuple(self._configured.items()):
+            if was_removed(info, name, bytes.fromhex(node.disk_id)):
+                self._removed[name] = self._configured.pop(name)
+        added: dict[str, ChunkClient] = {}
+        for node in added_daemons(info, self._configured, self._removed):
+            with suppress(Refused):  # it has no valid address
+                added[node.name] = self._connect(node, self._config, self.me)
+        for client in tuple(self._nodes.values()):
+            same = added.get(client.name)
+            if client.name not in self._configured and (same is None or same.address != client.address):
+                self._drop(client)
+            elif same is not None:
+                del added[client.name]
+        for client in added.values():
+            self._nodes[client.disk_id] = client
+            self._registered.add(client.disk_id)
+            self._start(client, nursery)
+            _log.info("node_discovered", node=client.name, disk=client.disk_id.hex(), address=str(client.address))
+
+    def _start(self, node: ChunkClient, nursery: trio.Nursery) -> None:
+        self._kept[node.name] = scope = trio.CancelScope()
+        nursery.start_soon(self._keep, node, scope)
+
+    def _drop(self, node: ChunkClient) -> None:
+        """Disconnect from a node and forget it. Reads from it that are in progress continue."""
+        self._kept.pop(node.name).cancel()
+        for known in (self._nodes, self._latencies, self._status, self._status_connection, self._backoff_until):
+            known.pop(node.disk_id, None)
+        self._introduced.pop(node.disk_id, None)
+        self._detectors.pop(node.disk_id, None)
+        self._slow.pop(node.disk_id, None)
+        self._answered.pop(node.name, None)
+        self._answered_at.pop(node.name, None)
+        self._skipped_since.pop(node.name, None)
+        self._polls_s.pop(node.name, None)
+        self._unused.discard(node.name)
+        self._check_registered()
+        _log.info("node_dropped", node=node.name, disk=node.disk_id.hex())
+
+    async def _keep(self, node: ChunkClient, scope: trio.CancelScope) -> None:
+        """Stay connected to a daemon and poll it. Reconnects whenever the daemon's disk is replaced."""
+        first = node.disk_id
+        with scope:
+            while True:
+                async with trio.open_nursery() as nursery:
+                    nursery.start_soon(node.run)
+                    disk_id = await self._poll(node, first)
+                    nursery.cancel_scope.cancel()
+                node = self._moved(node, disk_id)
+
+    async def _poll(self, node: ChunkClient, first: bytes) -> bytes:
+        """Poll the daemon until it reports a new registered disk, and return that disk's id."""
+        logged, boot = "", b""  # `boot` is the daemon's boot id when its disk was last checked
+        with trio.move_on_after(2 * self._timings.reconnect_s):  # prefer the daemon's own disk id to the configured one
+            await node.wait_connected()
+        while True:
+            began = trio.current_time()
+            try:
+                status = await self.read_status(node) if node.connected else None
+                started = isinstance(status, NodeStatus) and status.boot != boot
+                if started or not isinstance(status, NodeStatus) or _needs_attention(status):
+                    note_activity()
+                if started or node.disk_id not in self._registered or node.name in self._unused:
+                    disk_id = await self._register(node, first)
+                    if disk_id is not None and disk_id != node.disk_id:
+                        return disk_id
+                if isinstance(status, TrilithError):
+                    raise status
+                if status is not None:
+                    boot = status.boot
+                    if status.disk_id == node.disk_id and status.state != "failed":
+                        self._detectors[node.disk_id].note_response(trio.current_time())
+                    self._answered[node.name].set()
+                    if node.name not in self._unused:
+                        await self._introduce(node, boot)
+                logged = ""
+            except TrilithError as error:
+                if error.code != logged:
+                    _log.info("node_poll_failed", node=node.name, code=error.code, reason=error.message)
+                logged = error.code
+            await self.polls.wait_turn(node, began)
+
+    def _skip_poll(self, node: ChunkClient) -> bool:
+        """Whether this process is idle or has many daemons, and nothing hints at a change. The poll then counts as
+        answered."""
+        if len(self._nodes) <= (1 if is_idle() else POLLS_MAX):
+            return False
+        disk, status = self._disks.get(node.disk_id), self.last_status(node)
+        if disk is None or status is None or disk.down_since_ms is not None:
+            return False
+        is_introduced = self._introduced.get(node.disk_id) == (status.boot, self.space.level)
+        if status.disk_id != node.disk_id or not is_introduced or not self._is_up(node) or self.is_failing(node):
+            return False
+        self._skipped_since.setdefault(node.name, self._answered_at[node.name])
+        self._answered_at[node.name] = now = trio.current_time()
+        self._detectors[node.disk_id].note_response(now)
+        return True
+
+    def _moved(self, node: ChunkClient, disk_id: bytes) -> ChunkClient:
+        """Replace a daemon's entry by one for its new disk."""
+        old, moved = node.disk_id, node.on_disk(disk_id)
+        nodes = [moved if other is node else other for other in self._nodes.values()]
+        self._nodes = {other.disk_id: other for other in nodes}
+        self._followed = None
+        self._latencies.pop(disk_id, None)
+        self._status.pop(old, None)
+        self._note_registered(disk_id)
+        _log.info("disk_replaced", node=node.name, before=old.hex(), disk=disk_id.hex())
+        return moved
+
+    async def _register(self, node: ChunkClient, first: bytes) -> bytes | None:
+        """Return the id of the daemon's disk, after registering the disk if that is needed and allowed.
+
+        Returns None if an operator must register the disk first. For a daemon that is down, the result is its last
+        known disk. For a known disk the metadata takes precedence over the configuration.
+        """
+        status = self._status.get(node.disk_id)
+        disk_id = first if status is None else status.disk_id
+        info = await self.space.read(since=trio.current_time())
+        if status is None and (known := disks_of_node(info, node.name, first)):
+            disk_id = known[0].disk_id
+        if not in_use(info, disk_id):
+            if not may_register(info, node.name, first, disk_id):
+                self._unused.add(node.name)
+                return None
+            disk = Disk(disk_id=disk_id, node=node.name, zone=node.zone, weight=node.weight, address=str(node.address))
+            await self._commit(disk)
+            await self.space.read(since=trio.current_time())
+            _log.info("disk_registered", node=node.name, disk=disk_id.hex(), zone=node.zone)
+        self._unused.discard(node.name)
+        self._note_registered(disk_id)
+        return disk_id
+
+    async def _commit(self, disk: Disk) -> None:
+        """Register a disk with its daemon's address, or at level 1 without it.
+
+        `trilith disk add` may have registered the disk meanwhile. Without the address, processes that were started
+        earlier would not find the daemon.
+        """
+        try:
+            await self._meta.commit(RegisterDisk(disk))
+        except Refused as error:
+            if error.code != "LevelTooLow":
+                raise
+            await self._meta.commit(RegisterDisk(msgspec.structs.replace(disk, address="")))
+
+    def _note_registered(self, disk_id: bytes) -> None:
+        self._registered.add(disk_id)
+        self._check_registered()
+
+    def _check_registered(self) -> None:
+        if self._registered.issuperset(self._nodes):
+            self._all_registered.set()
+
+    async def read_status(self, node: ChunkClient) -> NodeStatus | TrilithError:
+        """The daemon's status, or the error of the call.
+
+        The call has a deadline, because a process that was stopped (SIGSTOP) keeps its connection.
+        """
+        connection, began = node.connections, trio.current_time()
+        deadline, skipped_since = began + self._timings.connect_s, self._skipped_since.pop(node.name, None)
+        try:
+            workers = self.workers.encode() if self.workers.states and not self.is_extra else b""
+            status = await node.status(deadline=deadline, workers=workers)
+        except TrilithError as error:
+            self.back_off(node)
+            if skipped_since is not None:  # it would probably have missed the last skipped polls too
+                answered_at = max(skipped_since, self._answered_at[node.name] - 3 * TICK_S)
+                self._answered_at[node.name] = self._detectors[node.disk_id].responded_at = answered_at
+            return error
+        self._answered_at[node.name] = trio.current_time()
+        self._polls_s[node.name].append(trio.current_time() - began)
+        before = self._status.get(node.disk_id)
+        if before is None or before.state != status.state:
+            _log.info("node_state", node=node.name, state=status.state, reason=status.reason)
+        if before is not None and not set(status.pollers.heard).issuperset(before.pollers.heard):
+            note_activity()  # a steward may have ended while it rested
+        self._status[node.disk_id] = status
+        self._status_connection[node.disk_id] = connection
+        if status.is_traced:
+            self.traced.unpark_all()
+        return status
+
+    async def _introduce(self, node: ChunkClient, boot: bytes) -> None:
+        """Send a daemon the present revision and the feature level, after each of its starts and each new level."""
+        if self._introduced.get(node.disk_id) != (boot, self.space.level):
+            info = await self.space.read(since=trio.current_time())
+            await node.present(boot, info.revision, info.level, deadline=self._meta.deadline())
+            self._introduced[node.disk_id] = boot, info.level
+
+
+def _needs_attention(status: NodeStatus) -> bool:
+    needs_repair = status.short or status.awaits_count or status.bad or status.missing
+    return status.state != "ok" or bool(status.nearly_full or needs_repair)

@@ -1,0 +1,130 @@
+"""Finds the objects that the disks cannot serve, without reading their content.
+
+A file counts if a responding daemon that the chunk's row names has it outside its quarantine. Damage that no read or
+scrub has met is not found. Each lookup may cost a seek, so only as many files are looked up as a read would need.
+"""
+
+from collections.abc import Sequence
+from itertools import batched
+
+import trio
+
+from api.core.data.chunk_rows import QUERIED_MAX, Place, batches, read_named, read_rows
+from api.core.data.nodes import Nodes
+from chunkd.protocol.client import ChunkClient
+from cluster.errors import TrilithError, suppress_refused
+from cluster.limits import LARGE_DATABASE_INLINE_BYTES
+from cluster.tasks import open_tasks
+from metaraft.protocol.calls import MetaCalls
+from metaraft.protocol.client import Metadata
+from metaraft.protocol.envelope import ObjectName
+from metaraft.protocol.model import Assembled, Coded, Parts, Version
+from metaraft.protocol.queries.chunks import ListedChunk
+from metaraft.protocol.queries.objects import GetObject, GetParts
+from metaraft.protocol.redundancy import redundancy
+
+_AT_ONCE = 32
+"""Objects that are examined together (chosen)."""
+
+_LOOKUP_SHARE = 0.75
+"""The share of a call's time after which a responding daemon counts without a lookup (chosen). Otherwise an object
+with very many chunks would fail each call."""
+
+_BEGIN_SHARE = 0.2
+"""The share of a call's time after which no further object is examined (chosen)."""
+
+type _File = tuple[bytes, bytes]
+"""The ids of a disk and of a replica or fragment."""
+
+
+class Readability:
+    """Examines objects. Objects of up to `inline_bytes` are stored in the metadata, unless that is large."""
+
+    def __init__(self, nodes: Nodes, meta: Metadata, inline_bytes: int) -> None:
+        self.nodes = nodes
+        self._meta = meta
+        self._inline_bytes = inline_bytes
+
+    def needs_disks(self, size: int, etag: str) -> bool:
+        """Whether an object may have chunks. One that was uploaded in parts has them at any size."""
+        return size > min(self._inline_bytes, LARGE_DATABASE_INLINE_BYTES) or "-" in etag
+
+    def has_chunks(self, version: Version) -> bool:
+        """Whether the source of a `Pair` has chunks. Members of older releases give each an `Inline` body."""
+        return isinstance(version.body, Parts) or version.size > self._inline_bytes or "-" in version.etag
+
+    async def unreadable(self, names: Sequence[ObjectName | None], deadline: float) -> list[bool]:
+        """Whether each of the first objects cannot be read now. The result has as many as the time allows, and at least
+        one. It is False for None, and for an object that is gone. Raises the errors of the metadata client."""
+        began, meta = trio.current_time(), MetaCalls(self._meta, until=deadline)
+        verdicts: list[bool] = []
+        for group in batched(names, _AT_ONCE, strict=False):
+            places = [set[Place]() for _ in group]
+            async with open_tasks() as nursery:
+                for name, found in zip(group, places, strict=True):
+                    if name is not None:
+                        nursery.start_soon(_add_places, meta, name, found)
+            lost = await self._lost(meta, set().union(*places), began + _LOOKUP_SHARE * (deadline - began))
+            verdicts += [not lost.isdisjoint(found) for found in places]
+            if trio.current_time() > began + _BEGIN_SHARE * (deadline - began):
+                break
+        return verdicts
+
+    async def _lost(self, meta: MetaCalls, places: set[Place], until: float) -> set[Place]:
+        lost: set[Place] = set()
+        for scheme, chunk_ids in batches(places):
+            chunks = await read_rows(meta, scheme, chunk_ids)
+            if moved := {*chunk_ids} - {chunk.chunk_id for chunk in chunks}:  # the bucket is being converted
+                chunks += await read_named(meta, [*moved])
+            for choose in (_fewest_files, _all_files):
+                there = await self._existing({file for chunk in chunks for file in choose(chunk)}, until)
+                chunks = [chunk for chunk in chunks if _is_lost(chunk, there)]
+            lost |= {(scheme, chunk.chunk_id) for chunk in chunks}
+        return lost
+
+    async def _existing(self, files: set[_File], until: float) -> set[_File]:
+        there: set[_File] = set()
+        by_disk: dict[bytes, list[bytes]] = {}
+        for disk_id, file_id in files:
+            by_disk.setdefault(disk_id, []).append(file_id)
+
+        async def look_up(node: ChunkClient, ids: list[bytes]) -> None:
+            found: Sequence[bool] = [True] * len(ids)
+            with trio.move_on_at(until):
+                try:
+                    found = await node.have(ids, deadline=until + 1)
+                except TrilithError:
+                    return
+            there.update((node.disk_id, file_id) for file_id, has in zip(ids, found, strict=True) if has)
+
+        async with open_tasks() as nursery:
+            for node in self.nodes.responding():
+                if node.disk_id in by_disk:
+                    nursery.start_soon(look_up, node, by_disk[node.disk_id])
+        return there
+
+
+async def _add_places(meta: MetaCalls, name: ObjectName, places: set[Place]) -> None:
+    with suppress_refused("NoSuchKey", "NoSuchVersion", "NoSuchUpload"):
+        body = (await meta.read(GetObject(name.bucket, name.key, with_holders=False, which=name.which))).version.body
+        if isinstance(body, Parts):
+            places.update((part.scheme, ref.chunk_id) for part in body.parts for ref in part.chunks)
+        elif isinstance(body, Assembled):
+            numbers = tuple(number for number, _ in body.parts)
+            while numbers:
+                parts = (await meta.read(GetParts(body.upload_id, numbers[:QUERIED_MAX], with_holders=False))).parts
+                places.update((part.head.scheme, ref.chunk_id) for part in parts for ref in part.chunks)
+                numbers = numbers[len(parts) :]
+
+
+def _all_files(chunk: ListedChunk) -> list[_File]:
+    return [(disk_id, file.chunk_id) for file in chunk.files for disk_id in file.holders]
+
+
+def _fewest_files(chunk: ListedChunk) -> list[_File]:
+    return _all_files(chunk)[: chunk.scheme.k if isinstance(chunk.scheme, Coded) else 1]
+
+
+def _is_lost(chunk: ListedChunk, there: set[_File]) -> bool:
+    holders = [[disk_id for disk_id in file.holders if (disk_id, file.chunk_id) in there] for file in chunk.files]
+    return redundancy(chunk.scheme, holders).state == "lost"

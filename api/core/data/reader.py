@@ -1,0 +1,399 @@
+"""Reads: the bytes of an object's range, verified, in order, from whichever replicas or fragments are valid.
+
+Replicas and data fragments in the page cache of this host are read without their daemon. A small range of any other
+replica takes one call to its best holder. Both kinds of read need a `Download` only after a fault
+(`api.core.data.direct_download`).
+While the last piece of a chunk is sent, the next chunk is already requested, if the buffer pool has memory for its
+first piece. A missing or corrupt replica is reported to its daemon, which reads the replica itself to confirm the
+fault. A long or paused read checks every `timings.renew_s` that its chunks are still referenced, and is aborted only if
+they are not. See `api.core.data.segments` and `api.core.data.locations` for the queries to the metadata,
+`api.core.data.download` for slow clients, and `api.core.data.read_notices` for the replicas that a read does not use.
+"""
+
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import asynccontextmanager, suppress
+from functools import partial
+from itertools import cycle
+from typing import Any
+
+import trio
+
+from api.core.data.buffers import PIECE_BYTES, SMALL_BYTES, Buffer, BufferPool
+from api.core.data.coding.fragments import Shape
+from api.core.data.direct_download import DirectDownload
+from api.core.data.download import Download, Fetch
+from api.core.data.frame_sink import FrameSink
+from api.core.data.frames import FrameReader
+from api.core.data.locations import Location, Locations
+from api.core.data.nodes import Nodes
+from api.core.data.pipe import filled
+from api.core.data.read_notices import ReadNotes
+from api.core.data.readability import Readability
+from api.core.data.replica_reader import Fault, ReadContext, ReplicaReader, Sink, fault_of, read_hashes
+from api.core.data.segments import Page, Pages, Segment
+from api.core.data.stripe_reader import StripeReader
+from api.core.data.stripe_sources import Sources
+from api.core.data.stripes_ahead import PauseWatch, StripesAhead
+from api.core.encryption.cipher import ObjectKey
+from api.core.encryption.decryption import inline_content
+from chunkd.protocol.cached_files import CachedFiles
+from chunkd.protocol.client import ChunkClient
+from chunkd.protocol.messages import CALL_BYTES_MAX
+from cluster.config import Config
+from cluster.errors import TrilithError, Unavailable
+from cluster.log import get_logger
+from metaraft.protocol.client import Metadata
+from metaraft.protocol.command_and_query import Query
+from metaraft.protocol.model import Assembled, Bucket, ChunkRef, Coded, Inline, Part, Parts, Version
+from metaraft.protocol.queries.objects import ObjectFound
+from metaraft.protocol.queries.stripes import ListedStripe
+
+_log = get_logger("reader")
+
+_REPORTS_MAX = 32
+"""Reports in flight; more faults are only logged."""
+
+type FindAgain = Callable[[int], Awaitable[tuple[ObjectFound, ObjectKey | None]]]
+"""Finds the version of a read as it is stored now, for a read from an offset on. Raises Unavailable (ObjectGone)."""
+
+
+class Reader:
+    """The reader of one API process. `run` must be running, and so should `notes.run`."""
+
+    def __init__(self, nodes: Nodes, meta: Metadata, buffers: BufferPool, config: Config) -> None:
+        self.notes = ReadNotes(nodes, config.timings)
+        self.readability = Readability(nodes, meta, config.limits.inline_bytes)
+        self._nodes = nodes
+        self._meta = meta
+        self._buffers = buffers
+        self._timings = config.timings
+        self._nursery: trio.Nursery | None = None
+        self._reports: set[tuple[bytes, bytes]] = set()  # chunk and disk
+
+    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        """Run the tasks that fetch and report."""
+        async with trio.open_nursery() as nursery:
+            self._nursery = nursery
+            try:
+                task_status.started()
+                await trio.sleep_forever()
+            finally:
+                self._nursery = None
+
+    @asynccontextmanager
+    async def open(
+        self,
+        found: ObjectFound,
+        start: int,
+        stop: int,
+        *,
+        trace_id: str,
+        key: ObjectKey | None = None,
+        again: FindAgain | None = None,
+    ) -> AsyncIterator[AsyncIterator[memoryview]]:
+        """The bytes [start, stop) of a version, in pieces; a piece is valid until the next one is requested.
+
+        The first piece of a read from chunks is fetched and verified before the context is entered. So an object that
+        cannot be read at all fails here, with Corrupt (NoGoodCopy) or Unavailable (NoCopyReached, SlowDown). The
+        iterator may raise the same errors later; the bytes so far are then correct, and no more follow. For a read from
+        chunks the iterator takes back the bytes that a client does not read.
+
+        An encrypted version needs its `key`, and fails with Corrupt (BadSeal) if its metadata was changed. With
+        `again` the read outlasts a rewrite of the version. A compressed version may fail with Corrupt (BadFrame).
+        """
+        body = found.version.body
+        if not isinstance(body, Parts | Assembled):
+            yield filled(inline_content(found.version, body, key)[start:stop] if isinstance(body, Inline) else b"")
+            return
+        if self._nursery is None:
+            raise Unavailable("ShuttingDown", "this process is shutting down", retry_after_s=1.0)
+
+        pages = self._pages(found, key, start, stop, trace_id)
+        download_from = partial(self._download, self._nursery, found, pages, stop, trace_id, again)
+        download = await self._read_directly(pages, found, trace_id, download_from) or download_from(start)
+        try:
+            if isinstance(download, Download):
+                await download.begin()
+            yield download
+        finally:
+            download.end()
+
+    async def find_chunk(self, space: int, chunk: Segment, trace_id: str) -> tuple[ObjectFound, bytes]:
+        """An object for `open` that consists of one whole chunk, and the verified hash list of that chunk.
+
+        Raises what `open` raises, and Unavailable (ObjectGone) if the chunk is garbage.
+        """
+        locations = Locations(partial(self._query, trace_id), (), self._timings.renew_s)
+        context = self._context(space, trace_id)
+        location = await locations.anywhere(chunk)
+        if isinstance(location, ListedStripe):
+            hashes = await Sources(location, context, partial(locations.again, context)).hashes()
+            return _as_object(space, chunk._replace(scheme=location.scheme), stripes=(location,)), hashes
+        hashes = await read_hashes(chunk.chunk_id, location, context)
+        return _as_object(space, chunk, holders={chunk.chunk_id: location}), hashes
+
+    async def _read_directly(
+        self, pages: Pages, found: ObjectFound, trace_id: str, download_from: Callable[..., Download]
+    ) -> DirectDownload | Download | None:
+        """Begin a read without a task, or return the download that takes over after a fault. None: it needs a task."""
+        page, space = pages.maybe_whole(), found.bucket.space
+        if page is None or not page.segments:
+            return None
+        if isinstance(page.segments[0].scheme, Coded):
+            return await self._read_fragments_directly(pages, page, found, trace_id, download_from)
+        if (node := self._best_holder(page, page.segments[0])) is None:
+            return None
+        chunk_id, offset, length, _, chunk_bytes, _ = page.segments[0]
+        start, stop = page.start, page.stop
+        may_be_cached = node.cached_files is not None and chunk_bytes > CALL_BYTES_MAX  # smaller chunks are in packs
+        is_small = length == stop - start <= SMALL_BYTES
+        if not (may_be_cached or is_small):
+            return None
+        loan = self._buffers.maybe_acquire_nowait(PIECE_BYTES) if may_be_cached else None
+        loan = loan or await self._buffers.acquire(SMALL_BYTES)
+        try:
+            if may_be_cached and (piece := next(more := self._cached_pieces(pages, page, space, loan), None)):
+                return DirectDownload(piece, more, start, stop, loan.keep(), download_from)
+            if not is_small:
+                return None
+            began = trio.current_time()
+            with self._nodes.reading(node) as latency:
+                deadline = began + self._timings.slow_replica_s
+                piece = await node.get_small(chunk_id, offset, length, deadline, trace_id, space)
+            if piece is not None:
+                latency.add(trio.current_time() - began)
+                if self.notes.is_due(pages.version):
+                    self.notes.add(space, chunk_id, page.holders[chunk_id])
+                piece = pages.decryption.plain(start, piece)
+                return DirectDownload(piece, iter(()), start, stop, loan.keep(), download_from)
+        except TrilithError as error:
+            fault = "slow" if error.code == "DeadlineExceeded" else fault_of(error)
+            self._context(space, trace_id).skip(chunk_id, node, fault, error.message)
+            return download_from(start, {node.disk_id: fault})
+        finally:
+            loan.release()
+        return None
+
+    async def _read_fragments_directly(
+        self, pages: Pages, page: Page, found: ObjectFound, trace_id: str, download_from: Callable[..., Download]
+    ) -> DirectDownload | None:
+        """Only if this host has all data fragments of the first stripe; a `Download` fetches any others ahead. Not for
+        an encrypted object, whose fragments must be checked against its chunks (`Sources.check_id`)."""
+        locations = Locations(partial(self._query, trace_id), found.stripes, self._timings.renew_s)
+        stripes = [stripe for _, stripe in locations.stripes_from(page, 0)]
+        if pages.is_encrypted or not stripes or not all(map(self._files_of, stripes[0].holders[: stripes[0].scheme.k])):
+            return None
+        if len(stripes) < len(page.segments):
+            with suppress(TrilithError):  # the download meets that again
+                await locations.of(page, len(stripes))
+                stripes += [stripe for _, stripe in locations.stripes_from(page, len(stripes))]
+        if (loan := self._buffers.maybe_acquire_nowait(PIECE_BYTES)) is None:
+            return None
+        try:
+            more = self._cached_fragments(page, stripes, found.bucket.space, loan, self.notes.is_due(pages.version))
+            piece = next(more, None)
+            return DirectDownload(piece, more, page.start, page.stop, loan.keep(), download_from) if piece else None
+        finally:
+            loan.release()
+
+    def _files_of(self, holders: tuple[bytes, ...]) -> CachedFiles | None:
+        """The files of the first of these disks that this process can read by itself."""
+        return next(filter(None, (node.cached_files for node in self._nodes.for_get(holders))), None)
+
+    def _cached_fragments(
+        self, page: Page, stripes: list[ListedStripe], space: int, buffer: Buffer, is_noted: bool
+    ) -> Iterator[memoryview]:
+        """As `_cached_pieces`, for a page whose first segments have these stripes."""
+        for segment, stripe in zip(page.segments, stripes, strict=False):
+            if segment.frames is not None or trio.current_time() > page.read_at + self._timings.renew_s:
+                return
+            for fragment in stripe.fragments if is_noted else ():
+                self.notes.add(space, fragment.fragment_id, fragment.holders)
+            shape, offset, end = Shape(stripe.scheme, stripe.size), segment.offset, segment.offset + segment.length
+            while offset < end:
+                index, at = divmod(offset, shape.slice_bytes)
+                fragment, length = stripe.fragments[index], min(end - offset, shape.payload_bytes(index) - at)
+                if (files := self._files_of(fragment.holders)) is None or not (
+                    piece := files.read(space, fragment.fragment_id, at, length, buffer.view, is_encrypted=False)
+                ):
+                    return
+                offset += len(piece)
+                yield piece
+
+    def _best_holder(self, page: Page, segment: Segment) -> ChunkClient | None:
+        """None if the segment has no known holder, is coded or is compressed."""
+        if segment.frames is not None or isinstance(segment.scheme, Coded):
+            return None
+        holders = page.holders.get(segment.chunk_id, ())
+        preferred = self._nodes.cached_at(segment.chunk_id, segment.chunk_bytes, holders) if len(holders) > 1 else None
+        order = self._nodes.for_get(holders, preferred)
+        return order[0] if order else None
+
+    def _cached_pieces(self, pages: Pages, page: Page, space: int, buffer: Buffer) -> Iterator[memoryview]:
+        """The content of a page, until the page cache lacks a piece or the holders must be looked up again."""
+        at, is_noted, is_encrypted = page.start, self.notes.is_due(pages.version), pages.is_encrypted
+        for segment in page.segments:
+            node = self._best_holder(page, segment)
+            files = None if node is None else node.cached_files
+            if files is None or trio.current_time() > page.read_at + self._timings.renew_s:
+                return
+            chunk_id, offset, end = segment.chunk_id, segment.offset, segment.offset + segment.length
+            if is_noted:
+                self.notes.add(space, chunk_id, page.holders[chunk_id])
+            while offset < end:
+                piece = files.read(space, chunk_id, offset, end - offset, buffer.view, is_encrypted=is_encrypted)
+                if piece is None:
+                    return
+                piece = pages.decryption.plain(at, piece)
+                at, offset = at + len(piece), offset + len(piece)
+                yield piece
+
+    def _download(
+        self,
+        nursery: trio.Nursery,
+        found: ObjectFound,
+        pages: Pages,
+        stop: int,
+        trace_id: str,
+        again: FindAgain | None,
+        start: int,
+        known_faults: dict[bytes, Fault] | None = None,
+    ) -> Download:
+        async def reopen(offset: int) -> tuple[Pages, Fetch]:
+            assert again is not None
+            now, key = await again(offset)
+            rest = self._pages(now, key, offset, stop, trace_id)
+            return rest, self._fetch_of(now, rest, trace_id)
+
+        fetch = self._fetch_of(found, pages, trace_id, known_faults)
+        return Download(nursery, self._buffers, pages, fetch, start, stop, None if again is None else reopen)
+
+    def _context(
+        self, space: int, trace_id: str, known_faults: dict[bytes, Fault] | None = None, *, is_encrypted: bool = True
+    ) -> ReadContext:
+        on_fault = partial(self._on_fault, space, trace_id)
+        return ReadContext(self._nodes, self._timings, space, trace_id, on_fault, known_faults or {}, is_encrypted)
+
+    def _pages(self, found: ObjectFound, key: ObjectKey | None, start: int, stop: int, trace_id: str) -> Pages:
+        return Pages(found, start, stop, partial(self._query, trace_id), trio.current_time, key)
+
+    def _fetch_of(
+        self, found: ObjectFound, pages: Pages, trace_id: str, known_faults: dict[bytes, Fault] | None = None
+    ) -> Fetch:
+        locations = Locations(partial(self._query, trace_id), found.stripes, self._timings.renew_s)
+        context = self._context(found.bucket.space, trace_id, known_faults, is_encrypted=pages.is_encrypted)
+        return partial(self._fetch, pages, locations, context)
+
+    async def _fetch(
+        self, pages: Pages, locations: Locations, context: ReadContext, sink: Sink, buffers: list[Buffer]
+    ) -> None:
+        """Pass all bytes of the pages to the sink, through one buffer or two in turn. Raises when a chunk cannot be
+        read."""
+        turns, is_noted = cycle(buffers), self.notes.is_due(pages.version)
+        again = partial(locations.again, context)
+        sources_of = partial(Sources, context=context, look_up=again, distrust_row=pages.is_encrypted)
+        if self._nursery is None:
+            raise Unavailable("ShuttingDown", "this process is shutting down", retry_after_s=1.0)
+        ahead = StripesAhead(self._nursery, self._buffers, sources_of)
+        sink = PauseWatch(sink, ahead.pause)
+
+        async def next_buffer() -> memoryview:
+            if len(buffers) == 1:
+                await sink.ready()
+            # with two buffers the older one is free: the sink has requested pieces of the newer one
+            return next(turns).view
+
+        async def reader_at(location: Location, segment: Segment) -> ReplicaReader | StripeReader:
+            if not isinstance(location, ListedStripe):
+                if is_noted:
+                    self.notes.add(context.space, segment.chunk_id, location)
+                look_up = partial(locations.holders, context, segment)
+                return ReplicaReader(segment, location, await next_buffer(), context, look_up)
+            for fragment in location.fragments if is_noted else ():
+                self.notes.add(context.space, fragment.fragment_id, fragment.holders)
+            prefetch = ahead.of(segment)
+            return StripeReader(
+                segment,
+                sources_of(location) if prefetch is None else prefetch.sources,
+                next_buffer,
+                context,
+                pool=self._buffers,
+                ahead=ahead,
+                is_streaming=buffers[0].size >= PIECE_BYTES,
+            )
+
+        async def read(location: Location, segment: Segment, sink: Sink) -> None:
+            reader = await reader_at(location, segment)
+            try:
+                await reader.read(sink)
+            except Unavailable as error:
+                if error.code != "ObjectGone":
+                    raise
+                rest = segment._replace(offset=reader.offset, length=segment.offset + segment.length - reader.offset)
+                await sink.ready()
+                await (await reader_at(await locations.anywhere(rest), rest)).read(sink)
+
+        async def read_content(location: Location, segment: Segment, at: int) -> None:
+            """Read the segment that begins at the byte `at` of the object."""
+            if segment.frames is None:
+                await read(location, segment, sink)
+                return
+            frames = FrameReader(segment.frames, segment.offset, segment.offset + segment.length)
+            decrypt = pages.decryption.of_frames(at - segment.offset, frames.offset)
+            frame_sink = FrameSink(frames, sink, buffers[0].size, decrypt)
+            await read(location, segment.as_stored(), frame_sink)
+            await frame_sink.finish()
+
+        try:
+            while (page := await pages.next()) is not None:
+                at = page.start
+                for number, segment in enumerate(page.segments):
+                    location = await locations.of(page, number)
+                    if buffers[0].size >= PIECE_BYTES:
+                        ahead.expect(locations.stripes_from(page, number))
+                    await read_content(location, segment, at)
+                    at += segment.length
+        finally:
+            ahead.drop()
+
+    async def _query[T](self, trace_id: str, query: Query[T]) -> T:
+        deadline = trio.current_time() + self._timings.metadata_deadline_s
+        return await self._meta.read(query, deadline=deadline, trace_id=trace_id)
+
+    def _on_fault(
+        self, space: int, trace_id: str, chunk_id: bytes, node: ChunkClient, fault: Fault, reason: str
+    ) -> None:
+        """Log a replica that was skipped; report it, unless it is only slow or unreachable."""
+        is_bad = fault in ("bad", "missing")
+        is_new = (chunk_id, node.disk_id) not in self._reports
+        _log.warning(
+            "bad_copy" if is_bad else "replica_skipped",
+            chunk=chunk_id.hex(),
+            disk=node.disk_id.hex(),
+            node=node.name,
+            fault=fault,
+            reason=reason,
+            trace_id=trace_id,
+        )
+        if is_bad and is_new and self._nursery is not None and len(self._reports) < _REPORTS_MAX:
+            self._reports.add((chunk_id, node.disk_id))
+            self._nursery.start_soon(self._report, space, trace_id, chunk_id, node)
+
+    async def _report(self, space: int, trace_id: str, chunk_id: bytes, node: ChunkClient) -> None:
+        deadline = trio.current_time() + self._timings.request_deadline_s
+        try:
+            verdict = await node.report(chunk_id, deadline=deadline, trace_id=trace_id, space=space)
+        except TrilithError as error:
+            _log.info("report_failed", node=node.name, code=error.code, reason=error.message)
+        else:
+            _log.warning(
+                "report_checked", chunk=chunk_id.hex(), disk=node.disk_id.hex(), node=node.name, verdict=verdict
+            )
+        finally:
+            self._reports.remove((chunk_id, node.disk_id))
+
+
+def _as_object(space: int, chunk: Segment, **location: Any) -> ObjectFound:
+    size = chunk.chunk_bytes
+    body = Parts((Part(size, b"", (ChunkRef(chunk.chunk_id, 0, size, size),), chunk.scheme),))
+    return ObjectFound(Bucket("", 0, space, 0, "", chunk.scheme), Version(0, 0, size, "", "", body), **location)

@@ -1,0 +1,69 @@
+"""Exchanges messages with the other API processes, through one chunk daemon (`chunkd.relay`).
+
+Each process chooses the first daemon by name that responds. So all choose the same one, except for some seconds after
+that daemon has failed or returned, and while the network is split.
+"""
+
+from collections import deque
+from contextlib import suppress
+
+import trio
+
+from api.core.data.nodes import Nodes
+from chunkd.protocol.client import ChunkClient
+from chunkd.protocol.messages import RelayPage, RelayRequest
+from cluster.errors import TrilithError, Unavailable
+
+WAIT_S = 2.0
+"""How long a daemon may take to respond from its memory (chosen)."""
+
+
+async def exchange(nodes: Nodes, request: RelayRequest) -> RelayPage:
+    """Send a request to the relay. Raises Unavailable."""
+    node = min(_relays(nodes), key=lambda node: node.name, default=None)
+    if node is None:
+        raise Unavailable(
+            "NotConnected", "this process reaches no disk whose daemon runs this release", retry_after_s=1
+        )
+    return await node.relay(request, deadline=trio.current_time() + WAIT_S)
+
+
+async def broadcast(nodes: Nodes, request: RelayRequest) -> None:
+    """Send a request to all daemons, and ignore the responses and errors."""
+
+    async def send(node: ChunkClient) -> None:
+        with suppress(TrilithError):
+            await node.relay(request, deadline=trio.current_time() + WAIT_S)
+
+    async with trio.open_nursery() as nursery:
+        for node in _relays(nodes):
+            nursery.start_soon(send, node)
+
+
+class Topic:
+    """A topic that all processes write to and read. Messages older than `age_s_max` are left out."""
+
+    def __init__(self, nodes: Nodes, name: str, age_s_max: float) -> None:
+        self._nodes = nodes
+        self._name = name
+        self._age_s_max = age_s_max
+        self._position = b"", 0
+        self._sent = deque[bytes](maxlen=8)  # not read back yet; extra processes send under the same name
+
+    async def exchange(self, body: bytes) -> list[bytes]:
+        """Send a message unless it is empty, and return the new ones of other processes. Raises Unavailable."""
+        if body:
+            self._sent.append(body)
+        page = await exchange(self._nodes, RelayRequest(self._name, body, self._name, *self._position))
+        self._position = page.boot, page.last
+        found = []
+        for one in page.messages:
+            if one.sender == self._nodes.me.name and one.body in self._sent:
+                self._sent.remove(one.body)
+            elif one.age_s <= self._age_s_max:
+                found.append(one.body)
+        return found
+
+
+def _relays(nodes: Nodes) -> list[ChunkClient]:
+    return [node for node in nodes.responding() if (last := nodes.last_status(node)) and last.is_traced is not None]

@@ -1,0 +1,243 @@
+"""Reads one range of one chunk from whichever replicas are valid: verified bytes in order, each once.
+
+Rules:
+* Holders are tried in the order of expected speed. A holder is skipped if its replica is missing or corrupt, if it is
+  unreachable, or if it is slow (`api.core.data.read_timeouts`). The next holder continues at the exact offset.
+* A replica that failed at one offset may serve another offset. So two replicas that are corrupt in different blocks
+  still yield the whole chunk.
+* When all holders have failed at an offset, the list of holders is read again, once, and the other disks are asked.
+  Next the slow holders get unlimited time. After that the read fails: with Corrupt (NoGoodCopy) if every replica was
+  corrupt or missing, with Unavailable (NoCopyReached) if one may be valid, or with Unavailable (ObjectGone) if the
+  object was deleted and its chunks are being deleted.
+"""
+
+from collections.abc import Awaitable, Callable, Collection, Mapping
+from dataclasses import dataclass, field
+from math import inf
+from typing import Literal, Protocol
+
+import trio
+
+from api.core.data.nodes import Nodes
+from api.core.data.read_timeouts import Patience
+from api.core.data.segments import Segment
+from chunkd.protocol.client import ChunkClient
+from cluster.errors import Corrupt, OutcomeUnknown, Refused, TrilithError, Unavailable
+from cluster.limits import Timings
+from cluster.log import get_logger
+
+_log = get_logger("reader")
+
+GET_S = 300.0
+"""Deadline of one get of at most 8 MiB. A get that receives no bytes is given up much earlier."""
+
+LINGER_S = 1.0
+"""How long a connection is kept for a client that takes nothing (chosen, not measured)."""
+
+_CROWDED_LINGER_S = 0.1
+"""Replaces `LINGER_S` when other requests may be waiting for a connection."""
+
+type Fault = Literal["bad", "missing", "unreachable", "slow"]
+type ReadHolders = Callable[[], Awaitable[tuple[bytes, ...]]]
+
+
+class Sink(Protocol):
+    """Where bytes go. A piece is valid until the sink is ready for the next one."""
+
+    async def ready(self, linger_s: float = inf) -> bool:
+        """Wait until the last piece is no longer needed. Returns False if it is still needed after `linger_s`."""
+
+    async def take(self, piece: memoryview, linger_s: float = inf) -> bool:
+        """Pass a piece on; False if it was not taken in that time."""
+
+
+@dataclass(frozen=True, slots=True)
+class ReadContext:
+    """What the readers of all chunks of one request share. `on_fault` is called for each file that is skipped.
+
+    `known_faults` has the disks that failed before a read of one chunk began. They are tried last, and the same fault
+    is not passed to `on_fault` again.
+    """
+
+    nodes: Nodes
+    timings: Timings
+    space: int
+    trace_id: str
+    on_fault: Callable[[bytes, ChunkClient, Fault, str], None]
+    known_faults: Mapping[bytes, Fault] = field(default_factory=dict)
+    is_encrypted: bool = True  # unless the reader knows better
+    patience: Patience = field(default_factory=Patience)
+
+    def skip(self, chunk_id: bytes, node: ChunkClient, fault: Fault, reason: str) -> str:
+        """Note that a holder has failed, and return that in words."""
+        if fault in ("slow", "unreachable"):
+            self.nodes.back_off(node)
+        if self.known_faults.get(node.disk_id) != fault:
+            self.on_fault(chunk_id, node, fault, reason)
+        return f"{node.name}: {fault}: {reason}"
+
+
+def fault_of(error: TrilithError) -> Fault:
+    """What the error of a get says about the holder."""
+    return "bad" if isinstance(error, Corrupt) else "missing" if isinstance(error, Refused) else "unreachable"
+
+
+def unreadable(chunk_id: bytes, text: str, faults: Collection[tuple[Fault, str]], context: ReadContext) -> TrilithError:
+    """The error for a chunk that cannot be read because of these faults, each with its reason."""
+    reasons = "; ".join(reason for _, reason in faults) or "no disk has it"
+    _log.error("no_valid_replica", chunk=chunk_id.hex(), reason=f"{text}: {reasons}", trace_id=context.trace_id)
+    if all(fault in ("bad", "missing") for fault, _ in faults):
+        return Corrupt("NoGoodCopy", f"{text}: {reasons}")
+    return Unavailable("NoCopyReached", f"{text}: {reasons}", retry_after_s=1.0)
+
+
+async def read_hashes(chunk_id: bytes, holders: tuple[bytes, ...], context: ReadContext) -> bytes:
+    """The verified hash list of a chunk, from the first holder that has it. Raises as `ReplicaReader.read`."""
+    faults: list[tuple[Fault, str]] = []
+    nodes = context.nodes.for_get(holders)
+    if len(nodes) < len(holders):
+        faults.append(("unreachable", "a holder is no node of this cluster"))
+    for node in nodes:
+        wait_s = context.timings.transfer_idle_s if node is nodes[-1] else context.timings.slow_replica_s
+        deadline = trio.current_time() + wait_s
+        try:
+            return (await node.stat(chunk_id, deadline=deadline, trace_id=context.trace_id, space=context.space)).hashes
+        except TrilithError as error:
+            faults.append((fault_of(error), context.skip(chunk_id, node, fault_of(error), error.message)))
+    raise unreadable(chunk_id, f"no replica of chunk {chunk_id.hex()} has a hash list", faults, context)
+
+
+class ReplicaReader:
+    """Reads one segment, and passes all its pieces through one buffer. `offset` is that of the next byte."""
+
+    def __init__(
+        self,
+        segment: Segment,
+        holders: tuple[bytes, ...],
+        buffer: memoryview,
+        context: ReadContext,
+        read_holders: ReadHolders | None = None,
+    ) -> None:
+        self.offset = segment.offset
+        self._chunk_id = segment.chunk_id
+        self._chunk_bytes = segment.chunk_bytes
+        self._end = segment.offset + segment.length
+        self._holders = holders
+        self._buffer = buffer
+        self._context = context
+        self._nodes = context.nodes
+        self._read_holders = read_holders
+        self._failed: dict[bytes, tuple[Fault, str]] = {}  # at the present offset
+        self._failures = dict.fromkeys(context.known_faults, 1)  # failures of each disk, at any offset
+        self._pending: memoryview | None = None
+
+    @property
+    def faults(self) -> set[Fault]:
+        """How the holders have failed at the present offset."""
+        return {fault for fault, _ in self._failed.values()}
+
+    async def read(self, sink: Sink) -> None:
+        """Pass all bytes to the sink."""
+        doubts: list[tuple[Fault, str]] = []
+        while not await self.read_while_possible(sink):
+            if (read_holders := self._read_holders) is not None:
+                self._read_holders = None
+                try:
+                    self._holders = await read_holders()
+                except (Unavailable, OutcomeUnknown) as error:  # only the known holders are tried then
+                    if error.code == "ObjectGone":
+                        raise
+                    doubts.append(("unreachable", f"holders: {error.message}"))
+            elif slow := [node for node in self._order() if self._failed[node.disk_id][0] == "slow"]:
+                await self._pass_from(slow[0], sink, patient=True)
+            else:
+                if len(self._order()) < len(self._holders):
+                    doubts.append(("unreachable", "a holder is no node of this cluster"))
+                text = f"no replica of chunk {self._chunk_id.hex()} could be read at {self.offset}"
+                raise unreadable(self._chunk_id, text, [*self._failed.values(), *doubts], self._context)
+
+    async def read_while_possible(self, sink: Sink) -> bool:
+        """Pass bytes to the sink until each known holder has failed at one offset. Returns whether all were passed."""
+        while self.offset < self._end:
+            fresh = [node for node in self._order() if node.disk_id not in self._failed]
+            if not fresh:
+                return False
+            await self._pass_from(min(fresh, key=lambda node: self._failures.get(node.disk_id, 0)), sink, patient=False)
+        return True
+
+    def _order(self) -> list[ChunkClient]:
+        if len(self._holders) == 1:  # as a fragment has
+            return self._nodes.for_get(self._holders)
+        preferred = self._nodes.cached_at(self._chunk_id, self._chunk_bytes, self._holders)
+        return self._nodes.for_get(self._holders, preferred)
+
+    async def _pass_from(self, node: ChunkClient, sink: Sink, *, patient: bool) -> None:
+        if piece := self._read_cached(node):
+            self._received(piece)
+            self._pending = piece
+        else:
+            await self._read_from(node, sink, patient=patient)
+        if self._pending is not None:
+            piece, self._pending = self._pending, None
+            await sink.take(piece)
+        if self.offset < self._end:
+            await sink.ready()
+
+    def _read_cached(self, node: ChunkClient) -> memoryview | None:
+        if node.cached_files is None:
+            return None
+        context, length = self._context, self._end - self.offset
+        return node.cached_files.read(
+            context.space, self._chunk_id, self.offset, length, self._buffer, is_encrypted=context.is_encrypted
+        )
+
+    async def _read_from(self, node: ChunkClient, sink: Sink, *, patient: bool) -> None:
+        """Read from one holder until the range ends, the holder fails, or the client is too slow to wait for."""
+        silence_s = inf if patient else self._context.timings.slow_replica_s
+        try:
+            with self._nodes.reading(node) as latency, self._context.patience.move_on_after(silence_s) as patience:
+                began = trio.current_time()
+                async with node.get(
+                    self._chunk_id,
+                    self.offset,
+                    self._end - self.offset,
+                    deadline=began + GET_S,
+                    trace_id=self._context.trace_id,
+                    space=self._context.space,
+                    buffer=self._buffer,
+                    on_bytes=self._context.patience.note_bytes,
+                ) as pieces:
+                    first = True
+                    while self.offset < self._end:
+                        piece = await anext(pieces, None)
+                        if piece is None:
+                            raise Corrupt("ChunkShort", "it ended early")
+                        patience.deadline = inf
+                        if first:
+                            first = False
+                            latency.add(took_s := trio.current_time() - began)
+                            self._nodes.first_piece_s[node.disk_id] = took_s
+                        linger_s = _CROWDED_LINGER_S if latency.is_crowded else LINGER_S
+                        self._received(piece)
+                        # Keep the piece until the sink has it: if `patience` has just run out, the next wait is
+                        # cancelled.
+                        self._pending = piece
+                        if self.offset == self._end or not await sink.take(piece, linger_s):
+                            break
+                        self._pending = None
+                        if not await sink.ready(linger_s):
+                            break
+                        patience.deadline = trio.current_time() + silence_s
+            if patience.cancelled_caught:
+                self._skip(node, "slow", f"no whole piece for {self._context.timings.slow_replica_s:g} s")
+        except TrilithError as error:
+            self._skip(node, fault_of(error), error.message)
+
+    def _received(self, piece: memoryview) -> None:
+        self.offset += len(piece)
+        assert self.offset <= self._end, "a node sent more than was requested"
+        self._failed.clear()
+
+    def _skip(self, node: ChunkClient, fault: Fault, reason: str) -> None:
+        self._failed[node.disk_id] = fault, self._context.skip(self._chunk_id, node, fault, reason)
+        self._failures[node.disk_id] = self._failures.get(node.disk_id, 0) + 1

@@ -1,0 +1,153 @@
+"""Reads one range of one stripe: verified bytes in order, each once.
+
+Rules:
+* The bytes come from their data fragments, each read like a chunk with replicas. Nothing is decoded then.
+  `api.core.data.stripes_ahead` may have fetched them already.
+* If a fragment is missing, corrupt or slow, the read continues at the exact offset from a *window*: the blocks at the
+  same offsets in k other fragments. The window spans only blocks that the range needs. It also serves the following
+  data fragments, so a read of a whole stripe transfers each fragment once.
+* Decoded blocks are verified against the chunk's id, by the hash list in a fragment's trailer.
+* If k fragments cannot be read, the holders are looked up again and the slow ones get unlimited time. After that the
+  read fails as in `api.core.data.replica_reader`.
+* A window is given up when the client pauses, because it holds much memory.
+"""
+
+from collections.abc import Awaitable, Callable
+
+from api.core.data.buffers import PIECE_BYTES, BufferPool
+from api.core.data.coding.fragments import buffer_bytes
+from api.core.data.coding.reed_solomon import solve
+from api.core.data.replica_reader import LINGER_S, ReadContext, ReplicaReader, Sink
+from api.core.data.segments import Segment
+from api.core.data.stripe_sources import Sources, Window
+from api.core.data.stripes_ahead import StripesAhead
+from chunkd.protocol.chunk_format import cover, first_wrong
+from cluster.limits import BLOCK_BYTES
+
+
+class StripeReader:
+    """Reads one segment of a stripe. `read` is called once.
+
+    `next_buffer` returns memory for the next pieces, once that is free.
+    """
+
+    def __init__(
+        self,
+        segment: Segment,
+        sources: Sources,
+        next_buffer: Callable[[], Awaitable[memoryview]],
+        context: ReadContext,
+        *,
+        pool: BufferPool,
+        ahead: StripesAhead,
+        is_streaming: bool,
+    ) -> None:
+        """`is_streaming`: the client takes large pieces, so a window may span whole fragments."""
+        self.offset = segment.offset
+        self._end = segment.offset + segment.length
+        self._segment = segment
+        self._ahead = ahead
+        self._sources = sources
+        self._shape = self._sources.shape
+        self._next_buffer = next_buffer
+        self._context = context
+        self._pool = pool
+        self._window_bytes = self._shape.slice_bytes if is_streaming else 4 * BLOCK_BYTES
+        self._window: Window | None = None
+        self._is_awaited = False  # whether the sink is known to wait for a piece
+
+    async def read(self, sink: Sink) -> None:
+        """Pass all bytes to the sink."""
+        try:
+            while self.offset < self._end:
+                index, at = divmod(self.offset, self._shape.slice_bytes)
+                stop = min(self._shape.payload_bytes(index), at + self._end - self.offset)
+                if self._window is not None and self._window.start <= at < self._window.stop:
+                    await self._pass_from_window(self._window, index, at, stop, sink)
+                    continue
+                self._close_window()
+                if fetched := await self._prefetched(index, at):
+                    await self._pass_prefetched(fetched[: stop - at], sink)
+                elif await self._is_direct(index, at):
+                    await self._pass_directly(index, at, stop, sink)
+                else:
+                    await self._open_window(at, stop)
+        finally:
+            self._close_window()
+
+    async def _prefetched(self, index: int, at: int) -> memoryview | None:
+        if self._pool.waiting:
+            self._ahead.drop()
+        if (prefetch := self._ahead.of(self._segment)) is None or index not in prefetch.ranges:
+            return None
+        fetched = await prefetch.bytes_from(index, at)
+        return fetched if fetched and await self._sources.check_id(index) else None
+
+    async def _pass_prefetched(self, fetched: memoryview, sink: Sink) -> None:
+        """Pass one piece. It is copied, because the sink may change it and keep it for long."""
+        piece = (await self._next_buffer())[: len(fetched)]
+        if self._ahead.of(self._segment) is None:  # the client has paused meanwhile
+            await sink.ready()  # the other buffer has the next turn
+            return
+        piece[:] = fetched[: len(piece)]
+        self.offset += len(piece)
+        await sink.take(piece)
+
+    async def _is_direct(self, index: int, at: int) -> bool:
+        """Whether to read from the data fragment. Not if a later one needs a window that has these bytes anyway."""
+        step, last = self._shape.slice_bytes, index
+        if at == 0 and self._window_bytes == step:
+            is_to_end = self._end == self._shape.length
+            last = max(index, (self._end - (1 if is_to_end else step)) // step)  # the last that is needed in full
+        if not all(map(self._sources.is_promising, range(index, last + 1))):
+            return False
+        return await self._sources.check_id(index)
+
+    async def _pass_directly(self, index: int, at: int, stop: int, sink: Sink) -> None:
+        stripe = self._sources.stripe
+        fragment = stripe.fragments[index]
+        segment = Segment(fragment.fragment_id, at, stop - at, stripe.scheme, fragment.size)
+        replicas = ReplicaReader(segment, fragment.holders, await self._next_buffer(), self._context)
+        await replicas.read_while_possible(sink)
+        self.offset += replicas.offset - at
+        if replicas.offset < stop:
+            self._sources.suspects[index] = "slow" in replicas.faults
+
+    async def _open_window(self, at: int, stop: int) -> None:
+        self._ahead.drop()  # a task that holds a whole-chunk buffer must not wait for another
+        start, stop = cover(at, stop - at, self._shape.slice_bytes)
+        stop = min(stop, start + self._window_bytes)
+        is_small = self._shape.scheme.k * (stop - start) <= PIECE_BYTES
+        buffer = self._pool.maybe_acquire_nowait(PIECE_BYTES) if is_small else None
+        buffer = buffer or await self._pool.acquire(buffer_bytes(self._shape.scheme))
+        self._window = Window(buffer, start, stop)
+        await self._sources.fill(self._window)
+
+    def _close_window(self) -> None:
+        if self._window is not None:
+            self._window.buffer.release()
+            self._window = None
+
+    async def _pass_from_window(self, window: Window, index: int, at: int, stop: int, sink: Sink) -> None:
+        """Pass one piece. It is copied out of the window, because the sink may change it and keep it for long."""
+        is_verified = index in window.sources and not self._sources.distrust_row
+        hashes = None if is_verified else await self._sources.hashes()
+        if not self._is_awaited and not await sink.ready(LINGER_S):
+            self._close_window()
+            await sink.ready()
+            self._is_awaited = True
+            return
+        self._is_awaited = False
+        start, end = cover(at, stop - at, min(window.stop, self._shape.payload_bytes(index)))
+        blocks = (await self._next_buffer())[: end - start]
+        sources = {number: view[start - window.start :] for number, view in window.sources.items()}
+        if index in sources:
+            blocks[:] = sources[index][: len(blocks)]
+        else:
+            solve(self._shape.scheme.k, self._shape.scheme.m, sources, {index: blocks})
+        first_block = (index * self._shape.slice_bytes + start) // BLOCK_BYTES
+        if hashes is not None and (wrong := first_wrong(blocks, hashes, first_block)) is not None:
+            raise self._sources.mismatch(f"fragments {sorted(sources)} do not yield block {wrong}")
+        piece = blocks[at - start : stop - start]
+        self.offset += len(piece)
+        await sink.take(piece)

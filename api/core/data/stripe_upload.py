@@ -1,0 +1,120 @@
+"""Stores one chunk as a stripe. `api.core.data.coding.placement` chooses the disks.
+
+On three zones a stripe needs every fragment, so a single silent disk would stall the write until its put times out.
+Therefore a put is *late* once k fragments are stored and none has followed for `timings.slow_replica_s`. The stripe is
+then completed on other disks as if the late ones had failed. A late put still counts if it succeeds.
+
+The data fragments of a `cached` chunk stay in the page cache. Parity is read only after a fault, and is written
+past the cache.
+"""
+
+from collections.abc import Collection, Iterable
+from typing import override
+
+import trio
+
+from api.core.data.chunk_upload import ChunkUpload, NamedChunk, Put, Resources
+from api.core.data.coding.fragments import Shape, encode
+from api.core.data.coding.placement import additions, homes
+from chunkd.protocol.client import ChunkClient, NewFile
+from cluster.tasks import in_limited_thread
+from metaraft.protocol.commands.chunks import StoredChunk, StoredFragment
+from metaraft.protocol.model import Coded, SpaceInfo
+from metaraft.protocol.zones import Zones
+
+
+async def encoded(chunk: NamedChunk, scheme: Coded, threads: trio.CapacityLimiter) -> NamedChunk:
+    """The chunk with its fragments. The parity follows the data in the chunk's buffer, if it fits."""
+    shape, view = Shape(scheme, chunk.size), chunk.buffer.view
+    fits = shape.stripe_bytes <= len(view)
+    parity = view[scheme.k * shape.slice_bytes :] if fits else memoryview(bytearray(scheme.m * shape.slice_bytes))
+    fragments = await in_limited_thread(threads, encode, scheme, view[: chunk.size], chunk.hashes, parity)
+    return NamedChunk(chunk.chunk_id, chunk.hashes, chunk.buffer, chunk.size, fragments, chunk.cached)
+
+
+class StripeUpload(ChunkUpload):
+    """The upload of a chunk under a coded scheme."""
+
+    _scheme: Coded
+
+    def __init__(
+        self, shared: Resources, chunk: NamedChunk, scheme: Coded, info: SpaceInfo, *, space: int, trace_id: str
+    ) -> None:
+        super().__init__(shared, chunk, scheme, info, space=space, trace_id=trace_id)
+        self._homes = homes(chunk.chunk_id, scheme, shared.nodes.targets(info).placement(scheme.pool))
+        self._late: set[bytes] = set()
+        self._quiet_since = trio.current_time()
+
+    @override
+    def start(self) -> None:
+        super().start()
+        self._shared.nursery.start_soon(self._watch)
+
+    @override
+    def is_durable(self, zones: Zones, puts: Collection[Put]) -> bool:
+        return len(puts) > self._scheme.k and zones.is_stripe_durable(self._scheme, self._holders(puts))
+
+    @override
+    def lack(self, zones: Zones, puts: Collection[Put]) -> str:
+        return f"{zones.worst_loss(self._holders(puts))[1]} of {self._scheme.k} required fragments outside one zone"
+
+    @override
+    def _is_whole(self, puts: Collection[Put]) -> bool:
+        return len(puts) == self._scheme.disks and {*puts} == {*map(Put._make, enumerate(self._homes))}
+
+    @override
+    def _further(self, chosen: list[Put]) -> Iterable[Put]:
+        reliable = [disk_id for disk_id in self._usable if disk_id not in self._failing]
+        at_home = [] if chosen else [Put(*one) for one in enumerate(self._homes) if one[1] in reliable]
+        in_time = [put for put in chosen if put.disk_id not in self._late or put in self.acks]
+        more = additions(self._zones, self._scheme, self._holders(at_home + in_time), reliable)
+        if more is None:
+            more = additions(self._zones, self._scheme, self._holders(at_home + chosen), [*self._usable])
+        return [] if more is None else [*at_home, *map(Put._make, more)]
+
+    @override
+    def _too_few(self, chosen: list[Put]) -> tuple[str, list[bytes]]:
+        text = f"a stripe needs {self._scheme.k} fragments that survive the loss of a zone, and too few disks take them"
+        return text, [*self._usable]
+
+    @override
+    def _file(self, chunk: NamedChunk, put: Put) -> NewFile:
+        fragment, shape = chunk.fragments[put.number], Shape(self._scheme, chunk.size)
+        file = chunk.buffer.file if fragment.blocks and shape.stripe_bytes <= chunk.buffer.size else None
+        offset, cached = put.number * shape.slice_bytes, chunk.cached and put.number < self._scheme.k
+        return NewFile(fragment.fragment_id, fragment.hashes, fragment.blocks, fragment.tail, file, offset, cached)
+
+    @override
+    def _note_put(self, node: ChunkClient, took_s: float, *, acked: bool) -> None:
+        self._quiet_since = trio.current_time()
+
+    @override
+    def _stored(self) -> StoredChunk:
+        fragments = tuple(StoredFragment(*file, self._acks_of(number)) for number, file in enumerate(self.files))
+        return StoredChunk(self.chunk_id, self._size, (), fragments)
+
+    def _holders(self, puts: Iterable[Put]) -> list[list[bytes]]:
+        holders: list[list[bytes]] = [[] for _ in self.files]
+        for put in puts:
+            holders[put.number].append(put.disk_id)
+        return holders
+
+    async def _watch(self) -> None:
+        """Replace late puts, until the outcome is decided."""
+        while True:
+            since = self._quiet_since
+            with trio.move_on_at(since + self._shared.config.timings.slow_replica_s):
+                await self._decided.wait()
+            if self._decided.is_set():
+                return
+            if self._quiet_since == since:
+                self._quiet_since = trio.current_time()
+                if len({put.number for put in self.acks}) >= self._scheme.k:
+                    self._replace_late()
+
+    def _replace_late(self) -> None:
+        for disk_id in {put.disk_id for put in self._running} & self._usable.keys():
+            self._late.add(disk_id)
+            self._failing.add(disk_id)
+            self._shared.nodes.back_off(self._usable[disk_id])
+        self._proceed()

@@ -1,0 +1,128 @@
+"""Reads the workers of all processes.
+
+Each process sends its workers with each poll of a chunk daemon, which keeps the last report in memory
+(`chunkd.pollers`). So reports cost no write, and need neither a quorum nor clocks that agree.
+"""
+
+import time
+from contextlib import suppress
+from dataclasses import dataclass, field
+
+import msgspec
+import trio
+
+from api.core.data.nodes import Nodes
+from api.runtime.workers.states import GarbageState, LostObjects, Phase, WorkerState, WorkerStates
+from chunkd.protocol.client import ChunkClient
+from chunkd.protocol.failure_detector import DOWN_S
+from chunkd.protocol.messages import WorkerReport
+from cluster.errors import UNDECODABLE, TrilithError
+from cluster.waits import Pressure
+
+ASKED_MAX = 3
+"""Daemons that are asked (chosen: each has the reports of all processes that reach it)."""
+
+WAIT_S = 1.0
+"""How long a daemon may take to respond from its memory (chosen)."""
+
+
+@dataclass(frozen=True, slots=True)
+class ClusterWorkers:
+    """The workers by the name of their process, with Unix times on this host's clock. Nothing is known of a process
+    that is missing. `steward` is the process that works under the newest lease, if one is known, and `garbage` is
+    its backlog. `limited` and `restarts_stalled` are as in `WorkerStates`, for all processes."""
+
+    by_process: dict[str, list[WorkerState]]
+    steward: str | None
+    garbage: GarbageState | None = None
+    limited: tuple[tuple[str, str], ...] = ()
+    phases: dict[str, Phase] = field(default_factory=dict)
+    restarts_stalled: bool = False
+    removed_disks: dict[str, str] = field(default_factory=dict)  # by chunk daemon, a steward of its host
+    lost: LostObjects | None = None  # as `steward` has found
+    started_s: dict[str, float] = field(default_factory=dict)  # each on the clock of its process
+    pressures: dict[str, Pressure] = field(default_factory=dict)
+    joining: frozenset[str] = frozenset()  # hosts
+    alerts: dict[str, bytes] = field(default_factory=dict)
+    former_alerts: tuple[bytes, ...] = ()  # of processes that have gone or fallen silent
+    unknown_proxies: tuple[str, ...] = ()
+    settings_checked_at: dict[str, float] = field(default_factory=dict)
+    unsupervised: frozenset[str] = frozenset()
+
+
+async def read_workers(nodes: Nodes, *, is_command: bool = False) -> ClusterWorkers:
+    """The newest report of each process. A command has no report, and may use the name of a process. Raises nothing."""
+    reports = [] if is_command or nodes.is_extra else [WorkerReport(nodes.me.name, 0.0, nodes.workers.encode())]
+    now, age_s_max = time.time(), DOWN_S + nodes.polls.round_s(len(nodes.up()))
+
+    async def ask(node: ChunkClient) -> None:
+        with suppress(TrilithError):  # the daemon is down, or runs an earlier release
+            reports.extend(await node.worker_reports(deadline=trio.current_time() + WAIT_S))
+
+    async with trio.open_nursery() as nursery:
+        for node in sorted(nodes.responding(), key=nodes.is_failing)[:ASKED_MAX]:
+            nursery.start_soon(ask, node)
+    found: dict[str, WorkerStates] = {}
+    former = []
+    for report in sorted(reports, key=lambda report: report.age_s):
+        with suppress(*UNDECODABLE):
+            if report.age_s >= age_s_max:
+                former.append(decode_workers(report.workers, now).alerts)
+            elif report.process not in found:
+                found[report.process] = decode_workers(report.workers, now - report.age_s)
+    epoch, steward = max(((one.epoch, name) for name, one in found.items()), default=(0, ""))
+    # A steward with an older epoch has been replaced, and has not noticed that yet.
+    by_process = {name: one.states for name, one in sorted(found.items()) if one.epoch in (0, epoch)}
+    limited = tuple(sorted({each for one in found.values() for each in one.limited}))
+    phases = {name: one.phase for name, one in found.items()}
+    stalled = any(one.restarts_stalled for one in found.values())
+    removed = {disk: name for name, one in found.items() for disk in one.removed_disks}
+    garbage = found[steward].garbage if epoch else None
+    lost = found[steward].lost if epoch else None
+    holder, started_s = steward if epoch else None, {name: one.started_s for name, one in found.items()}
+    proxies = tuple(sorted({one.unknown_proxy[0] for one in found.values() if one.unknown_proxy}))
+    return ClusterWorkers(
+        by_process,
+        holder,
+        garbage,
+        limited,
+        phases,
+        stalled,
+        removed,
+        lost,
+        started_s,
+        unknown_proxies=proxies,
+        pressures={name: one.pressure for name, one in found.items() if one.pressure},
+        joining=frozenset(one.joining for one in found.values() if one.joining),
+        alerts={name: one.alerts for name, one in found.items() if one.alerts},
+        former_alerts=tuple(filter(None, former)),
+        settings_checked_at={name: at for name, one in found.items() if (at := one.settings_checked_at) is not None},
+        unsupervised=frozenset(name for name, one in found.items() if one.is_unsupervised),
+    )
+
+
+async def publish_workers(nodes: Nodes, *, is_last: bool = False) -> None:
+    """Give the daemons this process's report without waiting for the next poll. `is_last` says that the
+    process is being stopped in order. Raises nothing."""
+
+    async def send(node: ChunkClient) -> None:
+        with suppress(TrilithError):
+            await node.status(deadline=trio.current_time() + WAIT_S, workers=nodes.workers.encode(), is_last=is_last)
+
+    async with trio.open_nursery() as nursery:
+        for node in nodes.responding():
+            nursery.start_soon(send, node)
+
+
+def decode_workers(encoded: bytes, sent_at: float) -> WorkerStates:
+    """A report, with its times on the clock of `sent_at`."""
+    workers = msgspec.msgpack.decode(encoded, type=WorkerStates)
+    for state in workers.states:
+        for name in ("succeeded_at", "error_at", "failing_since", "due_at", "stuck_since"):
+            if (at := getattr(state, name)) is not None:
+                setattr(state, name, at - workers.encoded_at + sent_at)
+    if workers.garbage is not None and workers.garbage.due_at is not None:
+        workers.garbage.due_at += sent_at - workers.encoded_at
+    if workers.settings_checked_at is not None:
+        workers.settings_checked_at += sent_at - workers.encoded_at
+    return workers

@@ -1,0 +1,181 @@
+"""The headers of server-side encryption, which both dialects share. Pure.
+
+The messages are those of S3. An error never repeats a client's key or its MD5. Source: S3 User Guide, 'Protecting data
+with server-side encryption'.
+"""
+
+import base64
+import binascii
+import hashlib
+import hmac
+import ipaddress
+import json
+import re
+from collections.abc import Mapping
+from typing import Any
+
+from api.core.encryption.choice import Choice
+from api.runtime.http.messages import Request
+from cluster.errors import Refused
+from cluster.limits import KIB
+from cluster.text import unique_fields
+from metaraft.protocol.encryption import EncryptionMode
+
+SSE = "x-amz-server-side-encryption"
+KEY_ID = f"{SSE}-aws-kms-key-id"
+CONTEXT = f"{SSE}-context"
+BUCKET_KEY = f"{SSE}-bucket-key-enabled"
+
+CUSTOMER = f"{SSE}-customer-"
+SOURCE_CUSTOMER = "x-amz-copy-source-server-side-encryption-customer-"
+"""Prefixes of the three headers with a client's key: for the object itself, and for the source of a copy."""
+
+CUSTOMER_FIELDS = ("algorithm", "key", "key-md5")
+
+ALGORITHMS: dict[EncryptionMode, str] = {"s3": "AES256", "kms": "aws:kms"}
+
+CONTEXT_BYTES_MAX = 2 * KIB
+"""Size of an encryption context as JSON (chosen: the limit of user metadata, which is in the same row)."""
+
+_KEY_BYTES = 32
+_KEY_IN_TEXT = re.compile(r'(-customer-key(?:-md5)?(?:[:=]|"[,:] "))[^\n&"]*', re.IGNORECASE)
+_CUSTOMER_REQUESTS = "Requests specifying Server Side Encryption with Customer provided keys must"
+
+
+def parse_choice(request: Request, headers: Mapping[str, str] | None = None) -> Choice | None:
+    """The encryption that a write asks for, in its headers or in the `headers` of its form; None if it says nothing.
+
+    Raises Refused (InvalidArgument, NotImplemented, and as `parse_customer_key`).
+    """
+    headers = request.headers if headers is None else headers
+    if SSE not in " ".join(headers):
+        return None
+    customer_key, algorithm = parse_customer_key(request, headers=headers), headers.get(SSE)
+    if customer_key is not None and algorithm is not None:
+        text = "Server Side Encryption with Customer provided key is incompatible with the encryption method specified"
+        raise _invalid(SSE, text, algorithm)
+    mode = "customer" if customer_key is not None else None if algorithm is None else parse_algorithm(algorithm)
+    if KEY_ID in headers and mode != "kms":
+        raise _invalid(SSE, f"Server Side Encryption with AWS KMS managed key requires HTTP header {SSE} : aws:kms")
+    bucket_key = headers.get(BUCKET_KEY)
+    if bucket_key is not None and bucket_key.lower() not in ("true", "false"):
+        raise _invalid(BUCKET_KEY, f"{BUCKET_KEY} must be true or false", bucket_key)
+    context = _parse_context(headers[CONTEXT]) if CONTEXT in headers else {}
+    enabled = None if bucket_key is None else bucket_key.lower() == "true"
+    return Choice(mode, headers.get(KEY_ID, ""), context, enabled, customer_key)
+
+
+def parse_algorithm(text: str) -> EncryptionMode:
+    """The mode that S3 calls `AES256` or `aws:kms`. Raises Refused (InvalidArgument, NotImplemented)."""
+    for mode, algorithm in ALGORITHMS.items():
+        if text == algorithm:
+            return mode
+    if text == "aws:kms:dsse":
+        raise Refused("NotImplemented", "Your request needs dual-layer encryption, which is not implemented.")
+    raise _invalid(SSE, "The encryption method specified is not supported", text)
+
+
+def parse_customer_key(
+    request: Request, prefix: str = CUSTOMER, headers: Mapping[str, str] | None = None
+) -> bytes | None:
+    """The client's key in the headers with this prefix, if any.
+
+    Raises Refused (InvalidArgument, InvalidEncryptionAlgorithmError).
+    """
+    headers = request.headers if headers is None else headers
+    if prefix not in " ".join(headers):
+        return None
+    algorithm, text, md5 = (headers.get(prefix + name) for name in CUSTOMER_FIELDS)
+    if not _is_private(request):
+        raise _invalid(SSE, f"{_CUSTOMER_REQUESTS} be made over a secure connection.")
+    if not algorithm:
+        raise _invalid(SSE, f"{_CUSTOMER_REQUESTS} provide a valid encryption algorithm.")
+    if algorithm != "AES256":
+        text = "The Encryption request you specified is not valid. Supported value: AES256."
+        raise Refused("InvalidEncryptionAlgorithmError", text)
+    if not text:
+        raise _invalid(SSE, f"{_CUSTOMER_REQUESTS} provide an appropriate secret key.")
+    if not md5:
+        raise _invalid(SSE, f"{_CUSTOMER_REQUESTS} provide the client calculated MD5 of the secret key.")
+    key = _decode(text)
+    if len(key) != _KEY_BYTES:
+        raise _invalid(SSE, "The secret key was invalid for the specified algorithm.")
+    if not hmac.compare_digest(_md5(key), _decode(md5)):
+        raise _invalid(SSE, "The calculated MD5 hash of the key did not match the hash that was provided.")
+    return key
+
+
+def encryption_headers(shown: Choice | None, *, with_context: bool = False) -> list[tuple[str, str]]:
+    """The headers of a response about an object or upload. Only the response that creates one has the context."""
+    if shown is None or shown.mode is None:
+        return []
+    if shown.mode == "customer":
+        md5 = [] if shown.customer_key is None else [(f"{CUSTOMER}key-md5", _encode(_md5(shown.customer_key)))]
+        return [(f"{CUSTOMER}algorithm", "AES256"), *md5]
+    headers = [(SSE, ALGORITHMS[shown.mode])]
+    if shown.key_id:
+        headers.append((KEY_ID, shown.key_id))
+    if shown.bucket_key:
+        headers.append((BUCKET_KEY, "true"))
+    if with_context and shown.context:
+        headers.append((CONTEXT, _encode(json.dumps(shown.context, separators=(",", ":")).encode())))
+    return headers
+
+
+def without_keys(text: str) -> str:
+    """A canonical request or a condition of a form's policy, with `...` for each client's key and its MD5."""
+    return _KEY_IN_TEXT.sub(r"\1...", text)
+
+
+def _is_private(request: Request) -> bool:
+    """Whether no network has carried the request in plain text. Behind a trusted proxy these facts are the client's."""
+    if request.scheme == "https":
+        return True
+    try:
+        return ipaddress.ip_address(request.client).is_loopback
+    except ValueError:
+        return False
+
+
+def _parse_context(text: str) -> dict[str, str]:
+    raw = _decode(text)
+    if len(raw) > CONTEXT_BYTES_MAX:
+        message = f"the encryption context has {len(raw)} bytes; at most {CONTEXT_BYTES_MAX} are allowed"
+        raise Refused("InvalidArgument", message, limit={"encryption_context_bytes_max": CONTEXT_BYTES_MAX})
+    try:
+        context = json.loads(raw.decode(), object_pairs_hook=_text_map)
+    except (ValueError, RecursionError):
+        context = None
+    if not isinstance(context, dict):
+        raise _invalid(CONTEXT, f"The header '{CONTEXT}' shall be Base64-encoded UTF-8 JSON of a map of strings")
+    return context
+
+
+def _text_map(entries: list[tuple[str, Any]]) -> dict[str, str]:
+    """Raises ValueError for a repeated name, a value that is no text, and a lone surrogate."""
+    found = unique_fields(entries)
+    if not all(isinstance(value, str) for value in found.values()):
+        raise ValueError
+    "".join((*found, *found.values())).encode()
+    return found
+
+
+def _decode(text: str) -> bytes:
+    """Empty for text that is not base64."""
+    try:
+        return base64.b64decode(text, validate=True)
+    except (binascii.Error, ValueError):
+        return b""
+
+
+def _encode(data: bytes) -> str:
+    return base64.b64encode(data).decode()
+
+
+def _md5(key: bytes) -> bytes:
+    return hashlib.md5(key, usedforsecurity=False).digest()
+
+
+def _invalid(name: str, message: str, value: str | None = None) -> Refused:
+    shown = {} if value is None else {"ArgumentValue": value[:200]}
+    return Refused("InvalidArgument", message, detail={"ArgumentName": name, **shown})

@@ -1,0 +1,122 @@
+"""Operations on the notification rules of buckets."""
+
+from collections.abc import Callable, Sequence
+
+import trio
+from msgspec.structs import replace
+
+from api.core.access.call import Call
+from api.core.events.notifications.messages import send_test
+from api.core.events.notifications.rules import Rule, check_rules, invalid, rules_of, subscribers_of
+from api.core.events.registry import read_targets
+from api.core.events.targets import is_open_to
+from api.core.operations.commits import commit, read
+from cluster.errors import TrilithError, suppress_refused
+from cluster.sealing import Sealer
+from metaraft.protocol.calls import MetaCalls
+from metaraft.protocol.client import Metadata
+from metaraft.protocol.commands.feeds import SetSubscriptions
+from metaraft.protocol.model import Bucket
+from metaraft.protocol.queries.buckets import GetBucket
+from metaraft.protocol.queries.feeds import GetFeed
+from metaraft.protocol.targets import Target
+
+_UNUSABLE = "Unable to validate the following destination configurations"
+
+
+class Notifications:
+    """Reads and replaces the rules of buckets."""
+
+    def __init__(self, meta: Metadata, sealer: Sealer) -> None:
+        self._meta = meta
+        self._sealer = sealer
+
+    async def get(self, bucket: str, call: Call) -> list[Rule]:
+        """The rules of a bucket. Raises Refused (NoSuchBucket)."""
+        return rules_of((await self._read(bucket, call))[1])
+
+    async def put(self, bucket: str, rules: Sequence[Rule], call: Call, *, test: bool) -> None:
+        """Replace the rules. A target that stays keeps its undelivered events.
+
+        With `test`, each target whose rules are new or changed must first acknowledge S3's test event.
+
+        Raises Refused (NoSuchBucket, InvalidArgument, LevelTooLow).
+        """
+        rules = await self._by_kind(rules, call)
+        check_rules(rules)
+        found, stored = await self._read(bucket, call)
+        before = rules_of(stored)
+        if not rules and not before:  # also succeeds at a level that has no notifications
+            return
+        targets = await self._usable(found, rules, before, call)
+        if test:
+            changed = {name: target for name, target in targets.items() if _of(name, rules) != _of(name, before)}
+            await self._test(bucket, rules, changed, call)
+        command = SetSubscriptions(bucket, subscribers_of(rules, targets))
+        await commit(self._meta, command, call, call.commit_key("SetNotifications", bucket, "", command))
+
+    async def change(self, bucket: str, edit: Callable[[list[Rule]], list[Rule]], call: Call) -> list[Rule]:
+        """Replace the rules by an `edit` of the present ones, without a test, and return them. Raises as `put`."""
+        while True:
+            found, stored = await self._read(bucket, call)
+            before = rules_of(stored)
+            rules = edit(before)
+            check_rules(rules)
+            targets = await self._usable(found, rules, before, call)
+            command = SetSubscriptions(bucket, subscribers_of(rules, targets), stored)
+            with suppress_refused("RulesChanged"):
+                await commit(self._meta, command, call)
+                return rules
+
+    async def _by_kind(self, rules: Sequence[Rule], call: Call) -> Sequence[Rule]:
+        """MinIO allows one id for several kinds of targets, so its `ID:KIND` prefers a target named `ID-KIND`."""
+        if not any(rule.is_for_minio for rule in rules):
+            return rules
+        known = {one.name for one in await read_targets(MetaCalls(self._meta, until=call.deadline))}
+        named = ((rule, f"{rule.target}-{rule.arn.rpartition(':')[2]}") for rule in rules)
+        return [replace(rule, target=name) if rule.is_for_minio and name in known else rule for rule, name in named]
+
+    async def _read(self, name: str, call: Call) -> tuple[Bucket, dict[str, bytes]]:
+        """A bucket, and its encoded rules for each target."""
+        bucket = (await read(self._meta, GetBucket(name), call)).bucket
+        state = (await read(self._meta, GetFeed(name), call)).state if bucket.feed else None  # older members lack it
+        subscribers = () if state is None else (one.subscription.subscriber for one in state.subscriptions)
+        return bucket, {one.name: one.config for one in subscribers}
+
+    async def _usable(self, bucket: Bucket, rules: Sequence[Rule], before: list[Rule], call: Call) -> dict[str, Target]:
+        """The targets of the rules. The error for a target that the caller may not use is that for a missing one."""
+        known = {
+            one.name: one for one in await read_targets(MetaCalls(self._meta, until=call.deadline)) if one.kind != "s3"
+        }
+        for rule in rules:
+            target = known.get(rule.target)
+            is_granted = call.is_operator or any(old.target == rule.target for old in before)
+            if target is None or not (is_granted or is_open_to(target, bucket.owner)):
+                reason = f"there is no target {rule.target!r} that this bucket may use; see `trilith target add`"
+                raise invalid(f"{_UNUSABLE}: {rule.arn}: {reason}", rule.arn, reason)
+        return {rule.target: known[rule.target] for rule in rules}
+
+    async def _test(self, bucket: str, rules: Sequence[Rule], targets: dict[str, Target], call: Call) -> None:
+        """S3 sends no test event to a function, and MinIO sends none at all. Only root learns the cause of a failure,
+        which names addresses."""
+        tested = [rule for rule in rules if rule.service != "CloudFunction" and not rule.is_for_minio]
+        arns = {one.target: one.arn for one in tested if one.target in targets and targets[one.target].format == "aws"}
+        failed: dict[str, str] = {}
+
+        async def test(name: str) -> None:
+            try:
+                await send_test(targets[name], self._sealer, bucket, call.trace_id)
+            except TrilithError as error:
+                failed[name] = error.message if call.principal.kind == "root" else "it did not take the test event"
+
+        began = trio.current_time()
+        async with trio.open_nursery() as nursery:
+            for name in arns:
+                nursery.start_soon(test, name)
+        call.note_answered(began)
+        for name, reason in sorted(failed.items()):
+            raise invalid(f"{_UNUSABLE}: {arns[name]}: {reason}", arns[name], reason)
+
+
+def _of(target: str, rules: Sequence[Rule]) -> list[object]:
+    return [(rule.arn, rule.events, rule.filters) for rule in rules if rule.target == target]

@@ -1,0 +1,138 @@
+"""Sends the changes of subscriptions to their targets, in the steward. `api.core.feed.follower` keeps order and
+cursors.
+
+All buckets of a target share one sender, and so its connections. Different targets share nothing.
+"""
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, field
+
+import trio
+
+from api.core.events.changed_versions import changed_version
+from api.core.events.notifications.messages import event_message, gap_message, stream_id
+from api.core.events.notifications.rules import Selector
+from api.core.events.records import EventSource, event_record, minio_record
+from api.core.events.senders import Sender, load
+from api.core.events.targets import destination_of
+from api.core.feed.follower import Handler
+from cluster.config import Config
+from cluster.sealing import Sealer
+from metaraft.protocol.calls import MetaCalls
+from metaraft.protocol.client import Metadata
+from metaraft.protocol.feed import Change, Feed, Gap, Subscription
+from metaraft.protocol.queries.targets import GetTarget
+from metaraft.protocol.targets import MessageFormat, Target
+
+PARALLEL = 32
+"""Events of one bucket that are on their way to one target (chosen)."""
+
+
+@dataclass(slots=True)
+class _Shared:
+    """The sender of a target, or the `error` of opening it, once it is `ready`. It is closed with its last user."""
+
+    users: int = 0
+    sender: Sender | None = None
+    error: Exception | None = None
+    ready: trio.Event = field(default_factory=trio.Event)
+    unused: trio.Event = field(default_factory=trio.Event)
+
+
+class Deliveries:
+    """Opens the handlers of notifications, once `run` has started."""
+
+    _nursery: trio.Nursery
+
+    def __init__(self, config: Config, meta: Metadata, sealer: Sealer) -> None:
+        self._config = config
+        self._meta = MetaCalls(meta, config.timings)
+        self._sealer = sealer
+        self._shared: dict[Target, _Shared] = {}
+
+    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        """Hold the senders until cancelled."""
+        async with trio.open_nursery() as self._nursery:
+            task_status.started()
+            await trio.sleep_forever()
+
+    @asynccontextmanager
+    async def open_handler(self, feed: Feed, subscription: Subscription) -> AsyncIterator[Handler]:
+        """The handler of one generation of a subscription. A change of the target begins a new generation.
+
+        Raises Refused (MissingExtra, NoClusterKey), and the errors of the metadata client.
+        """
+        (target,) = (await self._meta.read(GetTarget(subscription.name))).targets
+        source = EventSource(feed.bucket, feed.owner, self._config.s3.region or feed.region or "us-east-1")
+        async with self._sender(target) as sender:
+            yield _Notifier(self._config.cluster_id, source, subscription, sender, target.format, self._meta)
+
+    @asynccontextmanager
+    async def _sender(self, target: Target) -> AsyncIterator[Sender]:
+        shared = self._shared.get(target)
+        if shared is None or shared.error is not None:
+            shared = self._shared[target] = _Shared()
+            self._nursery.start_soon(self._hold, target, shared)
+        shared.users += 1
+        try:
+            await shared.ready.wait()
+            if shared.sender is None:
+                assert shared.error is not None, "a sender is ready when it is open or has failed"
+                raise shared.error
+            yield shared.sender
+        finally:
+            shared.users -= 1
+            if not shared.users:
+                shared.unused.set()
+                if self._shared.get(target) is shared:
+                    del self._shared[target]
+
+    async def _hold(self, target: Target, shared: _Shared) -> None:
+        try:
+            kind = await trio.to_thread.run_sync(load, target.kind)
+            async with kind.connect(destination_of(target, self._sealer)) as shared.sender:
+                shared.ready.set()
+                await shared.unused.wait()
+        except Exception as error:  # noqa: BLE001 - the follower reports it as the target's error
+            shared.error = error
+            shared.ready.set()
+
+
+class _Notifier:
+    parallel = PARALLEL
+
+    def __init__(
+        self,
+        cluster_id: str,
+        source: EventSource,
+        subscription: Subscription,
+        sender: Sender,
+        format_: MessageFormat,
+        meta: MetaCalls,
+    ) -> None:
+        self._stream = stream_id(cluster_id, subscription.name)
+        self._source = source
+        self._generation = subscription.generation
+        self._selector = Selector(subscription.subscriber.config, format_)
+        self._format = format_
+        self._meta = meta
+        self._sender = sender
+
+    def wants(self, change: Change) -> bool:
+        return self._selector.rule_for(change) is not None
+
+    async def handle(self, change: Change) -> None:
+        rule_id = self._selector.rule_for(change)
+        assert rule_id is not None, "only wanted changes are handled"
+        bucket = self._source.bucket
+        if self._format == "minio":
+            record = minio_record(change, self._source, rule_id, await changed_version(self._meta.read, bucket, change))
+            body = {"EventName": record["eventName"], "Key": f"{bucket}/{change.key}", "Records": [record]}
+        else:
+            body = {"Records": [event_record(change, self._source, rule_id)]}
+        await self._sender.send(event_message(self._stream, self._generation, bucket, change, body))
+
+    async def handle_gap(self, gap: Gap) -> None:
+        if self._format == "aws":  # a receiver for MinIO would reject the notice, which would hold back all events
+            await self._sender.send(gap_message(self._stream, self._source.bucket, self._generation, gap))

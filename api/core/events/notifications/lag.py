@@ -1,0 +1,47 @@
+"""How far the notifications of each target have come."""
+
+from collections.abc import Iterable
+
+from api.core.events.notifications.schema import Delivery
+from api.core.feed.watch import read_feeds
+from api.runtime.http.timestamps import iso_time
+from metaraft.protocol.calls import MetaCalls
+from metaraft.protocol.client import Metadata
+from metaraft.protocol.feed import Feed
+from metaraft.protocol.queries.feeds import FeedState, SubscriptionState
+
+type Subscribed = tuple[Feed, SubscriptionState]
+
+
+async def subscriptions_by_target(meta: Metadata, deadline: float) -> dict[str, list[Subscribed]]:
+    """The subscriptions of all buckets by target, including deleted buckets. Raises Unavailable."""
+    return by_target(await read_feeds(MetaCalls(meta, until=deadline)))
+
+
+def by_target(feeds: Iterable[FeedState]) -> dict[str, list[Subscribed]]:
+    """The subscriptions for notifications in some feeds."""
+    found: dict[str, list[Subscribed]] = {}
+    for one in feeds:
+        for state in one.subscriptions:
+            found.setdefault(state.subscription.name, []).append((one.feed, state))
+    return found
+
+
+def deliveries(subscriptions: Iterable[Subscribed]) -> list[Delivery]:
+    """The state of each subscription, in the order of the buckets' names."""
+    return sorted((_delivery(feed, state) for feed, state in subscriptions), key=lambda one: one.bucket)
+
+
+def _delivery(feed: Feed, state: SubscriptionState) -> Delivery:
+    progress = state.subscription.progress
+    return Delivery(
+        bucket=feed.bucket,
+        lag=state.lag,
+        lag_s=state.lag_s,
+        failing=progress.failing,
+        delivered=progress.delivered,
+        failures=progress.failures,
+        missed=state.subscription.missed,
+        error=progress.error,
+        error_time=iso_time(progress.error_ms) if progress.error else "",
+    )

@@ -1,0 +1,224 @@
+"""The notification rules of a bucket: what is valid, which changes a rule selects, and how rules are stored. Pure.
+
+A bucket has one subscription for each target that its rules name. The subscription has the name of the target, and
+stores the rules for that target. So rules and cursors change in one command.
+
+S3 refuses rules that overlap, and leaves it to SNS to reach several receivers. Here only the rules for one target must
+not overlap. A target gets at most one event for each change.
+
+A rule with an ARN of MinIO follows MinIO: its filters have wildcards and no encoding, it may overlap with other rules,
+and it may also name events that are never sent.
+
+Source: S3 User Guide, 'Configuring event notifications using object key name filtering'.
+"""
+
+from collections.abc import Callable, Mapping, Sequence
+from itertools import combinations, product
+from typing import Literal
+from urllib.parse import unquote_plus
+
+import msgspec
+
+from api.core.access.policies.patterns import Glob, Wildcard
+from api.core.events.records import EVENTS, MINIO_EVENTS, kinds_of, selects
+from cluster.errors import Refused
+from cluster.limits import KEY_BYTES_MAX
+from metaraft.protocol.feed import Change, ChangeKind, Subscriber
+from metaraft.protocol.targets import MessageFormat, Target
+
+RULES_MAX = 100
+"""Rules of one bucket, as in S3."""
+
+ID_CHARACTERS_MAX = 255
+
+_NEVER = (
+    "s3:ReducedRedundancyLostObject",
+    "s3:IntelligentTiering",
+    "s3:ObjectAnnotation:Put",
+    "s3:ObjectAnnotation:Delete",
+)
+"""Types of S3 for what cannot happen here. A rule may name them."""
+
+_NO_READS = "; reads cause no events, so leave them out, as in `mc event add --event put,delete`"
+
+_TYPES = (*(f"s3:{name}" for name in EVENTS.values()), *_NEVER)
+
+_UNSENT_OF_MINIO = tuple(
+    f"s3:{group}:{name}"
+    for group, names in {
+        "ObjectAccessed": "Get GetRetention GetLegalHold Head Attributes",
+        "ObjectCreated": "PutLegalHold",
+        "ObjectRemoved": "DeleteAllVersions NoOP",
+        "ObjectTransition": "Failed",
+        "LifecycleDelMarkerExpiration": "Delete",
+        "Replication": "OperationFailedReplication OperationCompletedReplication OperationMissedThreshold "
+        "OperationReplicatedAfterThreshold OperationNotTracked",
+        "Scanner": "ManyVersions LargeVersions BigPrefix",
+        "BucketCreated": "*",
+        "BucketRemoved": "*",
+    }.items()
+    for name in names.split()
+)
+"""MinIO's types that are never sent. `mc event add` and `mc watch` ask for reads by default."""
+
+_REPEATED = (
+    "An object key name filtering rule defined with overlapping prefixes, overlapping suffixes, or overlapping "
+    "combinations of prefixes and suffixes for the same event types."
+)
+"""`mc event add --ignore-existing` recognizes a repeated rule by these words."""
+
+type Service = Literal["Queue", "Topic", "CloudFunction"]
+
+
+class Rule(msgspec.Struct, frozen=True, array_like=True):
+    """Sends the `events` of some keys to a target.
+
+    `arn`, `service` and the names in `filters` are kept as the client wrote them, so that it reads back what it wrote.
+    `position` is the rule's place among all rules of the bucket.
+    """
+
+    id: str
+    target: str
+    arn: str
+    events: tuple[str, ...]
+    filters: tuple[tuple[str, str], ...] = ()
+    service: Service = "Queue"
+    position: int = 0
+
+    @property
+    def prefix(self) -> str:
+        return self._filter("prefix")
+
+    @property
+    def suffix(self) -> str:
+        return self._filter("suffix")
+
+    @property
+    def is_for_minio(self) -> bool:
+        return self.arn.startswith("arn:minio:")
+
+    def _filter(self, wanted: str) -> str:
+        return next((value for name, value in self.filters if name.lower() == wanted), "")
+
+
+_decode = msgspec.msgpack.Decoder(tuple[Rule, ...]).decode
+
+
+class Selector:
+    """The rules of one subscription, prepared for many changes.
+
+    A filter matches as it is written, and also by its meaning in S3 (form-encoded) or in MinIO (with wildcards). A rule
+    that matches as it is written comes first.
+    """
+
+    def __init__(self, config: bytes, format_: MessageFormat) -> None:
+        self._rules = [
+            (rule.id, _kinds(rule, format_), _key_filter(rule, as_written=as_written))
+            for as_written in (True, False)
+            for rule in _decode(config)
+        ]
+
+    def rule_for(self, change: Change) -> str | None:
+        """The id of the rule that selects a change, or None."""
+        for rule_id, kinds, matches in () if change.origin.quiet else self._rules:
+            if change.kind in kinds and matches(change.key):
+                return rule_id
+        return None
+
+
+def wildcard_filter(prefix: str, suffix: str) -> Callable[[str], bool]:
+    """A test of keys for MinIO's filters, in which `*` stands for any text."""
+    start, end = (Glob(Wildcard.MANY if one == "*" else one for one in text) for text in (f"{prefix}*", f"*{suffix}"))
+    return lambda key: start.matches(key) and end.matches(key)
+
+
+def rules_of(stored: Mapping[str, bytes]) -> list[Rule]:
+    """The rules in the `config` of each subscription of a bucket, in their order."""
+    return sorted((rule for config in stored.values() for rule in _decode(config)), key=lambda rule: rule.position)
+
+
+def subscribers_of(rules: Sequence[Rule], targets: Mapping[str, Target]) -> tuple[Subscriber, ...]:
+    """The subscriptions that store rules."""
+    by_target: dict[str, list[Rule]] = {}
+    for position, rule in enumerate(rules):
+        by_target.setdefault(rule.target, []).append(msgspec.structs.replace(rule, position=position))
+    return tuple(Subscriber(name, msgspec.msgpack.encode(own), targets[name].blocks) for name, own in by_target.items())
+
+
+def check_rules(rules: Sequence[Rule]) -> None:
+    """Raises Refused (InvalidArgument), with the messages of S3 where it has one."""
+    if len(rules) > RULES_MAX:
+        raise invalid(f"A bucket has at most {RULES_MAX} notification configurations", "Id", rules[RULES_MAX].id)
+    for rule in rules:
+        _check_rule(rule)
+    for first, second in combinations(rules, 2):
+        if first.id == second.id:
+            raise invalid("Same ID used for multiple configurations. IDs must be unique.", "Id", first.id)
+        if first.is_for_minio or second.is_for_minio:
+            if len({(one.target, frozenset(one.events), one.prefix, one.suffix) for one in (first, second)}) == 1:
+                raise invalid(_REPEATED, "Id", f"{first.id}, {second.id}")
+        elif first.target == second.target and _overlap(first, second):
+            message = (
+                "Configurations overlap. Configurations on the same bucket cannot share a common event type."
+                if not first.filters and not second.filters
+                else "Configuration is ambiguously defined. Cannot have overlapping suffixes in two rules if the "
+                "prefixes are overlapping for the same event type."
+            )
+            raise invalid(message, "Id", f"{first.id}, {second.id}")
+
+
+def is_supported(event: str) -> bool:
+    """Whether a rule may name a type of event."""
+    return event != "s3:*" and (any(selects(event, name) for name in _TYPES) or bool(kinds_of([event], MINIO_EVENTS)))
+
+
+def is_known(event: str) -> bool:
+    """Whether S3 or MinIO has a type of event, even if it is never sent here."""
+    return is_supported(event) or (event != "s3:*" and any(selects(event, name) for name in _UNSENT_OF_MINIO))
+
+
+def invalid(message: str, name: str, value: str) -> Refused:
+    """The error for the element `name` of a configuration."""
+    return Refused("InvalidArgument", message, detail={"ArgumentName": name, "ArgumentValue": value[:600]})
+
+
+def _check_rule(rule: Rule) -> None:
+    if not 0 < len(rule.id) <= ID_CHARACTERS_MAX:
+        raise invalid(f"An ID has 1 to {ID_CHARACTERS_MAX} characters", "Id", rule.id)
+    if not 0 < len(rule.events) <= 2 * len(_TYPES):
+        raise invalid(f"A configuration has 1 to {2 * len(_TYPES)} events", "Id", rule.id)
+    is_allowed = is_known if rule.is_for_minio and any(map(is_supported, rule.events)) else is_supported
+    for event in rule.events:
+        if not is_allowed(event):
+            reads = _NO_READS if event.startswith("s3:ObjectAccessed") else ""
+            raise invalid(f"The event is not supported for notifications: {event[:80]}{reads}", "Event", event)
+    names = [name.lower() for name, _ in rule.filters]
+    for name, value in rule.filters:
+        if name.lower() not in ("prefix", "suffix"):
+            raise invalid("filter rule name must be either prefix or suffix", "FilterRule.Name", name)
+        if names.count(name.lower()) > 1:
+            raise invalid(f"Cannot specify more than one {name.lower()} rule in a filter.", "FilterRule.Name", name)
+        if len(value.encode()) > KEY_BYTES_MAX:
+            message = f"Size of filter rule value cannot exceed {KEY_BYTES_MAX} bytes in UTF-8 representation"
+            raise invalid(message, "FilterRule.Value", value)
+
+
+def _kinds(rule: Rule, format_: MessageFormat) -> frozenset[ChangeKind]:
+    """A type that both stores have, such as `s3:ObjectCreated:*`, has MinIO's meaning only in MinIO's format."""
+    of_minio = [event for event in rule.events if format_ == "minio" or not kinds_of([event])]
+    return kinds_of(rule.events) | kinds_of(of_minio, MINIO_EVENTS)
+
+
+def _key_filter(rule: Rule, *, as_written: bool) -> Callable[[str], bool]:
+    if rule.is_for_minio and not as_written:
+        return wildcard_filter(rule.prefix, rule.suffix)
+    prefixes, suffixes = ((text, text if as_written else unquote_plus(text)) for text in (rule.prefix, rule.suffix))
+    return lambda key: key.startswith(prefixes) and key.endswith(suffixes)
+
+
+def _overlap(first: Rule, second: Rule) -> bool:
+    return (
+        (first.prefix.startswith(second.prefix) or second.prefix.startswith(first.prefix))
+        and (first.suffix.endswith(second.suffix) or second.suffix.endswith(first.suffix))
+        and any(selects(one, other) or selects(other, one) for one, other in product({*first.events}, {*second.events}))
+    )

@@ -1,0 +1,201 @@
+"""The operator's operations on targets."""
+
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+
+import trio
+from msgspec import UNSET
+from msgspec.structs import replace
+
+from api.core.access.call import Call
+from api.core.events.notifications import definitions
+from api.core.events.notifications.lag import deliveries, subscriptions_by_target
+from api.core.events.notifications.messages import send_test
+from api.core.events.notifications.schema import Examined, Moved, NewTarget, Skip, TargetChange, TargetEntry, Tested
+from api.core.events.registry import read_targets
+from api.core.events.senders import Destination
+from api.core.events.targets import arn_of, destination_of
+from api.core.operations.commits import commit, read
+from api.runtime.http.timestamps import iso_time, parse_iso_ms
+from cluster.errors import Refused, TrilithError
+from cluster.sealing import Sealer
+from metaraft.protocol.calls import MetaCalls
+from metaraft.protocol.client import AccessMetadata
+from metaraft.protocol.commands.feeds import RemoveSubscription, ReplayChanges, SkipChanges
+from metaraft.protocol.commands.targets import RemoveTarget, SetTarget
+from metaraft.protocol.feed import Feed
+from metaraft.protocol.iam.model import Entity
+from metaraft.protocol.iam.queries import ListAccessKeys
+from metaraft.protocol.queries.chunks import GetSpace
+from metaraft.protocol.queries.feeds import OLDEST, ReadChanges, SubscriptionState
+from metaraft.protocol.queries.targets import GetTarget
+from metaraft.protocol.queries.users import GetUser
+from metaraft.protocol.targets import ALL_ACCOUNTS, Target
+
+ALLOWED_MAX = 100
+"""Users that a target may name (chosen)."""
+
+_ROOT = "root"
+
+
+class Targets:
+    """Operations on targets, for root and administrators. Each raises Refused (NoSuchTarget) for an unknown name."""
+
+    def __init__(
+        self, meta: AccessMetadata, sealer: Sealer, test_store: Callable[[Target, Destination], Awaitable[Examined]]
+    ) -> None:
+        self._meta = meta
+        self._test_store = test_store
+        self._sealer = sealer
+
+    async def add(self, new: NewTarget, call: Call) -> TargetEntry:
+        """Add a target without connecting to it. By default the buckets of root's account may use it.
+
+        Raises Refused (InvalidArgument, MissingExtra, NoSuchUser, TargetExists, TooManyTargets, LevelTooLow).
+        """
+        blank = Target(new.name, definitions.kind_of(new.url), "", accounts=(call.principal.name,), blocks=new.blocks)
+        if new.blocks and blank.kind == "s3":
+            raise Refused("InvalidArgument", "replication never misses a change, so it need not block writes")
+        return await self._store(blank, new, call)
+
+    async def change(self, name: str, change: TargetChange, call: Call) -> TargetEntry:
+        """Change a target, which keeps its undelivered events. Raises as `add`."""
+        return await self._store(await self._find(name, call), change, call)
+
+    async def remove(self, name: str, call: Call, *, force: bool) -> None:
+        """With `force`, also remove its notification rules and give up their events. Raises Refused (TargetInUse)."""
+        await self._meta.require_level(3, "a target")
+        for _, state in (await subscriptions_by_target(self._meta, call.deadline)).get(name, ()) if force else ():
+            await commit(self._meta, RemoveSubscription(state.subscription.id), call)
+        await commit(self._meta, RemoveTarget(name), call, call.commit_key("RemoveTarget", "", name, None))
+
+    async def entries(self, call: Call) -> list[TargetEntry]:
+        """All targets, with the state of their notifications."""
+        used = await subscriptions_by_target(self._meta, call.deadline)
+        return [
+            replace(await self._entry(target, call), buckets=deliveries(used.get(target.name, ())))
+            for target in await read_targets(MetaCalls(self._meta, until=call.deadline))
+        ]
+
+    async def test(self, name: str, call: Call) -> Tested:
+        """Send S3's test event from this process, or try out another store."""
+        target, began, error, found = await self._find(name, call), trio.current_time(), "", Examined()
+        try:
+            if target.kind == "s3":
+                found = await self._test_store(target, destination_of(target, self._sealer))
+            else:
+                await send_test(target, self._sealer, "", call.trace_id)
+        except TrilithError as failure:
+            error = failure.message
+        return Tested(
+            not error, round(trio.current_time() - began, 3), error, found.warning or UNSET, found.abilities or UNSET
+        )
+
+    async def replay(self, name: str, since: str, bucket: str, call: Call) -> list[Moved]:
+        """Send the events since a time again, as far as the feeds reach back. Raises Refused (InvalidArgument)."""
+        since_ms = parse_iso_ms(since)
+        if since_ms is None:
+            raise Refused("InvalidArgument", f"since is {since[:40]!r}; it must be a time such as 2030-01-31T12:00Z")
+        moved = []
+        for feed, state in await self._subscriptions(name, bucket, call):
+            is_whole = since_ms >= feed.floor_ms
+            start = ReadChanges(feed.bucket_id, None if is_whole else OLDEST, since_ms, limit=1)
+            after = (await read(self._meta, start, call)).after
+            await commit(self._meta, ReplayChanges(state.subscription.id, after), call)
+            moved.append(Moved(feed.bucket, begins="" if is_whole else iso_time(feed.floor_ms)))
+        return moved
+
+    async def skip(self, name: str, skip: Skip, call: Call) -> list[Moved]:
+        """Give up events. A bucket without a failing or, for `all`, an undelivered event is left out."""
+        newest = (await read(self._meta, GetSpace(), call)).space.revision
+        moved = []
+        for feed, state in await self._subscriptions(name, skip.bucket, call):
+            subscription, oldest = state.subscription, state.backlog.oldest
+            if skip.all and (oldest is not None or subscription.gap is not None):
+                through, skipped = newest, Moved(feed.bucket, state.lag, "" if oldest is None else oldest.key)
+            elif subscription.gap is not None:
+                through, skipped = subscription.progress.cursor, Moved(feed.bucket)
+            elif oldest is not None and subscription.progress.failing:
+                through, skipped = oldest.revision, Moved(feed.bucket, 1, oldest.key)
+            else:
+                continue
+            key = call.commit_key("SkipChanges", feed.bucket, name, feed.bucket_id)  # a retry must not skip another
+            await commit(self._meta, SkipChanges(subscription.id, through), call, key)
+            moved.append(skipped)
+        return moved
+
+    async def _find(self, name: str, call: Call) -> Target:
+        await self._meta.require_level(3, "a target")
+        return (await read(self._meta, GetTarget(name), call)).targets[0]
+
+    async def _subscriptions(self, name: str, bucket: str, call: Call) -> list[tuple[Feed, SubscriptionState]]:
+        """Raises Refused (NoSuchRule) if there is none."""
+        await self._find(name, call)
+        found = (await subscriptions_by_target(self._meta, call.deadline)).get(name, ())
+        if chosen := [(feed, state) for feed, state in found if bucket in ("", feed.bucket)]:
+            return chosen
+        raise Refused("NoSuchRule", f"no {f'rule of {bucket[:80]!r}' if bucket else 'bucket'} sends events to {name!r}")
+
+    async def _store(self, before: Target, change: TargetChange, call: Call) -> TargetEntry:
+        await self._meta.require_level(3, "a target")
+        if change.session_token or change.virtual_host or change.losses:
+            await self._meta.require_level(4, "a session token, a virtual host or an allowed loss")
+        if change.format == "minio":
+            await self._meta.require_level(4, "MinIO's format")
+        began = trio.current_time()
+        target = await trio.to_thread.run_sync(definitions.changed, before, change, self._sealer)
+        call.note_answered(began)
+        if change.allow is not UNSET:
+            if len(change.allow) > ALLOWED_MAX:
+                raise Refused("InvalidArgument", f"a target allows at most {ALLOWED_MAX} users, or all by `*`")
+            accounts = {call.principal.name} | {await self._account(user, call) for user in change.allow}
+            target = replace(target, accounts=tuple(sorted(accounts)))
+        key = call.commit_key("SetTarget", "", target.name, (target.url, not before.revision))
+        await commit(self._meta, SetTarget(target), call, key)
+        stored = await self._find(target.name, call)  # after a retry, it has the secret of the first attempt
+        entry = await self._entry(stored, call)
+        is_generated = change.signing_secret == "" or (change.signing_secret is UNSET and not self._opens(before))
+        if stored.kind == "webhook" and is_generated:
+            entry.signing_secret = destination_of(stored, self._sealer).signing_secret
+        return entry
+
+    def _opens(self, target: Target) -> bool:
+        with suppress(Refused):
+            return bool(destination_of(target, self._sealer))
+        return False
+
+    async def _account(self, user: str, call: Call) -> str:
+        if user == ALL_ACCOUNTS:
+            return ALL_ACCOUNTS
+        try:
+            return (await read(self._meta, ListAccessKeys(Entity("user", "", user)), call)).user.owner
+        except Refused as error:
+            if error.code != "NoSuchEntity":
+                raise
+            if user == _ROOT:
+                return call.principal.name
+            raise Refused("NoSuchUser", f"there is no user {user[:80]!r}") from None
+
+    async def _entry(self, target: Target, call: Call) -> TargetEntry:
+        allow = []
+        for account in target.accounts:
+            if account in (ALL_ACCOUNTS, call.principal.name):
+                allow.append(ALL_ACCOUNTS if account == ALL_ACCOUNTS else _ROOT)
+                continue
+            with suppress(Refused):  # a removed user
+                allow.append((await read(self._meta, GetUser(account), call)).user.name)
+        return TargetEntry(
+            name=target.name,
+            arn=arn_of(target),
+            kind=target.kind,
+            url=definitions.url_of(target),
+            user=target.user,
+            allow=sorted(allow),
+            blocks=target.blocks,
+            created=iso_time(target.created_ms),
+            region=target.region if target.kind == "s3" else UNSET,
+            bytes_per_s=target.bytes_per_s if target.kind == "s3" else UNSET,
+            virtual_host=target.virtual_host or UNSET,
+            losses=target.losses or UNSET,
+            format=UNSET if target.format == "aws" else target.format,
+        )

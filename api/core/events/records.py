@@ -1,0 +1,134 @@
+"""Changes as the event records of S3 and of MinIO. Pure.
+
+Source: S3 User Guide, 'Event message structure' and 'Event notification types and destinations'.
+"""
+
+from collections.abc import Iterable, Mapping
+from typing import Any, NamedTuple
+from urllib.parse import quote_plus
+
+from api.runtime.http.timestamps import iso_time
+from metaraft.protocol.feed import Change, ChangeKind
+from metaraft.protocol.model import Version
+
+EVENTS: dict[ChangeKind, str] = {
+    "put": "ObjectCreated:Put",
+    "post": "ObjectCreated:Post",
+    "copy": "ObjectCreated:Copy",
+    "complete": "ObjectCreated:CompleteMultipartUpload",
+    "delete": "ObjectRemoved:Delete",
+    "marker": "ObjectRemoved:DeleteMarkerCreated",
+    "expire": "LifecycleExpiration:Delete",
+    "expire_marker": "LifecycleExpiration:DeleteMarkerCreated",
+    "tags_put": "ObjectTagging:Put",
+    "tags_deleted": "ObjectTagging:Delete",
+    "acl": "ObjectAcl:Put",
+    "retention": "ObjectRetention:Put",
+    "transition": "LifecycleTransition",
+    "restore": "ObjectRestore:Post",
+    "restored": "ObjectRestore:Completed",
+}
+"""The event for each kind of change. S3 has none for a legal hold."""
+
+MINIO_EVENTS: dict[ChangeKind, str] = EVENTS | {
+    "expire": "ObjectRemoved:Delete",
+    "expire_marker": "ObjectRemoved:DeleteMarkerCreated",
+    "tags_put": "ObjectCreated:PutTagging",
+    "tags_deleted": "ObjectCreated:DeleteTagging",
+    "retention": "ObjectCreated:PutRetention",
+    "transition": "ObjectTransition:Complete",
+}
+"""The same events by MinIO's names."""
+
+REMOVING = frozenset({"delete", "marker", "expire", "expire_marker"})
+
+_SERVICE = "s3.amazonaws.com"
+"""S3's principal and address for its own work. AWS's parsers accept no other word in place of an IP address."""
+
+
+class EventSource(NamedTuple):
+    """The bucket of an event, the canonical id of its owner, and its region."""
+
+    bucket: str
+    owner: str
+    region: str
+
+
+def selects(event_type: str, name: str) -> bool:
+    """Whether a type such as `s3:ObjectCreated:*` includes the type `name`."""
+    return event_type == name or (event_type.endswith(":*") and name.startswith(event_type[:-1]))
+
+
+def kinds_of(event_types: Iterable[str], names: Mapping[ChangeKind, str] = EVENTS) -> frozenset[ChangeKind]:
+    """The kinds of changes that event types select."""
+    return frozenset(kind for one in event_types for kind, name in names.items() if selects(one, f"s3:{name}"))
+
+
+def event_record(change: Change, source: EventSource, configuration_id: str) -> dict[str, Any]:
+    """The record of a change whose kind is in `EVENTS`, as values for JSON."""
+    name, origin = EVENTS[change.kind], change.origin
+    changed: dict[str, str | int] = {"key": quote_plus(change.key, safe="/")}
+    if change.kind not in REMOVING:
+        changed |= {"size": change.size, "eTag": change.etag.strip('"')}
+    if change.versioned:
+        changed["versionId"] = change.version_id
+    changed["sequencer"] = f"{change.revision:016X}"  # of one width, so that sequencers compare as text
+    return {
+        "eventVersion": "2.1" if name.startswith(("ObjectCreated", "ObjectRemoved", "ObjectRestore")) else "2.3",
+        "eventSource": "aws:s3",
+        "awsRegion": source.region,
+        "eventTime": iso_time(change.time_ms),
+        "eventName": name,
+        "userIdentity": {"principalId": origin.principal or ("Anonymous" if origin.request_id else _SERVICE)},
+        "requestParameters": {"sourceIPAddress": origin.address or _SERVICE},
+        "responseElements": {"x-amz-request-id": origin.request_id, "x-amz-id-2": ""},
+        "s3": {
+            "s3SchemaVersion": "1.0",
+            "configurationId": configuration_id,
+            "bucket": {
+                "name": source.bucket,
+                "ownerIdentity": {"principalId": source.owner},
+                "arn": f"arn:aws:s3:::{source.bucket}",
+            },
+            "object": changed,
+        },
+        **_event_data(change),
+    }
+
+
+def minio_record(change: Change, source: EventSource, configuration_id: str, version: Version | None) -> dict[str, Any]:
+    """As `event_record`, for a receiver that was written for MinIO. `version` is the changed one, if it exists."""
+    record, address = event_record(change, source, configuration_id), change.origin.address
+    record["s3"]["object"] |= {"key": quote_plus(change.key)} | minio_metadata(version)
+    return record | {
+        "eventVersion": "2.0",
+        "eventSource": "minio:s3",
+        "eventName": f"s3:{MINIO_EVENTS[change.kind]}",
+        "requestParameters": record["userIdentity"] | {"region": source.region, "sourceIPAddress": address},
+        "source": {"host": address, "port": "", "userAgent": ""},
+    }
+
+
+def minio_metadata(version: Version | None) -> dict[str, Any]:
+    """The fields that MinIO adds to the object of a record."""
+    if version is None:
+        return {}
+    own = {_capitalized(f"x-amz-meta-{name}"): value for name, value in version.user_metadata.items()}
+    headers = own | version.headers | {"content-type": version.content_type}
+    return {"contentType": version.content_type, "userMetadata": headers}
+
+
+def _capitalized(header: str) -> str:
+    return "-".join(word.capitalize() for word in header.split("-"))
+
+
+def _event_data(change: Change) -> dict[str, Any]:
+    if change.kind == "transition":
+        return {"lifecycleEventData": {"transitionEventData": {"destinationStorageClass": change.storage_class}}}
+    if change.kind == "restored":
+        data = {
+            "lifecycleRestorationExpiryTime": iso_time(change.restored_until_ms),
+            "lifecycleRestoreStorageClass": change.storage_class,
+        }
+        return {"glacierEventData": {"restoreEventData": data}}
+    return {}

@@ -1,0 +1,37 @@
+"""Reads and changes the stored targets."""
+
+from collections.abc import Callable
+
+from api.core.events.targets import resealed
+from cluster.errors import Refused
+from cluster.sealing import Sealer
+from metaraft.protocol.calls import MetaCalls
+from metaraft.protocol.commands.targets import SetTarget
+from metaraft.protocol.queries.targets import ListTargets
+from metaraft.protocol.targets import Target
+
+
+async def read_targets(meta: MetaCalls) -> tuple[Target, ...]:
+    """All targets. Raises Unavailable."""
+    found = await meta.read_or(ListTargets(), None)
+    return () if found is None else found.targets
+
+
+async def reseal_targets(meta: MetaCalls, sealer: Sealer, warn: Callable[[str], None]) -> int:
+    """Encrypt the credentials of all targets with the current cluster key, and return how many needed that. `warn`
+    is told of those that no key decrypts.
+
+    Raises Refused (TargetChanged, NoSuchTarget), Unavailable, OutcomeUnknown.
+    """
+    count = 0
+    for target in await read_targets(meta):
+        if sealer.is_current(target.sealed):
+            continue
+        try:
+            command = SetTarget(resealed(target, sealer))
+        except Refused as error:
+            warn(error.message)
+        else:
+            await meta.commit(command)
+            count += 1
+    return count

@@ -1,0 +1,116 @@
+"""Messages to a topic of Kafka. All replicas in sync acknowledge each one, and the key chooses its partition."""
+
+import asyncio
+import logging
+import re
+import ssl
+import threading
+from contextlib import AbstractAsyncContextManager
+from functools import partial
+
+from confluent_kafka import KafkaError, Producer
+
+from api.core.events.senders import Destination, Message, Sender
+from api.core.events.senders.broker import BrokerError, BrokerUrl, in_thread, invalid_url, parse_url, set_if_pending
+from cluster.errors import Refused
+from cluster.limits import BROKER_WAIT_S
+from cluster.outside_proxy import further_authorities
+from cluster.outside_tls import outside_context
+from cluster.ports import join_listen
+
+_FORM = "kafka://HOST[:PORT][,HOST...]/TOPIC[?sasl=SCRAM-SHA-512], or kafkas://... for TLS"
+_TOPIC = re.compile(r"[A-Za-z0-9._-]{1,249}")
+_MECHANISMS = ("PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512")
+_SILENT = logging.Logger("kafka", logging.CRITICAL + 1)  # the errors reach the operator as reasons
+
+
+def connect(destination: Destination) -> AbstractAsyncContextManager[Sender]:
+    return in_thread(lambda: _Connection(destination))
+
+
+def check(destination: Destination) -> BrokerUrl:
+    url = parse_url(destination.url, form=_FORM, port=9092, options=["sasl"])
+    if not _TOPIC.fullmatch(url.path):
+        raise invalid_url("it needs a topic of letters, digits, dots, underscores and hyphens", _FORM)
+    if url.options.get("sasl", "PLAIN").upper() not in _MECHANISMS:
+        raise invalid_url(f"sasl must be one of {', '.join(_MECHANISMS)}", _FORM)
+    if (destination.user or destination.secret or url.options) and not (destination.user and destination.secret):
+        raise Refused("InvalidArgument", "signing in to Kafka needs both a user and a password")
+    return url
+
+
+def _settings(to: Destination, url: BrokerUrl) -> dict[str, str | int | bool]:
+    tls = to.url.startswith("kafkas:")
+    settings: dict[str, str | int | bool] = {
+        "bootstrap.servers": ",".join(join_listen(*server) for server in url.servers),
+        "client.id": "trilith",
+        "security.protocol": ("sasl_" if to.user else "") + ("ssl" if tls else "plaintext"),
+        "enable.idempotence": True,  # which implies acks=all, and keeps the order over retries
+        "partitioner": "murmur2_random",  # as Kafka's own client, so that other producers agree on a key's partition
+        "linger.ms": 1,
+        "message.timeout.ms": int(BROKER_WAIT_S * 800),  # before our own timeout, which knows no reason
+        "enable.metrics.push": False,
+    }
+    if to.user:
+        mechanism = url.options.get("sasl", "PLAIN").upper()
+        settings |= {"sasl.mechanism": mechanism, "sasl.username": to.user, "sasl.password": to.secret}
+    if tls:
+        trusted = outside_context().get_ca_certs(binary_form=True) if further_authorities() else ()
+        ca = to.ca or "".join(map(ssl.DER_cert_to_PEM_cert, trusted))
+        settings |= {"ssl.ca.pem": ca} if ca else {"ssl.ca.location": "probe"}
+        if to.certificate:
+            settings |= {"ssl.certificate.pem": to.certificate, "ssl.key.pem": to.certificate}
+    return settings
+
+
+class _Connection:
+    """A producer, which connects and reconnects by itself. A thread of its own runs its callbacks."""
+
+    def __init__(self, destination: Destination) -> None:
+        url = check(destination)
+        self._topic = url.path
+        self._loop = asyncio.get_running_loop()
+        self._trouble = ""
+        self.is_open = True
+        self._producer = Producer({**_settings(destination, url), "error_cb": self._note, "logger": _SILENT})
+        self._poller = threading.Thread(target=self._poll, name="kafka", daemon=True)
+
+    async def open(self) -> None:
+        self._poller.start()
+
+    def _poll(self) -> None:
+        try:
+            while self.is_open:
+                self._producer.poll(0.25)
+        finally:
+            self.is_open = False
+            self._producer.purge()
+            self._producer.flush(0)
+
+    def _note(self, error: KafkaError) -> None:
+        if error.code() != KafkaError._ALL_BROKERS_DOWN:  # it would replace the error that names the cause
+            self._trouble = error.str()
+        if error.fatal():
+            self.is_open = False
+
+    async def publish(self, message: Message) -> None:
+        report: asyncio.Future[KafkaError | None] = self._loop.create_future()
+        self._producer.produce(
+            self._topic,
+            message.body,
+            message.key.encode(),
+            headers={"id": message.id},
+            on_delivery=partial(self._delivered, report),
+        )
+        if error := await report:
+            cause = self._trouble if error.code() == KafkaError._MSG_TIMED_OUT else ""
+            raise BrokerError(f"Kafka took no message for the topic {self._topic}: {cause or error.str()}")
+        self._trouble = ""
+
+    def _delivered(self, report: asyncio.Future[KafkaError | None], error: KafkaError | None, _: object) -> None:
+        if not report.done():
+            self._loop.call_soon_threadsafe(set_if_pending, report, error)
+
+    async def close(self) -> None:
+        self.is_open = False
+        await asyncio.to_thread(self._poller.join)

@@ -1,0 +1,107 @@
+"""Messages to a list or a hash in Redis or Valkey. A reply without an error acknowledges a message.
+
+A list gets each event at its end. A hash has the latest event of each object under `BUCKET/KEY`, until the object is
+deleted. Every command here has a reply of one line (Redis serialization protocol, version 2), so no library is needed.
+"""
+
+import asyncio
+import re
+from collections import deque
+from contextlib import AbstractAsyncContextManager
+from functools import partial
+
+import msgspec
+
+from api.core.events.senders import Destination, Message, Sender
+from api.core.events.senders.broker import BrokerError, BrokerUrl, in_thread, invalid_url, parse_url, set_if_pending
+from api.core.events.senders.relay import route_to
+from api.runtime.outbound.tls import tls_context
+
+_FORM = "redis://HOST[:PORT][/DATABASE]?list=KEY or ?hash=KEY, or rediss://... for TLS"
+_DELETIONS = ("ObjectRemoved:Delete", "LifecycleExpiration:Delete")
+
+
+def connect(destination: Destination) -> AbstractAsyncContextManager[Sender]:
+    return in_thread(partial(_Connection, destination))
+
+
+def check(destination: Destination) -> BrokerUrl:
+    url = parse_url(destination.url, form=_FORM, port=6379, options=["list", "hash"])
+    if len(url.options) != 1 or not all(url.options.values()):
+        raise invalid_url("it needs either a list or a hash", _FORM)
+    if not re.fullmatch("[0-9]{0,9}", url.path):
+        raise invalid_url("the database must be a number", _FORM)
+    return url
+
+
+def command_for(message: Message, structure: str, key: str) -> tuple[str | bytes, ...]:
+    """The command that stores a message in a `list` or a `hash`.
+
+    Readers of a hash or of MinIO's format expect only events, so a test or a notice just checks the type of the key.
+    """
+    body = msgspec.json.decode(message.body)
+    if structure == "list" and "EventName" not in body:
+        return "RPUSH", key, message.body
+    if not (records := body.get("Records")):
+        return "LLEN" if structure == "list" else "HLEN", key
+    if structure == "list":
+        return "RPUSH", key, msgspec.json.encode([{"Event": records, "EventTime": records[0]["eventTime"]}])
+    if records[0]["eventName"].endswith(_DELETIONS):
+        return "HDEL", key, message.key
+    return "HSET", key, message.key, msgspec.json.encode({"Records": records})
+
+
+class _Connection:
+    def __init__(self, destination: Destination) -> None:
+        self._destination = destination
+        self._url = check(destination)
+        self._writer: asyncio.StreamWriter | None = None
+        self._replies: deque[asyncio.Future[str]] = deque()  # in the order of the commands
+        self.is_open = False
+
+    async def open(self) -> None:
+        to, (host, port) = self._destination, self._url.servers[0]
+        tls = tls_context(to.ca, to.certificate) if to.url.startswith("rediss:") else None
+        try:
+            async with route_to(host, port) as route:
+                reader, self._writer = await asyncio.open_connection(*route, ssl=tls, server_hostname=tls and host)
+        except OSError as error:
+            raise BrokerError(f"no connection to Redis: {error}") from error
+        self.is_open, self._reading = True, asyncio.create_task(self._read_replies(reader))
+        if to.user or to.secret:
+            await self._call("AUTH", *filter(None, [to.user]), to.secret)
+        if self._url.path:
+            await self._call("SELECT", self._url.path)
+
+    async def publish(self, message: Message) -> None:
+        [(structure, key)] = self._url.options.items()
+        await self._call(*command_for(message, structure, key))
+
+    async def _call(self, *words: str | bytes) -> None:
+        if self._writer is None or not self.is_open:
+            raise BrokerError("Redis has closed the connection")
+        encoded = [word.encode() if isinstance(word, str) else word for word in words]
+        self._writer.write(b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%b\r\n" % (len(one), one) for one in encoded))
+        self._replies.append(reply := asyncio.Future[str]())
+        line = await reply
+        if not re.fullmatch(r"\+OK|:[0-9]+", line):
+            if line.startswith("-READONLY"):  # after a failover, a new connection may reach the new primary
+                self.is_open = False
+            reason = line.partition(", with args")[0].lstrip("-")[:300]  # the arguments may be a password
+            raise BrokerError(f"Redis did not accept {encoded[0].decode()}: {reason}")
+
+    async def _read_replies(self, reader: asyncio.StreamReader) -> None:
+        reason = "the connection was closed"
+        try:
+            while (line := await reader.readline()) and self._replies:
+                set_if_pending(self._replies.popleft(), line.decode(errors="replace").strip())
+        except (OSError, ValueError) as error:  # ValueError: a line of more than 64 KiB
+            reason = str(error)
+        self.is_open = False
+        for reply in self._replies:
+            set_if_pending(reply, f"-{reason}")
+
+    async def close(self) -> None:
+        if self._writer is not None:
+            self._writer.transport.abort()
+            await self._reading

@@ -1,0 +1,53 @@
+"""Leads the connection of a broker's library through the proxy. Neither pika nor nats-py takes an open socket.
+
+The library connects to a port on loopback, which accepts once. TLS still ends at the library and at the broker.
+"""
+
+import asyncio
+import socket
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
+
+import trio
+
+from api.runtime.outbound.tunnel import open_stream
+from cluster.limits import BROKER_WAIT_S, KIB
+from cluster.outside_proxy import proxy_for
+from cluster.ports import join_listen
+
+
+@asynccontextmanager
+async def route_to(host: str, port: int) -> AsyncIterator[tuple[str, int]]:
+    """The host and port at which one connection reaches a server, if it begins within this context. Raises OSError."""
+    if proxy_for(f"//{join_listen(host, port)}") is None:
+        yield host, port
+        return
+    tunnel = await asyncio.to_thread(trio.run, _open_tunnel, host, port)
+
+    async def relay(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        listener.close()
+        from_broker, to_broker = await asyncio.open_connection(sock=socket.socket(fileno=tunnel.detach()))
+        await asyncio.gather(_copy(reader, to_broker), _copy(from_broker, writer))
+
+    with tunnel:
+        listener = await asyncio.start_server(relay, "127.0.0.1", 0)
+        try:
+            yield listener.sockets[0].getsockname()
+        finally:
+            listener.close()
+
+
+async def _open_tunnel(host: str, port: int) -> socket.socket:
+    with trio.move_on_after(BROKER_WAIT_S):
+        return socket.socket(fileno=(await open_stream(host, port)).socket.detach())
+    raise TimeoutError("the proxy did not respond")
+
+
+async def _copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    try:
+        with suppress(OSError):
+            while data := await reader.read(64 * KIB):
+                writer.write(data)
+                await writer.drain()
+    finally:
+        writer.transport.abort()

@@ -1,0 +1,264 @@
+"""Posts each message to a URL, signed as the specification Standard Webhooks 1.0 says. Only a status 2xx acknowledges.
+
+A redirect is not followed, because only operators choose the addresses that the cluster calls. Errors name neither the
+path nor the query of the URL, which may be secrets.
+
+The requests are written here, and httptools parses the responses: a general HTTP client took about 1 ms of CPU for each
+request (httpx2, measured), which would limit all targets together to 1,000 events a second.
+"""
+
+import binascii
+import hmac
+import os
+import re
+import secrets
+import ssl
+import time
+from base64 import b64decode, b64encode
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
+from urllib.parse import urlsplit
+
+import httptools
+import trio
+
+from api.core.events.senders import Destination, Message, Sender
+from api.core.events.senders.pace import Overloaded, Paced
+from api.runtime.outbound.retry_after import retry_after_s
+from api.runtime.outbound.tls import tls_context
+from api.runtime.outbound.tunnel import open_proxy, open_stream
+from cluster.backoff import Backoff
+from cluster.errors import Refused, Unavailable
+from cluster.limits import KIB
+from cluster.outside_proxy import proxy_for
+from cluster.text import human_seconds
+
+CONNECTIONS_MAX = 32
+"""The most requests in progress to one webhook (chosen: 1,000 events a second if it responds within 30 ms)."""
+
+RESPONSE_S = 15.0
+"""How long a webhook may take to respond. Standard Webhooks recommends 15 to 30 s."""
+
+RESPONSE_BYTES_MAX = 64 * KIB
+"""What is read of a response (chosen). A longer body only costs the connection."""
+
+RETRY_AFTER_S_MAX = 3600.0
+"""The longest pause that a webhook can ask for (chosen)."""
+
+_RATE_LIMITED, _GONE = Backoff(0.25, 30.0), Backoff(60.0, 600.0)
+"""The pauses after the statuses 429 and 410, unless the response has Retry-After (chosen)."""
+
+_BODY_S = 1.0
+"""How long the body of a response may follow its status, if the connection is to be used again (chosen)."""
+
+_IDLE_S_MAX = 30.0
+"""An older idle connection is not used, because a firewall may have dropped it without notice (chosen)."""
+
+_SECRET_PREFIX = "whsec_"  # noqa: S105 - not a secret
+_VISIBLE = re.compile(r"[!-~]*")
+_FAILURES = (OSError, trio.BrokenResourceError, httptools.HttpParserError, httptools.HttpParserUpgrade)
+
+
+def new_signing_secret() -> str:
+    return _SECRET_PREFIX + b64encode(secrets.token_bytes(32)).decode()
+
+
+def check(destination: Destination) -> None:
+    """Raises Refused (InvalidArgument)."""
+    if not _VISIBLE.fullmatch(destination.url):
+        raise Refused("InvalidArgument", "a webhook's URL must be ASCII without spaces; percent-encode the rest")
+    if not destination.user and not _VISIBLE.fullmatch(destination.secret.replace(" ", "")):
+        raise Refused("InvalidArgument", "a webhook's token must be printable ASCII")
+    if (destination.ca or destination.certificate) and not destination.url.startswith("https:"):
+        raise Refused("InvalidArgument", "certificates need a URL that begins with https://")
+    _signing_key(destination.signing_secret)
+
+
+@asynccontextmanager
+async def connect(destination: Destination) -> AsyncIterator[Sender]:
+    """A sender that keeps its connections open."""
+    is_secure = destination.url.startswith("https:")
+    tls = await trio.to_thread.run_sync(tls_context, destination.ca, destination.certificate) if is_secure else None
+    webhook = _Webhook(destination, tls)
+    try:
+        yield Paced(webhook, CONNECTIONS_MAX, RESPONSE_S)
+    finally:
+        webhook.close()
+
+
+def _signing_key(secret: str) -> bytes:
+    with suppress(binascii.Error, ValueError):
+        key = b64decode(secret.removeprefix(_SECRET_PREFIX), validate=True)
+        if 24 <= len(key) <= 64:
+            return key
+    raise Refused("InvalidArgument", f"a signing secret is {_SECRET_PREFIX} followed by 24 to 64 bytes in base64")
+
+
+class _Response:
+    """A response as httptools reports it. `status` is 0 until the head of a final response is complete."""
+
+    def __init__(self) -> None:
+        self.parser = httptools.HttpResponseParser(self)
+        self.size = 0
+        self.status = 0
+        self.retry_after = ""
+        self.keeps_alive = False
+        self.is_complete = False
+
+    def on_header(self, name: bytes, value: bytes) -> None:
+        if name.lower() == b"retry-after":
+            self.retry_after = value.decode("latin-1")
+
+    def on_headers_complete(self) -> None:
+        status = self.parser.get_status_code()
+        if self.status:  # a second response, so later ones could not be matched with their requests
+            self.keeps_alive = False
+        elif status >= 200:
+            self.status, self.keeps_alive = status, self.parser.should_keep_alive()
+
+    def on_message_complete(self) -> None:
+        self.is_complete = bool(self.status)
+
+
+class _Connection:
+    """A connection of HTTP/1.1. It closes itself unless it can carry another request."""
+
+    def __init__(self, plain: trio.SocketStream, context: ssl.SSLContext | None, host: str) -> None:
+        self._socket = plain.socket
+        self._stream: trio.abc.Stream = plain
+        if context is not None:
+            self._stream = trio.SSLStream(plain, context, server_hostname=host, https_compatible=True)
+        self.idle_since: float | None = None
+
+    async def exchange(self, request: bytes) -> _Response:
+        """Send a request, and return the response. Raises one of `_FAILURES`."""
+        response, self.idle_since = _Response(), None
+        try:
+            await self._stream.send_all(request)
+            while not response.status:
+                await self._receive(response)
+            if response.keeps_alive and not response.is_complete:
+                with trio.move_on_after(_BODY_S), suppress(*_FAILURES):
+                    while not response.is_complete:
+                        await self._receive(response)
+            if response.keeps_alive and response.is_complete:
+                self.idle_since = trio.current_time()
+        finally:
+            if self.idle_since is None:
+                self.close()
+        return response
+
+    def is_fresh(self) -> bool:
+        """Whether the connection was used lately, and nothing has arrived since, such as its end."""
+        is_recent = self.idle_since is not None and trio.current_time() < self.idle_since + _IDLE_S_MAX
+        return is_recent and not self._socket.is_readable()
+
+    def close(self) -> None:
+        self._socket.close()
+
+    async def _receive(self, response: _Response) -> None:
+        data = await self._stream.receive_some(RESPONSE_BYTES_MAX)
+        response.size += len(data)
+        if not data:
+            raise ConnectionError("the connection was closed without a response")
+        response.parser.feed_data(data)
+        if not response.status and response.size > RESPONSE_BYTES_MAX:
+            raise ConnectionError(f"the head of the response has more than {RESPONSE_BYTES_MAX} bytes")
+        response.keeps_alive &= response.size <= RESPONSE_BYTES_MAX
+        response.is_complete |= bool(response.status) and not response.keeps_alive
+
+
+class _Webhook:
+    def __init__(self, destination: Destination, context: ssl.SSLContext | None) -> None:
+        url = urlsplit(destination.url)
+        self._context = context
+        self._place, self._host, self._port = url.netloc, url.hostname or "", url.port or (443 if context else 80)
+        self._key = _signing_key(destination.signing_secret)
+        self._proxy = None if context else proxy_for(destination.url)  # many proxies open tunnels only for HTTPS
+        origin, login = (f"http://{url.netloc}", self._proxy.header_lines) if self._proxy else ("", "")
+        self._head = (
+            f"POST {origin}{url.path or '/'}{'?' if url.query else ''}{url.query} HTTP/1.1\r\nHost: {url.netloc}\r\n"
+            f"User-Agent: Trilith\r\nContent-Type: application/json\r\n{_authorization(destination)}{login}"
+        ).encode()
+        self._idle: list[_Connection] = []
+        self._is_closed = False
+
+    async def send(self, message: Message) -> None:
+        try:
+            with trio.fail_after(RESPONSE_S):
+                response = await self._post(self._request(message))
+        except trio.TooSlowError:
+            raise Overloaded("TargetFailed", f"{self._place} did not respond within {RESPONSE_S:.0f} s") from None
+        except _FAILURES as error:
+            raise Unavailable("TargetFailed", f"{self._place}: {_reason(error)}") from None
+        if not 200 <= response.status < 300:
+            raise _failure(self._place, response)
+
+    def close(self) -> None:
+        self._is_closed = True
+        while self._idle:
+            self._idle.pop().close()
+
+    def _request(self, message: Message) -> bytes:
+        name, now = message.id.encode(), int(time.time())
+        signature = b64encode(hmac.digest(self._key, b"%b.%d.%b" % (name, now, message.body), "sha256"))
+        fields = b"webhook-id: %b\r\nwebhook-timestamp: %d\r\nwebhook-signature: v1,%b\r\n" % (name, now, signature)
+        return b"%b%bContent-Length: %d\r\n\r\n%b" % (self._head, fields, len(message.body), message.body)
+
+    async def _post(self, request: bytes) -> _Response:
+        while self._idle and not self._idle[-1].is_fresh():
+            self._idle.pop().close()
+        if self._idle:
+            with suppress(*_FAILURES):  # the server may have closed the idle connection at this moment
+                return await self._exchange(self._idle.pop(), request)
+        plain = await (open_proxy(self._proxy) if self._proxy else open_stream(self._host, self._port))
+        return await self._exchange(_Connection(plain, self._context, self._host), request)
+
+    async def _exchange(self, connection: _Connection, request: bytes) -> _Response:
+        response = await connection.exchange(request)
+        if self._is_closed:
+            connection.close()
+        elif connection.idle_since is not None:
+            self._idle.append(connection)
+        return response
+
+
+def _failure(place: str, response: _Response) -> Unavailable:
+    status = response.status
+    text = f"{place} responded with the status {status}"
+    if status == 410:
+        remedy = "give the target another URL with `trilith target set`, or remove it with `trilith target remove`"
+        return Overloaded("TargetFailed", f"{text}, so it wants no more events; {remedy}", _GONE)
+    if 300 <= status < 400:
+        remedy = "give the target the new URL with `trilith target set`"
+        return Unavailable("TargetFailed", f"{text}; redirects are not followed, so {remedy}")
+    if pause_s := min(retry_after_s(response.retry_after) or 0, RETRY_AFTER_S_MAX):
+        text += f", and asks for a pause of {human_seconds(pause_s)}"
+        return Overloaded("TargetFailed", text, Backoff(pause_s, pause_s))
+    if status == 429:
+        return Overloaded("TargetFailed", f"{text}, so events are sent more slowly", _RATE_LIMITED)
+    if status in (401, 403):
+        text += "; give the target valid credentials with `trilith target set`"
+    return (Overloaded if status in (408, 502, 503, 504) else Unavailable)("TargetFailed", text)
+
+
+def _authorization(destination: Destination) -> str:
+    if destination.user:
+        return f"Authorization: Basic {b64encode(f'{destination.user}:{destination.secret}'.encode()).decode()}\r\n"
+    if not destination.secret:
+        return ""
+    scheme = "" if " " in destination.secret else "Bearer "  # a token such as `Splunk 1234` names its own scheme
+    return f"Authorization: {scheme}{destination.secret}\r\n"
+
+
+def _reason(error: BaseException) -> str:
+    """The cause of a failure in the words of the operating system or of TLS."""
+    if isinstance(error, httptools.HttpParserError | httptools.HttpParserUpgrade):
+        return "the response is not HTTP"
+    if isinstance(error, BaseExceptionGroup):  # one error for each address of the host
+        return _reason(error.exceptions[0])
+    if error.__cause__ is not None:
+        return _reason(error.__cause__)
+    if isinstance(error, ConnectionError) and error.errno:  # trio's text repeats the address
+        return os.strerror(error.errno)
+    return getattr(error, "strerror", None) or str(error)

@@ -1,0 +1,218 @@
+"""Hands the changes of one subscription to its handler: at least once, each key in order, different keys in parallel.
+
+The cursor is committed at most once a second, so a new follower repeats what was finished since. A follower that cannot
+reach the metadata stops its attempts, because another steward may have taken over. `api.core.feed.window` has the
+order.
+"""
+
+import math
+from collections.abc import Callable
+from contextlib import AbstractAsyncContextManager
+from typing import Protocol
+
+import trio
+from msgspec.structs import replace
+
+from api.core.feed.watch import FeedWatch
+from api.core.feed.window import BACKOFF, Window
+from api.runtime.workers.worker import note_error
+from cluster.errors import TrilithError
+from cluster.limits import Timings
+from cluster.log import get_logger
+from cluster.tasks import open_tasks
+from metaraft.protocol.calls import MetaCalls
+from metaraft.protocol.client import TimedMetadata
+from metaraft.protocol.commands.feeds import ReportProgress
+from metaraft.protocol.feed import Change, Feed, Gap, Progress, Subscription
+from metaraft.protocol.queries.feeds import ReadChanges
+from metaraft.protocol.results import MESSAGE_CHARACTERS_MAX
+
+REPORT_S = 1.0
+"""The least time between two commits of a cursor."""
+
+_log = get_logger("steward")
+
+
+class Handler(Protocol):
+    """Delivers the changes of a subscription. It limits the time of each call itself."""
+
+    @property
+    def parallel(self) -> int:
+        """How many calls of `handle` may run at once."""
+
+    def wants(self, change: Change) -> bool:
+        """Whether to handle a change. Other changes count as finished."""
+
+    async def handle(self, change: Change) -> None:
+        """Deliver a change. After an error the change is attempted again."""
+
+    async def handle_gap(self, gap: Gap) -> None:
+        """Deal with missed changes. It is called before `handle`, and again after an error."""
+
+
+type OpenHandler = Callable[[Feed, Subscription], AbstractAsyncContextManager[Handler]]
+"""Gives the handler for one generation of a subscription. After an error it is called again."""
+
+
+class _Signal:
+    """Wakes one task. A `set` before the wait is not lost."""
+
+    def __init__(self) -> None:
+        self._event = trio.Event()
+
+    def set(self) -> None:
+        self._event.set()
+
+    async def wait(self, until: float = math.inf) -> None:
+        with trio.move_on_at(until):
+            await self._event.wait()
+        self._event = trio.Event()
+
+
+class Follower:
+    """The follower of one generation of a subscription, for the steward of one epoch."""
+
+    def __init__(
+        self,
+        meta: TimedMetadata,
+        watch: FeedWatch,
+        timings: Timings,
+        epoch: int,
+        feed: Feed,
+        subscription: Subscription,
+    ) -> None:
+        self.generation = subscription.generation
+        self._meta = MetaCalls(meta, timings)
+        self._watch = watch
+        self._timings = timings
+        self._epoch = epoch
+        self._feed = feed
+        self._subscription = subscription
+        self._gap = subscription.gap
+        self._stored = subscription.progress, subscription.gap
+        self._window = Window(subscription.progress.cursor, 1)
+        self._delivered, self._failures = subscription.progress.delivered, subscription.progress.failures
+        self._error = subscription.progress.error, subscription.progress.error_ms
+        self._is_broken = False  # the handler cannot be opened, or has failed at the gap
+        self._logged = ""
+        self._work, self._room, self._progressed = _Signal(), _Signal(), _Signal()
+
+    def skip(self, cursor: int) -> None:
+        """Note the cursor that the metadata has, which an operator may have moved forward."""
+        self._window.skip(cursor)
+        self._note_progress()
+
+    async def run(self, open_handler: OpenHandler) -> None:
+        """Follow until cancelled."""
+        while True:
+            try:
+                async with open_tasks() as nursery:
+                    nursery.start_soon(self._keep_handling, open_handler)
+                    await self._keep_reporting()
+            except TrilithError as error:
+                self._note_metadata_error("progress_not_stored", error)
+            await trio.sleep(self._timings.reconnect_s)
+
+    async def _keep_handling(self, open_handler: OpenHandler) -> None:
+        failures = 0
+        while True:
+            self._window = Window(self._window.cursor, 1)
+            try:
+                async with open_handler(self._feed, self._subscription) as handler:
+                    if self._gap is not None:
+                        await handler.handle_gap(self._gap)
+                    self._gap, self._is_broken = None, False
+                    await self._follow(handler)
+            except Exception as error:  # noqa: BLE001 - a fault in one target's library must not end the steward
+                failures, self._is_broken = failures + 1, True
+                self._note_failure(error)
+            await trio.sleep(BACKOFF.after(failures))
+
+    async def _follow(self, handler: Handler) -> None:
+        window = self._window = Window(self._window.cursor, handler.parallel)
+        self._note_progress()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._keep_reading, handler)
+            while True:
+                while (change := window.take(trio.current_time())) is not None:
+                    nursery.start_soon(self._attempt, handler, change)
+                if window.has_room:
+                    self._room.set()
+                await self._work.wait(window.next_attempt_at)
+
+    async def _keep_reading(self, handler: Handler) -> None:
+        window, bucket_id = self._window, self._feed.bucket_id
+        position, subscription = window.cursor, (self._subscription.name, self.generation)
+        while True:
+            while not window.has_room:
+                await self._room.wait()
+            try:
+                query = ReadChanges(bucket_id, max(position, window.cursor), subscription=subscription)
+                found = await self._meta.read(query)
+            except TrilithError as error:
+                self._note_metadata_error("feed_not_read", error)
+                await trio.sleep(self._timings.reconnect_s)
+                continue
+            position = found.cursor
+            window.add(found.changes, handler.wants)
+            self._note_progress()
+            if not found.more:
+                await self._watch.wait(bucket_id, position)
+
+    async def _attempt(self, handler: Handler, change: Change) -> None:
+        try:
+            await handler.handle(change)
+        except Exception as error:  # noqa: BLE001 - as in `_keep_handling`
+            self._window.fail(change, trio.current_time())
+            self._note_failure(error)
+        else:
+            self._window.finish(change)
+            self._delivered += 1
+            self._note_progress()
+
+    async def _keep_reporting(self) -> None:
+        """Raises the errors of the metadata client."""
+        while True:
+            window, gap = self._window, self._gap
+            failing = window.failing or int(self._is_broken)
+            progress = Progress(window.cursor, window.ahead, self._delivered, self._failures, failing, *self._error)
+            if (progress, gap) == self._stored:
+                await self._progressed.wait()
+                continue
+            command = ReportProgress(self._subscription.id, self.generation, progress, gap is None, self._epoch)
+            await self._meta.commit(command)
+            self._stored = progress, gap
+            self._subscription = replace(self._subscription, progress=progress, gap=gap)
+            if not failing:
+                self._logged = ""
+            await trio.sleep(REPORT_S)
+
+    def _note_progress(self) -> None:
+        self._work.set()
+        self._progressed.set()
+
+    def _note_failure(self, error: Exception) -> None:
+        self._failures += 1
+        self._error = _describe(error)[1][:MESSAGE_CHARACTERS_MAX], self._meta.client.state_time_ms
+        self._log_once("delivery_failed", error)
+        self._note_progress()
+
+    def _note_metadata_error(self, event: str, error: TrilithError) -> None:
+        if error.code != "SubscriptionChanged":  # the steward is about to replace this follower
+            self._log_once(event, error)
+            note_error(error, f"bucket {self._feed.bucket}")
+
+    def _log_once(self, event: str, error: Exception) -> None:
+        code, reason = _describe(error)
+        if code != self._logged:
+            _log.warning(event, bucket=self._feed.bucket, target=self._subscription.name, code=code, reason=reason)
+        self._logged = code
+
+
+def _describe(error: Exception) -> tuple[str, str]:
+    """The code and the reason of an error, or of the first one in a group."""
+    while isinstance(error, ExceptionGroup):
+        error = error.exceptions[0]
+    code = error.code if isinstance(error, TrilithError) else type(error).__name__
+    reason = error.message if isinstance(error, TrilithError) else f"{code}: {error}"
+    return code, reason.encode(errors="replace").decode()

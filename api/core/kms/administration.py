@@ -1,0 +1,247 @@
+"""What the operator does with named keys. All methods may raise Unavailable, and those that commit OutcomeUnknown."""
+
+from contextlib import suppress
+from urllib.parse import urlsplit
+
+import trio
+from msgspec.structs import asdict, replace
+
+from api.core.access.call import Call
+from api.core.kms.material import (
+    VaultCredentials,
+    VaultNotes,
+    credentials_of,
+    new_key_id,
+    new_version,
+    opens,
+    with_credentials,
+)
+from api.core.kms.problems import WRONG_CLUSTER_KEY, KeyProblems, expiry_text
+from api.core.kms.registry import read_keys
+from api.core.kms.schema import KeyChangeBody, NamedKeyEntry, NamedKeyList, NewKeyBody, VaultBody, VaultEntry
+from api.core.kms.service import KeyService
+from api.core.kms.vault_state import add_samples, notes_of
+from api.runtime.http.timestamps import iso_time
+from cluster.config import KEY_NAME
+from cluster.errors import Corrupt, Refused, Unavailable, refused_as, suppress_refused
+from cluster.ports import is_loopback
+from metaraft.protocol.calls import MetaCalls
+from metaraft.protocol.client import AccessMetadata
+from metaraft.protocol.command_and_query import Command, Done
+from metaraft.protocol.commands.named_keys import (
+    KEY_USERS_MAX,
+    AddNamedKey,
+    ChangeNamedKey,
+    RemoveNamedKey,
+    RotateNamedKey,
+)
+from metaraft.protocol.iam.model import Entity
+from metaraft.protocol.iam.queries import GetEntity
+from metaraft.protocol.named_keys import EVERYBODY, NamedKey, VaultKey, invalid_name
+from metaraft.protocol.queries.named_keys import GetNamedKey, ListedKey
+from metaraft.protocol.queries.users import GetUser
+
+_FORMER_PLACE_S = 2.0
+"""How long a key that moves waits for its former server, which may be gone (chosen: below a request's deadline)."""
+
+_NOT_ROTATED = (
+    "Vault does not let these credentials rotate its key, so objects are rewrapped with the newest version that it has"
+)
+
+
+class KeyAdministration:
+    """Adds, shows, changes, rotates and removes named keys."""
+
+    def __init__(self, meta: AccessMetadata, keys: KeyService, problems: KeyProblems) -> None:
+        self._meta = meta
+        self._keys = keys
+        self._problems = problems
+
+    async def show_all(self, call: Call) -> NamedKeyList:
+        """All keys with their uses."""
+        listed = await read_keys(MetaCalls(self._meta, until=call.deadline))
+        states = await self._problems.find(listed)
+        names: dict[str, str] = {}
+        entries = [await self._entry(one, one.key, names, call) for one in listed if one.key is not None]
+        for entry in entries:
+            entry.problem = states.problems.get(entry.name)
+            if expiry := states.expiries.get(entry.name):
+                entry.warning = expiry_text(entry.name, expiry)
+        return NamedKeyList(entries, {one.name: one.unreadable for one in listed if one.unreadable})
+
+    async def show(self, name: str, call: Call) -> NamedKeyEntry:
+        """One key with its uses; Vault is not probed. Raises Refused (NoSuchNamedKey)."""
+        for one in await read_keys(MetaCalls(self._meta, until=call.deadline)):
+            if one.name == name and one.key is not None:
+                entry = await self._entry(one, one.key, {}, call)
+                entry.problem = None if opens(self._keys.sealer, one.needed or one.key) else WRONG_CLUSTER_KEY
+                return entry
+        raise _no_such_key(name)
+
+    async def add(self, new: NewKeyBody, call: Call) -> None:
+        """Create a key. One in Vault must work first. Raises Refused (NamedKeyExists, NoSuchUser, InvalidArgument)."""
+        if not KEY_NAME.fullmatch(new.name):
+            raise Refused("InvalidArgument", invalid_name(new.name))
+        await self._meta.require_level(3, "encryption")
+        users, key_id = await self._ids_of(new.users, call), new_key_id()
+        vault = None
+        if new.vault is not None:
+            vault = await self._in_vault(new.name, VaultKey("", "transit", new.name, "", b""), new.vault, None)
+        version = new_version(self._keys.sealer, key_id, 1, in_vault=vault is not None)
+        await self._commit(AddNamedKey(new.name, key_id, version, vault, users), new.name, call)
+
+    async def change(self, name: str, change: KeyChangeBody, call: Call) -> None:
+        """Raises Refused (NoSuchNamedKey, NoSuchUser, InvalidArgument)."""
+        key = await self._find(name, call)
+        users = None if change.users is None else await self._ids_of(change.users, call)
+        vault = None
+        if change.vault is not None:
+            if key.vault is None:
+                raise Refused("InvalidArgument", f"the key {name!r} is held by the cluster, and cannot move to Vault")
+            if change.vault.key not in (None, key.vault.key):
+                raise Refused("InvalidArgument", "no other key of Vault would decrypt the objects")
+            samples = notes_of(self._keys.sealer, key).samples if opens(self._keys.sealer, key) else ()
+            vault = await self._in_vault(name, key.vault, change.vault, VaultNotes(samples))
+            if replace(vault, sealed=b"") != replace(key.vault, sealed=b""):
+                await self._require_same_key(name, key.vault, vault)
+        await self._commit(ChangeNamedKey(name, change.enabled, users, vault), name, call)
+
+    async def rotate(self, name: str, call: Call) -> str | None:
+        """Add a version, which the steward then rewraps all objects with. Returns a warning, if there is one.
+
+        Raises Refused (NoSuchNamedKey, NamedKeyDisabled, TooManyKeyVersions), Corrupt (BadSeal).
+        """
+        key, warning = await self._find(name, call), None
+        number = key.versions[0].number + 1
+        if key.vault is not None and key.enabled:
+            vault = await self._keys.vault(name, key.vault)
+            await vault.probe(key.vault)  # tells refused credentials from a missing right to rotate
+            warning = None if await vault.rotate(key.vault) else _NOT_ROTATED
+            sample = await vault.probe(key.vault)
+            await add_samples(MetaCalls(self._meta, until=call.deadline), self._keys.sealer, key, {number: sample})
+        version = new_version(self._keys.sealer, key.key_id, number, in_vault=key.vault is not None)
+        await self._commit(RotateNamedKey(name, key.key_id, version), name, call)
+        return warning
+
+    async def remove(self, name: str, call: Call, *, in_use: bool) -> None:
+        """Raises Refused (NoSuchNamedKey, NamedKeyInUse, ObjectLocked, InvalidArgument)."""
+        await self._meta.require_level(3, "encryption")
+        await self._commit(RemoveNamedKey(name, in_use), name, call)
+
+    async def _commit(self, command: Command[Done], name: str, call: Call) -> None:
+        key = call.commit_key(type(command).__name__, "", name, None)
+        await self._meta.commit(command, deadline=call.deadline, key=key, trace_id=call.trace_id)
+
+    async def _find(self, name: str, call: Call) -> NamedKey:
+        await self._meta.require_level(3, "encryption")
+        key = (await call.read(self._meta, GetNamedKey(name))).key
+        if key is None:
+            raise _no_such_key(name)
+        return key
+
+    async def _in_vault(self, name: str, old: VaultKey, body: VaultBody, notes: VaultNotes | None) -> VaultKey:
+        """The key `old` with the changes of `body`, once Vault has encrypted and decrypted with it. A new key has no
+        `notes` yet."""
+        if body.kubernetes_role or body.auth_mount:
+            await self._meta.require_level(4, "a login to Vault by Kubernetes or at another path")
+        vault, credentials = self._changed(name, old, body)
+        client = await self._keys.vault(name, with_credentials(self._keys.sealer, name, vault, credentials))
+        try:
+            if credentials.logs_in and (body.secret or body.kubernetes_role):
+                await client.log_in()
+            sample = await client.probe(vault, may_create=notes is None)
+        except (Unavailable, Refused) as error:  # refused, so that the client does not retry with a wrong token
+            if error.code == "InvalidArgument":
+                raise
+            raise Refused("VaultUnusable", error.message) from None
+        credentials = replace(credentials, notes=notes or VaultNotes(((1, sample),)))
+        return with_credentials(self._keys.sealer, name, vault, credentials)
+
+    def _changed(self, name: str, old: VaultKey, body: VaultBody) -> tuple[VaultKey, VaultCredentials]:
+        given = {field: value for field, value in asdict(body).items() if value is not None}
+        if body.secret is not None or body.kubernetes_role:
+            given = {"secret": "", "role_id": "", "kubernetes_role": ""} | given
+        elif "url" in given:
+            message = "an address of Vault needs a token, a role id with its secret id, or a role for Kubernetes"
+            raise Refused("InvalidArgument", message)
+        if "url" not in given and not old.url:
+            raise Refused("InvalidArgument", "a key in Vault needs the address of the server")
+        vault = replace(old, **{field: given.pop(field) for field in given.keys() & VaultKey.__struct_fields__})
+        vault = replace(vault, url=_valid_url(vault.url))
+        before = VaultCredentials("") if body.url else credentials_of(self._keys.sealer, name, old)
+        credentials = replace(before, **given)
+        if credentials.kubernetes_role and (credentials.secret or credentials.role_id):
+            raise Refused("InvalidArgument", "a login by Kubernetes takes neither a token nor a role id")
+        if bool(credentials.kubernetes_role) != bool(before.kubernetes_role):  # each login method has its own path
+            credentials = replace(credentials, auth_mount=body.auth_mount or "")
+        if not ((credentials.secret or credentials.kubernetes_role) and vault.mount and vault.key) or "/" in vault.key:
+            raise Refused("InvalidArgument", "a key in Vault needs a token or secret id, a mount, and a name without /")
+        return vault, credentials
+
+    async def _require_same_key(self, name: str, old: VaultKey, new: VaultKey) -> None:
+        """Raises Refused (VaultUnusable) if the new place cannot decrypt what the old one encrypts, if that works."""
+        sealed = None
+        with trio.move_on_after(_FORMER_PLACE_S), suppress(Unavailable, Corrupt):
+            sealed = await (await self._keys.vault(name, old)).encrypt(old, bytes(64))
+        if sealed is None:
+            return
+        try:
+            await (await self._keys.vault(name, new)).decrypt(new, sealed)
+        except Refused:
+            message = f"Vault has another key {new.key!r} in that place, which would not decrypt the objects"
+            raise Refused("VaultUnusable", f"{message}; to move there anyway, revoke the old token first") from None
+
+    async def _ids_of(self, names: tuple[str, ...], call: Call) -> tuple[str, ...]:
+        if len(names) > KEY_USERS_MAX:
+            raise Refused("InvalidArgument", f"a key lists at most {KEY_USERS_MAX} users, not {len(names)}")
+        return tuple([name if name == EVERYBODY else await self._id_of(name, call) for name in dict.fromkeys(names)])
+
+    async def _id_of(self, name: str, call: Call) -> str:
+        with refused_as("NoSuchEntity", "NoSuchUser", f"there is no user {name[:200]!r}"):
+            user = (await call.read(self._meta, GetEntity(Entity("user", "", name)))).user
+        assert user is not None, "the query has named a user"
+        return user.canonical_id
+
+    async def _entry(self, listed: ListedKey, key: NamedKey, names: dict[str, str], call: Call) -> NamedKeyEntry:
+        """`names` caches the names of users by their ids."""
+        for user_id in key.users:
+            if user_id not in names:
+                names[user_id] = user_id if user_id == EVERYBODY else await self._name_of(user_id, call)
+        uses, vault = [use for use in listed.uses if use.key_id == key.key_id], key.vault
+        return NamedKeyEntry(
+            name=key.name,
+            arn=self._keys.arn(key.name),
+            enabled=key.enabled,
+            version=key.versions[0].number,
+            created=iso_time(key.created_ms),
+            rotated=iso_time(key.rotated_ms) if key.rotated_ms else None,
+            users=[names[user_id] for user_id in key.users if names[user_id]],
+            vault=None if vault is None else VaultEntry(vault.url, vault.mount, vault.key, vault.namespace),
+            versions=sum(use.versions for use in uses),
+            uploads=sum(use.uploads for use in uses),
+            outdated=listed.outdated,
+        )
+
+    async def _name_of(self, user_id: str, call: Call) -> str:
+        """Empty for a user who was removed."""
+        with suppress_refused("NoSuchUser"):
+            return (await call.read(self._meta, GetUser(user_id))).user.name
+        return ""
+
+
+def _valid_url(url: str) -> str:
+    """The URL without a final slash. Raises Refused (InvalidArgument), which does not quote it: it may have a token."""
+    try:
+        parts = urlsplit(url)
+        host = parts.hostname if parts.scheme in ("http", "https") and parts.port != 0 else None
+    except ValueError:
+        host = None
+    if not host or {*url} & {*"@?#"}:
+        raise Refused("InvalidArgument", "the address of Vault must be like https://vault.example.com:8200")
+    if not url.startswith("https:") and not is_loopback(host):
+        raise Refused("InvalidArgument", "object keys travel to Vault, so it needs https unless it is on loopback")
+    return url.rstrip("/")
+
+
+def _no_such_key(name: str) -> Refused:
+    return Refused("NoSuchNamedKey", f"there is no key {name[:200]!r}")

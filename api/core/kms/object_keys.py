@@ -1,0 +1,213 @@
+"""Creates and opens the keys of objects and uploads, with a named key or with the client's key.
+
+A client's key lives only as long as its request. No error has it.
+
+Opening the seals of an inline object takes a fifth of the time of its GET. So the keys of the last ones are kept, if a
+key of the cluster has wrapped them. Each read still needs the right to that key, and its rows must be unchanged.
+"""
+
+from collections import OrderedDict
+
+from msgspec.structs import replace
+
+from api.core.access.call import Call
+from api.core.encryption.choice import Choice
+from api.core.encryption.cipher import Checksums, ObjectKey, PartList, list_tag, parts_of
+from api.core.encryption.sealing import binding, seal, unseal
+from api.core.kms.names import key_name
+from api.core.kms.permissions import Use
+from api.core.kms.service import KeyService
+from api.runtime.http.records import record
+from cluster.errors import Corrupt, Refused, refused_as
+from metaraft.protocol.client import AccessMetadata
+from metaraft.protocol.encryption import Encryption
+from metaraft.protocol.model import Inline, Upload, Version
+from metaraft.protocol.named_keys import WrappedKey
+
+type Name = tuple[str, str]
+"""The bucket and key of an object. They matter only to policies."""
+
+KEPT_KEYS_MAX = 1024
+"""Object keys that one process keeps (chosen). Each takes 2 KiB more than its inline object."""
+
+_CUSTOMER_BINDING = binding("customer", "", {})
+_NEEDS_KEY = (
+    "The object was stored using a form of Server Side Encryption. The correct parameters must be provided to retrieve"
+    " the object."
+)
+_UPLOAD_NEEDS_KEY = (
+    "The multipart upload initiate requested encryption. Subsequent part requests must include the appropriate"
+    " encryption parameters."
+)
+_NOT_APPLICABLE = "The encryption parameters are not applicable to this object."
+_OTHER_KEY = "The provided encryption parameters did not match the ones used originally."
+
+
+@record
+class NewKey:
+    """The key of a new object or upload, and that key as rows have it."""
+
+    key: ObjectKey
+    encryption: Encryption
+
+    def of_object(self, parts: PartList, checksums: Checksums) -> Encryption:
+        """The encryption of a version with these parts and checksums."""
+        tag, sealed = list_tag(self.key.list_key, parts), self.key.seal_checksums(checksums, parts)
+        return replace(self.encryption, list_tag=tag, checksums=sealed)
+
+
+class ObjectKeys:
+    """The keys of objects. Methods that take a call raise the errors of `KeyService`."""
+
+    def __init__(self, meta: AccessMetadata, named: KeyService) -> None:
+        self._meta = meta
+        self._named = named
+        self._kept: OrderedDict[bytes, tuple[object, ObjectKey]] = OrderedDict()
+
+    async def new(self, choice: Choice, name: Name, call: Call, key: ObjectKey | None = None) -> NewKey:
+        """Wrap a random key for a new object, or the `key` of the source whose chunks it shares."""
+        assert choice.mode is not None, "the bucket's default was applied"
+        key = key or ObjectKey(hides_digests=choice.mode != "s3")
+        bucket_key = bool(choice.bucket_key)
+        if choice.customer_key is None:
+            arn = _arn(name, bucket_key=bucket_key)
+            wrapped = await self._named.wrap(choice.mode, choice.key_id, choice.context, key.secret, call, arn)
+        else:
+            await self._meta.require_level(3, "encryption")
+            wrapped = WrappedKey(seal(choice.customer_key, "object key", key.secret, _CUSTOMER_BINDING))
+        return NewKey(key, Encryption(choice.mode, wrapped, choice.context, bucket_key))
+
+    async def shared(
+        self, source: Version, key: ObjectKey | None, choice: Choice, name: Name, call: Call
+    ) -> Encryption:
+        """The encryption of a copy that shares the chunks of an encrypted `source`, and so its `key`."""
+        assert key is not None, "the source was unlocked"
+        assert source.encryption is not None, "only an encrypted source has a key"
+        wrapped = (await self.new(choice, name, call, key)).encryption
+        return replace(wrapped, list_tag=source.encryption.list_tag, checksums=source.encryption.checksums)
+
+    async def allow_rename(self, choice: Choice | None, old: Name, new: Name, call: Call) -> None:
+        """Raises unless the caller may decrypt an object under its old name, and encrypt one under the new name. No key
+        or seal depends on the name, but the policies of a named key may."""
+        if choice is not None and choice.mode == "kms":
+            key, bucket_key = key_name(choice.key_id), bool(choice.bucket_key)
+            await self._named.allow(Use("kms:Decrypt", key, choice.context, _arn(old, bucket_key=bucket_key)), call)
+            arn = _arn(new, bucket_key=bucket_key)
+            await self._named.allow(Use("kms:GenerateDataKey", key, choice.context, arn), call)
+
+    async def new_upload(self, choice: Choice, name: Name, call: Call) -> Encryption:
+        """The encryption of a new multipart upload."""
+        new = await self.new(choice, name, call)
+        if choice.mode != "customer":
+            return new.encryption
+        list_key = await self._named.wrap_list_key(new.key.list_key, new.encryption.key.sealed, call)
+        return replace(new.encryption, list_key=list_key)
+
+    async def open_version(
+        self, version: Version, name: Name, customer_key: bytes | None, call: Call
+    ) -> ObjectKey | None:
+        """The key of a version, after the check of its list of parts; None if the version is plain.
+
+        Raises Refused (InvalidRequest for a missing or needless client's key, WrongCustomerKey), Corrupt.
+        """
+        encryption = version.encryption
+        if encryption is None or customer_key is not None or not isinstance(version.body, Inline):
+            return await self._open_checked(version, name, customer_key, call)
+        checked, kept = (encryption, version.size, parts_of(version.body)), self._kept.get(encryption.key.sealed)
+        if kept is not None and kept[0] == checked:
+            await self._named.allow_unwrap(encryption, call, _arn(name, bucket_key=encryption.bucket_key))
+            return kept[1]
+        key = await self._open_checked(version, name, None, call)
+        if key is not None and self._named.is_in_cluster(encryption.key):
+            self._kept[encryption.key.sealed] = checked, key
+            if len(self._kept) > KEPT_KEYS_MAX:
+                self._kept.popitem(last=False)
+        return key
+
+    async def open_upload(self, upload: Upload, bucket: str, asked: Choice | None, call: Call) -> ObjectKey | None:
+        """The key of an upload; None if it is plain. Raises Refused (InvalidRequest) if `asked` contradicts it."""
+        encryption, asked = upload.encryption, asked or Choice(None)
+        mode = asked.mode or ("kms" if asked.context else None)
+        if mode is not None and (encryption is None or encryption.mode != mode):
+            raise Refused("InvalidRequest", _NOT_APPLICABLE)
+        with refused_as("WrongCustomerKey", "InvalidRequest", _OTHER_KEY):
+            return await self._open(encryption, (bucket, upload.key), asked.customer_key, call, _UPLOAD_NEEDS_KEY)
+
+    async def open_draft(self, encryption: Encryption, name: Name, call: Call) -> ObjectKey:
+        """The key under which the steward has begun to encrypt an existing version."""
+        return ObjectKey(await self._named.unwrap(encryption, call, _arn(name, bucket_key=encryption.bucket_key)))
+
+    async def require_source(self, encryption: Encryption | None, name: Name, call: Call) -> None:
+        """Raises Refused unless the caller may open the named key of an object, if it has one."""
+        if encryption is not None and encryption.key.name:
+            await self._named.allow_unwrap(encryption, call, _arn(name, bucket_key=encryption.bucket_key))
+
+    async def require_target(self, encryption: Encryption | None, name: Name, call: Call) -> None:
+        """Raises Refused unless the caller may write an object with this named key, if there is one."""
+        if encryption is not None and encryption.key.name:
+            arn = _arn(name, bucket_key=encryption.bucket_key)
+            await self._named.allow(Use("kms:GenerateDataKey", encryption.key.name, encryption.context, arn), call)
+
+    async def list_key(self, encryption: Encryption, call: Call) -> bytes:
+        """The list key of an upload that is completed without its client's key."""
+        return await self._named.unwrap_list_key(encryption, call)
+
+    def shown(self, encryption: Encryption | None, customer_key: bytes | None = None) -> Choice | None:
+        """The encryption as responses show it."""
+        if encryption is None:
+            return None
+        if encryption.mode == "kms":
+            return Choice("kms", self._named.arn(encryption.key.name), encryption.context, encryption.bucket_key)
+        return Choice(encryption.mode, customer_key=customer_key)
+
+    def shown_for(self, choice: Choice | None) -> Choice | None:
+        """As `shown`, for an object that was written with this choice."""
+        if choice is None or choice.mode != "kms":
+            return choice
+        return Choice("kms", self._named.arn(key_name(choice.key_id)), choice.context, choice.bucket_key)
+
+    def fingerprint(self, digest: bytes, key: ObjectKey | None) -> bytes:
+        """A digest of content for an idempotency key, which is stored. It is equal in each attempt."""
+        return self.hidden(digest) if key is not None and key.hides_digests else digest
+
+    def hidden(self, digest: bytes) -> bytes:
+        """A digest in a form that confirms no guess of the content without the cluster key."""
+        return self._named.sealer.mark(digest.hex())
+
+    async def _open_checked(
+        self, version: Version, name: Name, customer_key: bytes | None, call: Call
+    ) -> ObjectKey | None:
+        key = await self._open(version.encryption, name, customer_key, call, _NEEDS_KEY)
+        if key is not None:
+            key.check_list(version)
+        return key
+
+    async def _open(
+        self, encryption: Encryption | None, name: Name, customer_key: bytes | None, call: Call, if_missing: str
+    ) -> ObjectKey | None:
+        if encryption is None or encryption.mode != "customer":
+            if customer_key is not None:
+                raise Refused("InvalidRequest", _NOT_APPLICABLE)
+            if encryption is None:
+                return None
+            secret = await self._named.unwrap(encryption, call, _arn(name, bucket_key=encryption.bucket_key))
+            return ObjectKey(secret, hides_digests=encryption.mode != "s3")
+        if customer_key is None:
+            raise Refused("InvalidRequest", if_missing)
+        return open_with_customer_key(encryption, customer_key)
+
+
+def open_with_customer_key(encryption: Encryption, customer_key: bytes) -> ObjectKey:
+    """Raises Refused (WrongCustomerKey), Corrupt."""
+    try:
+        secret = unseal(customer_key, "object key", encryption.key.sealed, _CUSTOMER_BINDING)
+    except Corrupt as error:
+        if error.code != "WrongKey":
+            raise
+        raise Refused("WrongCustomerKey", "The object is encrypted with another key than the one sent.") from None
+    return ObjectKey(secret, hides_digests=True)
+
+
+def _arn(name: Name, *, bucket_key: bool) -> str:
+    """What policies see as `aws:s3:arn` in the encryption context (S3: 'Using SSE-KMS', 'Encryption context')."""
+    return f"arn:aws:s3:::{name[0] if bucket_key else '/'.join(name)}"

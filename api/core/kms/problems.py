@@ -1,0 +1,136 @@
+"""Finds out which named keys this process cannot use.
+
+A key that Vault has made anew still encrypts and decrypts, and so does one whose old versions are disabled. So a probe
+first decrypts what the key has encrypted earlier: the sample of each version in use, and what a read could not decrypt.
+"""
+
+import math
+from collections.abc import Iterable
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+import trio
+
+from api.core.kms.material import opens
+from api.core.kms.service import KeyService
+from api.core.kms.vault import Expiry
+from api.core.kms.vault_state import notes_of
+from api.runtime.http.timestamps import iso_second
+from cluster.errors import TrilithError, Unavailable
+from metaraft.protocol.named_keys import NamedKey, VaultKey
+from metaraft.protocol.queries.named_keys import ListedKey
+
+PROBE_S = 2.0
+"""How long a status waits for Vault (chosen)."""
+
+FRESH_S = 10.0
+"""How long a key that has worked is not probed again (chosen: each probe is in Vault's audit log)."""
+
+FAILED_FRESH_S = 3.0
+
+WRONG_CLUSTER_KEY = "the cluster key of this host does not decrypt it, or a version of it that objects need"
+
+_PARALLEL, _STARTING_S = 8, 1.0
+"""Probes in progress, and for how long further ones begin. The other keys are first at the next status (chosen)."""
+
+_RESTORE = (
+    "if that key was deleted or made anew, restore it in Vault, but first download what was written under a new one;"
+    " otherwise lower its min_decryption_version. Or delete the objects that `trilith check --read` names,"
+    " create the key in Vault if it is missing, and run `trilith kms rotate NAME`"
+)
+
+
+@dataclass(slots=True)
+class KeyStates:
+    """By the names of enabled keys: why they do not work, and when their credentials end."""
+
+    problems: dict[str, str] = field(default_factory=dict)
+    expiries: dict[str, Expiry] = field(default_factory=dict)
+    unprobed: int = 0
+
+
+class _Probe(NamedTuple):
+    name: str
+    key: VaultKey
+    samples: tuple[bytes, ...]
+
+
+class _Result(NamedTuple):
+    fresh_until: float = -math.inf
+    problem: str = ""
+    expiry: Expiry | None = None
+
+
+class KeyProblems:
+    """Tries the cluster key on each named key, and probes each key in Vault."""
+
+    def __init__(self, keys: KeyService) -> None:
+        self._keys = keys
+        self._results: dict[_Probe, _Result] = {}
+
+    async def find(self, listed: Iterable[ListedKey]) -> KeyStates:
+        """The states of the enabled keys."""
+        states, probes = KeyStates(), {}
+        for one in listed:
+            if (key := one.needed) is None or not key.enabled:
+                continue
+            if not opens(self._keys.sealer, key):
+                states.problems[key.name] = WRONG_CLUSTER_KEY
+            elif refusal := notes_of(self._keys.sealer, key).refusal:  # this process may still have a token
+                states.problems[key.name] = refusal
+            elif key.vault is not None:
+                probes[key.name] = _Probe(key.name, key.vault, self._samples(one, key))
+        results = await self._refresh(probes.values())
+        for name, probe in probes.items():
+            result = results[probe]
+            states.unprobed += result.fresh_until == -math.inf
+            if result.problem:
+                states.problems[name] = result.problem
+            if result.expiry:
+                states.expiries[name] = result.expiry
+        return states
+
+    def _samples(self, listed: ListedKey, key: NamedKey) -> tuple[bytes, ...]:
+        samples = list(notes_of(self._keys.sealer, key).samples)
+        if refused := self._keys.refused.get(key.key_id):
+            samples.append((refused.version, refused.sealed))
+        return tuple(sample for version, sample in samples if version in listed.used_versions)
+
+    async def _refresh(self, probes: Iterable[_Probe]) -> dict[_Probe, _Result]:
+        self._results = results = {probe: self._results.get(probe, _Result()) for probe in probes}
+        began, waiting = trio.current_time(), iter(sorted(results, key=lambda probe: results[probe].fresh_until))
+
+        async def work() -> None:
+            for probe in waiting:
+                if results[probe].fresh_until <= began and trio.current_time() < began + _STARTING_S:
+                    results[probe] = self._results[probe] = await self._run(probe)
+
+        async with trio.open_nursery() as nursery:
+            for _ in range(min(_PARALLEL, len(results))):
+                nursery.start_soon(work)
+        return results
+
+    async def _run(self, probe: _Probe) -> _Result:
+        problem, expiry = f"Vault at {probe.key.url} did not respond within {PROBE_S:g} s", None
+        with trio.move_on_after(PROBE_S):
+            try:
+                vault = await self._keys.vault(probe.name, probe.key)
+                for sample in probe.samples:
+                    await vault.decrypt(probe.key, sample)
+                await vault.probe(probe.key)
+            except TrilithError as error:
+                problem = f"{error.message}; {_RESTORE}" if error.code == "NamedKeyUnusable" else error.message
+            else:
+                problem = ""
+                with suppress(Unavailable):
+                    expiry = await vault.expiry()
+        return _Result(trio.current_time() + (FAILED_FRESH_S if problem else FRESH_S), problem, expiry)
+
+
+def expiry_text(name: str, expiry: Expiry) -> str:
+    """The warning for credentials that end."""
+    when = (
+        "Vault's max_lease_ttl, as it is not periodic" if expiry.at_s is None else iso_second(int(1000 * expiry.at_s))
+    )
+    return f"the {expiry.what} of the key {name} ends at {when}; {expiry.remedy}"

@@ -1,0 +1,25 @@
+"""Reads all named keys, and seals them anew."""
+
+from api.core.kms.material import resealed
+from cluster.sealing import Sealer
+from metaraft.protocol.calls import MetaCalls
+from metaraft.protocol.commands.named_keys import ResealNamedKey
+from metaraft.protocol.queries.named_keys import ListedKey, ListNamedKeys
+
+
+async def read_keys(meta: MetaCalls) -> list[ListedKey]:
+    """All names that have a key or a use. Raises Unavailable."""
+    return [key for page in await meta.all_pages(ListNamedKeys()) for key in page.keys]
+
+
+async def reseal_named_keys(meta: MetaCalls, sealer: Sealer) -> int:
+    """Encrypt all named keys with the current cluster key, and return how many needed that.
+
+    Raises Refused, Unavailable, OutcomeUnknown.
+    """
+    count = 0
+    for key in [listed.key for listed in await read_keys(meta) if listed.key is not None]:
+        if (new := resealed(sealer, key)) != key:
+            await meta.commit(ResealNamedKey(key, new))
+            count += 1
+    return count

@@ -1,0 +1,254 @@
+"""Wraps and unwraps object keys with named keys, for callers who may use them.
+
+A key is cached with the access revision that it was read at, like any access rule
+(`api.core.access.authorization_state`). So a key of the cluster costs a request no query, and yet a change of the key
+counts from the next read or commit on. A key in Vault costs one call for each wrap and unwrap, and nothing that Vault
+has decrypted is cached.
+"""
+
+import hashlib
+import hmac
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import partial
+
+import trio
+from msgspec.structs import replace
+
+from api.core.access.call import Call
+from api.core.access.keyring import Keyring
+from api.core.access.principal import account_id, denied
+from api.core.encryption.sealing import KEY_BYTES, binding, seal, unseal
+from api.core.kms.material import VaultCredentials, VaultNotes, credentials_of, new_key_id, new_version, version_bytes
+from api.core.kms.names import KEEP_CLUSTER_KEY, key_name, no_such_key
+from api.core.kms.permissions import Use, decide_key
+from api.core.kms.vault import Vault
+from api.core.kms.vault_state import login_turn
+from cluster.errors import Corrupt, Refused
+from cluster.log import get_logger
+from cluster.sealing import Sealer
+from metaraft.protocol.client import AccessMetadata
+from metaraft.protocol.commands.named_keys import NAMED_KEYS_MAX, AddNamedKey
+from metaraft.protocol.encryption import Encryption, EncryptionMode
+from metaraft.protocol.iam.changes import named_key_subject
+from metaraft.protocol.named_keys import DEFAULT_KEY, KeyVersion, NamedKey, VaultKey, WrappedKey
+from metaraft.protocol.queries.named_keys import GetNamedKey
+
+_VAULTS_MAX = 64
+"""Servers and credentials that one process keeps connections for (chosen)."""
+
+_log = get_logger("access")
+
+
+@dataclass(slots=True)
+class _Known:
+    """A key as of an access revision, with the secrets that were unsealed so far."""
+
+    key: NamedKey
+    revision: int
+    versions: dict[int, bytes] = field(default_factory=dict, repr=False)
+
+
+class KeyService:
+    """The named keys, for one process. All methods may raise Unavailable, and Corrupt (BadSeal)."""
+
+    def __init__(
+        self, meta: AccessMetadata, sealer: Sealer, keyring: Keyring | None = None, region: str = "us-east-1"
+    ) -> None:
+        """Without a `keyring` the principals of calls are taken as they are, which suits the steward."""
+        self.sealer = sealer
+        self.refused: dict[str, WrappedKey] = {}
+        """The last object key that Vault did not decrypt, by the id of its named key."""
+        self._meta = meta
+        self._keyring = keyring
+        self._root = "" if keyring is None else keyring.root
+        self._arn_prefix = f"arn:aws:kms:{region}:{account_id(self._root)}:key/"
+        self._known: dict[str, _Known] = {}
+        self._vaults: dict[tuple[str, str, VaultCredentials], Vault] = {}
+
+    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        """Wait until cancelled, and then close the connections to Vault."""
+        try:
+            task_status.started()
+            await trio.sleep_forever()
+        finally:
+            with trio.move_on_after(1, shield=True):
+                await self.aclose()
+
+    async def aclose(self) -> None:
+        for vault in [*self._vaults.values()]:
+            await vault.aclose()
+
+    def arn(self, name: str) -> str:
+        """The ARN of a key, in responses and for policies."""
+        return self._arn_prefix + name
+
+    async def wrap(
+        self, mode: EncryptionMode, key_id: str, context: dict[str, str], object_key: bytes, call: Call, arn: str = ""
+    ) -> WrappedKey:
+        """Wrap an object key with the key that a client has named; with `default` if `key_id` is empty.
+
+        `context` is the client's encryption context. Policies see it together with `arn`, which names the object, or
+        its bucket if that has a bucket key. Raises Refused: NoSuchNamedKey, NamedKeyDisabled, AccessDenied,
+        LevelTooLow.
+        """
+        known = await self._require(Use("kms:GenerateDataKey", key_name(key_id), context, arn), call)
+        return await self._seal(known, "object key", object_key, binding(mode, known.key.key_id, context))
+
+    async def unwrap(self, encryption: Encryption, call: Call, arn: str = "") -> bytes:
+        """The object key of a version or upload that the call has read. Refused as `wrap`, or NamedKeyUnusable."""
+        wrapped, context = encryption.key, encryption.context
+        known = await self._require(Use("kms:Decrypt", wrapped.name, context, arn, wrapped), call)
+        return await self._unseal(known, "object key", wrapped, binding(encryption.mode, wrapped.key_id, context))
+
+    async def allow_unwrap(self, encryption: Encryption, call: Call, arn: str = "") -> None:
+        """All checks and refusals of `unwrap`, for a caller that has kept its result."""
+        await self._require(Use("kms:Decrypt", encryption.key.name, encryption.context, arn, encryption.key), call)
+
+    async def allow(self, use: Use, call: Call) -> None:
+        """All checks and refusals for a use of a key, without that use."""
+        await self._require(use, call)
+
+    def is_in_cluster(self, wrapped: WrappedKey) -> bool:
+        """Whether a key is known to be wrapped by the cluster itself, and neither by Vault nor by a client."""
+        known = self._known.get(wrapped.name)
+        return known is not None and known.key.key_id == wrapped.key_id and known.key.vault is None
+
+    async def wrap_list_key(self, list_key: bytes, sealed_object_key: bytes, call: Call) -> WrappedKey:
+        """Wrap the list key of an upload with a client's key, so that its completion does not need that key."""
+        known = await self._require(Use("kms:GenerateDataKey", DEFAULT_KEY, {}), call)
+        return await self._seal(known, "list key", list_key, sealed_object_key)
+
+    async def unwrap_list_key(self, encryption: Encryption, call: Call) -> bytes:
+        """The list key of an upload with a client's key."""
+        wrapped = encryption.list_key
+        if wrapped is None:
+            raise Corrupt("BadSeal", "the upload has a client's key, but no list key")
+        known = await self._require(Use("kms:Decrypt", wrapped.name, {}, wrapped=wrapped), call)
+        return await self._unseal(known, "list key", wrapped, encryption.key.sealed)
+
+    async def rewrap(self, encryption: Encryption, call: Call) -> WrappedKey:
+        """`encryption.by_named_key`, wrapped by the newest version of its key. Raises Refused as `wrap`."""
+        if encryption.list_key is not None:
+            return await self.wrap_list_key(await self.unwrap_list_key(encryption, call), encryption.key.sealed, call)
+        object_key = await self.unwrap(encryption, call)
+        return await self.wrap(encryption.mode, encryption.key.name, encryption.context, object_key, call)
+
+    async def vault(self, name: str, vault: VaultKey) -> Vault:
+        """The client for the key `name`, which is in Vault."""
+        credentials = replace(credentials_of(self.sealer, name, vault), notes=VaultNotes())
+        place = (vault.url, vault.namespace, credentials)
+        if place not in self._vaults:
+            self._vaults[place] = Vault(*place, partial(login_turn, self._meta, self.sealer, credentials))
+        found = self._vaults[place] = self._vaults.pop(place)
+        if len(self._vaults) > _VAULTS_MAX:
+            await self._vaults.pop(next(iter(self._vaults))).aclose()
+        return found
+
+    async def _seal(self, known: _Known, purpose: str, plain: bytes, associated: bytes) -> WrappedKey:
+        key, version = known.key, known.key.versions[0]
+        if key.vault is None:
+            sealed = seal(self._bytes_of(known, version), purpose, plain, associated)
+        else:
+            vault = await self.vault(key.name, key.vault)
+            sealed = await vault.encrypt(key.vault, plain + hashlib.sha256(associated).digest())
+        return WrappedKey(sealed, key.name, key.key_id, version.number)
+
+    async def _unseal(self, known: _Known, purpose: str, wrapped: WrappedKey, associated: bytes) -> bytes:
+        key, version = known.key, known.key.version_of(wrapped)
+        assert version is not None, "`_require` has checked it"
+        if key.vault is None:
+            return unseal(self._bytes_of(known, version), purpose, wrapped.sealed, associated)
+        try:
+            plain = await (await self.vault(key.name, key.vault)).decrypt(key.vault, wrapped.sealed)
+        except Refused:
+            self.refused[key.key_id] = wrapped
+            raise
+        return unbound(plain, associated)
+
+    def _bytes_of(self, known: _Known, version: KeyVersion) -> bytes:
+        if version.number not in known.versions:
+            known.versions[version.number] = version_bytes(self.sealer, known.key, version)
+        return known.versions[version.number]
+
+    async def _require(self, use: Use, call: Call) -> _Known:
+        """The key, if the caller may use it in this way. The call rests on that from now on."""
+
+        async def decide_again(call: Call) -> int:
+            return (await self._decide(use, call))[1]
+
+        try:
+            known, revision = await self._decide(use, call)
+        except Refused:
+            if not call.authority.confirmed:  # the name of the key may come from the cached row of a deleted bucket
+                await call.confirm()
+            raise
+        call.authority.add(self._meta, decide_again, revision)
+        return known
+
+    async def _decide(self, use: Use, call: Call) -> tuple[_Known, int]:
+        """Returns the key and the access revision of the decision. A refusal rests on a key that is read for it."""
+        subject = named_key_subject(use.name)
+        call.authority.subjects.add(subject)
+        is_fresh = False
+        while True:
+            revision, known = self._meta.access_revision, self._known.get(use.name)
+            if is_fresh or known is None or not self._meta.access_changes.leave_valid((subject,), known.revision):
+                known, is_fresh = await self._read(use.name, call, create=use.wrapped is None), True
+            try:
+                await self._check(use, known.key, call, is_final=is_fresh)
+            except Refused:
+                if is_fresh:
+                    raise
+                is_fresh = True
+                continue
+            if call.authority.is_unchanged(self._meta, revision):
+                return known, revision
+
+    async def _check(self, use: Use, key: NamedKey, call: Call, *, is_final: bool) -> None:
+        if key.name != DEFAULT_KEY:
+            principal, arn = call.principal, self.arn(key.name)
+            if self._keyring is not None:
+                principal = await self._keyring.in_force(principal, deadline=call.deadline, trace_id=call.trace_id)
+                call.authority.subjects.update(principal.subjects)
+            decision = decide_key(principal.caller, use, key, arn, call.context, self._root)
+            if not decision.allowed:
+                if is_final:
+                    call.notes.decide(use.action, arn, decision, allowed=False)
+                raise denied(principal, f"do {use.action} with the key {key.name!r}")
+        if not key.enabled:
+            raise Refused("NamedKeyDisabled", f"the key {key.name!r} is disabled")
+        if use.wrapped is not None and key.version_of(use.wrapped) is None:
+            raise _removed(key.name)
+
+    async def _read(self, name: str, call: Call, *, create: bool) -> _Known:
+        """Read a key and cache it. With `create` a missing `default` is created; of several attempts one succeeds."""
+        self._known.pop(name, None)
+        await self._meta.require_level(3, "encryption")
+        found = await call.read(self._meta, GetNamedKey(name))
+        if found.key is None and create and name == DEFAULT_KEY:
+            with suppress(Refused):  # the next read shows whether there is a key
+                key_id = new_key_id()
+                command = AddNamedKey(name, key_id, new_version(self.sealer, key_id, 1))
+                await self._meta.commit(command, deadline=call.deadline, trace_id=call.trace_id)
+                _log.warning("default_key_created", advice=KEEP_CLUSTER_KEY)
+            found = await call.read(self._meta, GetNamedKey(name))
+        if found.key is None and not create:
+            raise _removed(name)
+        if found.key is None:
+            raise no_such_key(name)
+        if len(self._known) >= NAMED_KEYS_MAX:
+            self._known.clear()
+        known = self._known[name] = _Known(found.key, found.access_revision)
+        return known
+
+
+def unbound(plain: bytes, associated: bytes) -> bytes:
+    """The key in what Vault has decrypted. Raises Corrupt (BadSeal)."""
+    if not hmac.compare_digest(plain[KEY_BYTES:], hashlib.sha256(associated).digest()):
+        raise Corrupt("BadSeal", "the object's key was wrapped for another mode or encryption context")
+    return plain[:KEY_BYTES]
+
+
+def _removed(name: str) -> Refused:
+    return Refused("NoSuchNamedKey", f"the object is encrypted with a key {name!r} that was removed")

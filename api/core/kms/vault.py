@@ -1,0 +1,279 @@
+"""A client for the transit engine of Vault and OpenBao (Vault's API reference, 'Transit secrets engine').
+
+Whatever keeps Vault from answering, also a token that it refuses, is Unavailable: the operator can repair it, and a
+client should retry. No error shows a token or a key.
+"""
+
+import base64
+import math
+import os
+from collections.abc import Callable
+from contextlib import AbstractAsyncContextManager, nullcontext, suppress
+from functools import partial
+from typing import NamedTuple
+from urllib.parse import quote, urlsplit
+
+import msgspec
+import trio
+
+from api.core.kms.material import VaultCredentials
+from api.runtime.http.timestamps import parse_iso_ms
+from api.runtime.outbound.http import Service
+from api.runtime.outbound.tls import tls_context
+from cluster.errors import UNDECODABLE, Refused, Unavailable
+from cluster.ports import is_loopback
+from cluster.typed_files import read_secret
+from metaraft.protocol.named_keys import VaultKey
+
+CALL_S = 5.0
+"""The time for one call, with the wait for a connection and a login (chosen: below the deadline of a request)."""
+
+LOGIN_PAUSE_S = 3.0
+"""The pause after a login that has failed, or whose new token was refused too (chosen)."""
+
+JWT_VARIABLE = "TRILITH_VAULT_JWT_FILE"
+"""Names the token for a login by Kubernetes. If a request could name the file, it could send any file to any server."""
+
+_JWT_FILE = "/var/run/secrets/kubernetes.io/serviceaccount/token"
+_HEADERS = {"x-vault-request": "true", "content-type": "application/json"}
+_REDIRECTS_MAX = 2
+
+_NO_NEW_KEY = {"type": "(the key does not exist)"}
+"""An encryption creates a missing key if the token may, and a restore of the real key then loses what was written.
+Vault reads the type only to create a key, and quotes an unknown one in its refusal."""
+
+_SET_COMMAND = "`trilith kms set NAME --vault-token-file FILE`"
+_SET_ROLE_COMMAND = "`trilith kms set NAME --vault-role-id ID --vault-token-file FILE`"
+
+
+class SecretRefused(Unavailable):
+    """A refused login that counts towards the lockout of the AppRole."""
+
+
+class Expiry(NamedTuple):
+    """Credentials end at a Unix time, which is None if Vault does not state it yet."""
+
+    what: str
+    at_s: float | None
+    remedy: str
+
+
+class _Data(msgspec.Struct):
+    ciphertext: str = ""
+    plaintext: bytes = b""
+    expiration_time: str = ""  # of a secret id; the rest is of a token
+    period: int = 0
+    renewable: bool = False
+    issue_time: str = ""
+    creation_ttl: int = 0
+    explicit_max_ttl: int = 0
+    last_renewal_time: int = 0
+    expire_time: str | None = None
+
+
+class _Auth(msgspec.Struct):
+    client_token: str
+    lease_duration: int = 0
+    metadata: dict[str, str] | None = None
+
+
+class _Response(msgspec.Struct):
+    data: _Data | None = None
+    auth: _Auth | None = None
+    errors: list[str] | None = None
+
+
+class Vault:
+    """One server with one set of credentials. It connects when it needs to. An AppRole logs in inside `turn()`."""
+
+    def __init__(
+        self,
+        url: str,
+        namespace: str,
+        credentials: VaultCredentials,
+        turn: Callable[[], AbstractAsyncContextManager[None]],
+    ) -> None:
+        self._url = url
+        self._headers = _HEADERS | ({"x-vault-namespace": namespace} if namespace else {})
+        self._credentials = credentials
+        self._auth = f"auth/{credentials.auth_mount or ('approle' if credentials.role_id else 'kubernetes')}"
+        self._token = "" if credentials.logs_in else credentials.secret
+        self._service = Service(CALL_S, partial(tls_context, credentials.ca, credentials.certificate))
+        self._turn = turn
+        self._logging_in = trio.Lock()
+        self._next_login_at, self._login_error = -math.inf, ""
+        self._role_to_look_up = ""
+        self._secret_id_expiry: Expiry | None = None
+
+    async def encrypt(self, key: VaultKey, plain: bytes, *, may_create: bool = False) -> bytes:
+        """Encrypt with the newest version of a key. Raises Unavailable."""
+        body = {"plaintext": base64.b64encode(plain).decode()} | ({} if may_create else _NO_NEW_KEY)
+        _, found = await self._call(f"{key.mount}/encrypt/{key.key}", body)
+        if found.data is None or not found.data.ciphertext:
+            raise self._unavailable("sent no ciphertext")
+        return found.data.ciphertext.encode()
+
+    async def decrypt(self, key: VaultKey, sealed: bytes) -> bytes:
+        """Raises Refused (NamedKeyUnusable) if Vault says that the key cannot decrypt this; Unavailable."""
+        body = {"ciphertext": sealed.decode(errors="replace")}
+        status, found = await self._call(f"{key.mount}/decrypt/{key.key}", body, expected=400)
+        if status == 400:
+            message = f"Vault's key {key.key!r} does not decrypt what its version {version_in(sealed)} has encrypted"
+            raise Refused("NamedKeyUnusable", f"{message}: {_reason(found)}")
+        if found.data is None:
+            raise self._unavailable("sent no plaintext")
+        return found.data.plaintext
+
+    async def probe(self, key: VaultKey, *, may_create: bool = False) -> bytes:
+        """Encrypt and decrypt once, and return the ciphertext. Raises as `decrypt`."""
+        sealed = await self.encrypt(key, plain := bytes(64), may_create=may_create)
+        if await self.decrypt(key, sealed) != plain:
+            raise self._unavailable("decrypted something else than it had encrypted")
+        return sealed
+
+    async def rotate(self, key: VaultKey) -> bool:
+        """Add a version to a key. Returns False if the credentials lack that right. Raises Unavailable."""
+        status, _ = await self._call(f"{key.mount}/keys/{key.key}/rotate", {}, expected=403)
+        return status != 403
+
+    async def renew(self) -> float:
+        """Extend the life of the token if it can be renewed, and return that life in seconds. Raises Unavailable."""
+        if self._credentials.logs_in:  # a role logs in again instead
+            return math.inf
+        _, found = await self._call("auth/token/renew-self", {}, expected=400)
+        return found.auth.lease_duration if found.auth and found.auth.lease_duration else math.inf
+
+    async def expiry(self) -> Expiry | None:
+        """The end of credentials that have just worked; None if they have none, or may not look it up."""
+        if not self._credentials.logs_in:
+            _, found = await self._call("auth/token/lookup-self", None, expected=403)
+            return None if found.data is None else _token_expiry(found.data)
+        if role := self._role_to_look_up:  # once for each login
+            path = f"{self._auth}/role/{quote(role)}/secret-id/lookup"
+            _, found = await self._send(path, {"secret_id": self._credentials.secret}, self._token)
+            self._role_to_look_up = ""
+            if found.data and (at_ms := parse_iso_ms(found.data.expiration_time) or 0) > 0:  # the year 1 means never
+                self._secret_id_expiry = Expiry("secret id", at_ms / 1000, f"give it another by {_SET_ROLE_COMMAND}")
+        return self._secret_id_expiry
+
+    async def log_in(self) -> None:
+        """Get a new token for a role, without waiting for a turn or a pause. Raises Unavailable."""
+        given = self._credentials
+        login = {"role_id": given.role_id, "secret_id": given.secret}
+        if given.kubernetes_role:
+            login = {"role": given.kubernetes_role, "jwt": await self._read_jwt()}
+        status, found = await self._send(f"{self._auth}/login", login, "")
+        if found.auth is None:
+            raise self._login_failure(status, _reason(found))
+        self._token, self._role_to_look_up = found.auth.client_token, (found.auth.metadata or {}).get("role_name", "")
+        self._next_login_at, self._login_error = -math.inf, ""
+
+    async def aclose(self) -> None:
+        """Close the connections."""
+        await self._service.aclose()
+
+    async def _call(self, path: str, body: dict[str, str] | None, expected: int = 200) -> tuple[int, _Response]:
+        """Send with a valid token. Raises Unavailable unless the status is one of success, or `expected`."""
+        with trio.move_on_after(CALL_S) as waiting:
+            token = self._token or await self._token_other_than("")
+            status, found = await self._send(path, body, token)
+            if status == 403 and self._credentials.logs_in and (new := await self._token_other_than(token)) != token:
+                status, found = await self._send(path, body, new)
+                if status == 403 != expected:
+                    self._next_login_at = trio.current_time() + LOGIN_PAUSE_S
+        if waiting.cancelled_caught:
+            raise self._unavailable(f"did not respond within {CALL_S:g} s")
+        if status in (200, 204, expected):
+            return status, found
+        ended = "" if self._credentials.logs_in else f"; if the token has ended, replace it by {_SET_COMMAND}"
+        remedy = f"; the key must exist, and a policy must allow this{ended}" if status == 403 else ""
+        raise self._unavailable(f"answered {status} to {path}: {_reason(found)}{remedy}")
+
+    async def _token_other_than(self, refused: str) -> str:
+        """Concurrent calls share one login. During a pause, the result of the last login is repeated."""
+        async with self._logging_in:
+            if self._token == refused and trio.current_time() >= self._next_login_at:
+                try:
+                    async with self._turn() if self._credentials.role_id else nullcontext():
+                        await self.log_in()
+                except Unavailable as error:
+                    self._next_login_at, self._login_error = trio.current_time() + LOGIN_PAUSE_S, error.message
+            if self._token == refused and self._login_error:
+                raise Unavailable("VaultUnavailable", self._login_error)
+            return self._token
+
+    async def _read_jwt(self) -> str:
+        """Kubernetes replaces the file before its token ends, so each login reads it."""
+        file = os.environ.get(JWT_VARIABLE) or _JWT_FILE
+        try:
+            return await trio.to_thread.run_sync(read_secret, file)
+        except OSError as error:
+            remedy = f"mount it there, or name its file in {JWT_VARIABLE}"
+            raise self._unavailable(f"needs a service account's token, {file}: {error.strerror}; {remedy}") from None
+
+    def _login_failure(self, status: int, reason: str) -> Unavailable:
+        text = f"answered {status} to the login at {self._auth}: {reason}"
+        if self._credentials.kubernetes_role and status == 403:
+            text += "; the role must be bound to the service account, its namespace and the token's audience"
+        elif status == 403:
+            text += "; if `vault read sys/locked-users` lists the role, unlock it"
+        # Vault's errors have no codes. The refusal of one host's address must not stop the other hosts.
+        elif self._credentials.role_id and status == 400 and "source address" not in reason:
+            remedy = f"give the key a valid secret id by {_SET_ROLE_COMMAND}"
+            return SecretRefused("VaultUnavailable", f"Vault at {self._url} {text}; {remedy}")
+        return self._unavailable(text)
+
+    async def _send(self, path: str, body: dict[str, str] | None, token: str) -> tuple[int, _Response]:
+        """POST the body, or GET without one. A standby server may redirect to the active one."""
+        url, headers = f"{self._url}/v1/{path}", self._headers | ({"x-vault-token": token} if token else {})
+        sent, through = None if body is None else msgspec.json.encode(body), ""
+        for _ in range(1 + _REDIRECTS_MAX):
+            try:
+                status, fields, received = await self._service.exchange(url, headers, sent)
+            except OSError as error:
+                raise self._unavailable(f"{through}cannot be reached: {error}") from None
+            try:
+                if status != 307:
+                    return status, msgspec.json.decode(received or b"{}", type=_Response)
+            except UNDECODABLE:
+                raise self._unavailable(f"{through}answered {status} without Vault's JSON") from None
+            if not may_follow(url, location := fields.get("location", ""), path):
+                raise self._unavailable("redirects to another path, or to an address without https; check its api_addr")
+            url, through = location, f"redirects to {urlsplit(location).netloc}, which "
+        raise self._unavailable("redirects in a circle; check the api_addr of its servers")
+
+    def _unavailable(self, reason: str) -> Unavailable:
+        return Unavailable("VaultUnavailable", f"Vault at {self._url} {reason}")
+
+
+def may_follow(url: str, location: str, path: str) -> bool:
+    """Whether a redirect leads to the same call, and protects the token and the keys as well as `url` does."""
+    with suppress(ValueError):
+        old, new = urlsplit(url), urlsplit(location)
+        is_safe = new.scheme == "https" or (old.scheme == new.scheme and is_loopback(new.hostname or ""))
+        return is_safe and "@" not in new.netloc and new.path.endswith(f"/v1/{path}")
+    return False
+
+
+def version_in(sealed: bytes) -> int:
+    """The version of Vault's key in a ciphertext, `vault:vVERSION:...`; 0 if it has another form."""
+    number = sealed.removeprefix(b"vault:v").partition(b":")[0]
+    return int(number) if number.isdigit() else 0
+
+
+def _token_expiry(token: _Data) -> Expiry | None:
+    """Only a periodic token can be renewed for ever. Other tokens are about to end when Vault shortens a renewal."""
+    if token.expire_time is None:
+        return None
+    remedy = f"create one with `vault token create -orphan -period=24h`, and store it by {_SET_COMMAND}"
+    issued_s, expires_s = ((parse_iso_ms(text) or 0) / 1000 for text in (token.issue_time, token.expire_time))
+    granted_s = expires_s - (token.last_renewal_time or issued_s)
+    if not token.renewable or (not token.period and granted_s < token.creation_ttl - 1):
+        return Expiry("token", expires_s, remedy)
+    if token.explicit_max_ttl:
+        return Expiry("token", issued_s + token.explicit_max_ttl, remedy)
+    return None if token.period else Expiry("token", None, remedy)
+
+
+def _reason(response: _Response) -> str:
+    return " ".join(" ".join(response.errors or ["no reason given"]).split())[:300]

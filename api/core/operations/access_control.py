@@ -1,0 +1,31 @@
+"""Builds the access control of a process, so that the steward decides as an API process does."""
+
+from collections.abc import Callable
+
+import trio
+
+from api.core.access.authorizer import Authorizer
+from api.core.access.key_uses import KeyUses
+from api.core.access.keyring import Keyring, OpenExternal
+from api.core.kms.names import key_name
+from api.core.kms.service import KeyService
+from api.core.operations.names import may_exist
+from cluster.identity import Credentials
+from cluster.sealing import Sealer
+from metaraft.protocol.client import AccessMetadata
+from metaraft.protocol.model import Bucket
+
+type RegionOf = Callable[[Bucket | None], str]
+
+
+def build_access_control(
+    meta: AccessMetadata,
+    sealer: Sealer,
+    root: Credentials,
+    region_of: RegionOf,
+    external: OpenExternal,
+    uses: KeyUses | None = None,
+) -> tuple[Keyring, KeyService, Authorizer]:
+    keyring = Keyring(meta, sealer, root, trio.current_time, uses=uses, external=external)
+    keys = KeyService(meta, sealer, keyring, region_of(None))
+    return keyring, keys, Authorizer(meta, keyring, may_exist, region_of, lambda key_id: keys.arn(key_name(key_id)))

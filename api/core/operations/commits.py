@@ -1,0 +1,148 @@
+"""Reads and commits on behalf of one call, and retries of a commit that references already stored chunks."""
+
+from collections.abc import Callable
+
+import trio
+from msgspec.structs import replace
+
+from api.core.access.call import Call, replaced
+from api.core.data.writer import Stored
+from api.runtime.http.conditions import with_header
+from cluster.errors import Refused, Unavailable
+from metaraft.protocol.client import Metadata
+from metaraft.protocol.command_and_query import Command, Query
+from metaraft.protocol.envelope import ObjectName, Objects
+from metaraft.protocol.model import Bucket
+from metaraft.protocol.queries.chunks import GetSpace
+from metaraft.protocol.queries.objects import GetObject, ObjectFound
+from metaraft.protocol.quotas import OWNERS_QUOTA
+
+
+async def read[A](meta: Metadata, query: Query[A], call: Call) -> A:
+    """Run a query, and confirm the call's authorization.
+
+    Raises the errors of the metadata client. Raises Refused if the caller has lost the permission (AccessDenied), or if
+    the bucket was deleted and created again since the call was authorized (NoSuchBucket).
+    """
+    try:
+        found = await call.read(meta, query)
+    except Refused as error:
+        await call.confirm()  # only an authorized caller may learn that something is missing
+        _hide_owners_usage(error, call)
+        raise
+    if isinstance(query, GetObject) and isinstance(found, ObjectFound):
+        call.authority.note_found(ObjectName(query.bucket, query.key, query.which), found.version)
+    await call.confirm()
+    if isinstance(bucket := getattr(found, "bucket", None), Bucket):
+        call.check(bucket)
+    return found
+
+
+async def commit[R](meta: Metadata, command: Command[R], call: Call, key: bytes | None = None) -> R:
+    """Commit at most once under `key`, if the caller is still authorized and the call's buckets were not replaced.
+
+    Raises the errors of the metadata client.
+    """
+    while (done := await maybe_commit(meta, command, call, key, call.authority.objects)) is None:
+        rows, owners = dict(call.rows), dict(call.owners)
+        call.authority.forget_objects()
+        await call.authority.renew(call)
+        for name, old in rows.items():
+            if call.rows[name].owner != old.owner:
+                raise replaced(name)
+        if call.owners != owners and not call.authority.confirmed:
+            raise Unavailable("AccessChanged", "the ownership of the bucket's objects has just been changed; try again")
+    return done
+
+
+async def maybe_commit[R](
+    meta: Metadata, command: Command[R], call: Call, key: bytes | None, objects: Objects = ()
+) -> R | None:
+    """One attempt of `commit`. Returns None if the call must be authorized again, because its rules or one of the
+    `objects` have changed; this process then knows of the change."""
+    authority, began = call.authority, trio.current_time()
+    try:
+        done = await meta.commit(
+            command,
+            deadline=call.deadline,
+            key=key,
+            trace_id=call.trace_id,
+            buckets=call.admitted,
+            access_revision=authority.revision,
+            objects=objects,
+            access_subjects=tuple(authority.subjects),
+            origin=call.origin(),
+        )
+    except Refused as error:
+        _hide_owners_usage(error, call)
+        raise
+    except Unavailable as error:
+        if error.code != "AccessChanged":
+            raise
+        await meta.read(GetSpace(), deadline=call.deadline, trace_id=call.trace_id)  # returns the changes
+        return None
+    call.note_answered(began)
+    authority.confirmed = True
+    call.seen.update(call.admitted.values())
+    return done
+
+
+def _hide_owners_usage(error: Refused, call: Call) -> None:
+    """Raises QuotaExceeded without figures if they would tell another account about the owner's other buckets."""
+    if error.code == "QuotaExceeded" and call.guest_in and error.message.startswith(OWNERS_QUOTA):
+        raise Refused(error.code, f"{OWNERS_QUOTA} has no room for this request") from None
+
+
+class Commits:
+    """Commits that follow a transfer or a read in the same request. They get a deadline of their own."""
+
+    def __init__(self, meta: Metadata, clock: Callable[[], float], commit_s: float) -> None:
+        self._meta = meta
+        self._clock = clock
+        self._commit_s = commit_s
+
+    def renew(self, call: Call) -> None:
+        """Leave the call at least `commit_s`, however long the transfer of the body has taken."""
+        call.deadline = max(call.deadline, self._clock() + self._commit_s)
+
+    def renewed(self, call: Call) -> Call:
+        """A copy of the call, renewed for one of several steps."""
+        self.renew(step := replace(call))
+        return step
+
+    def is_over(self, call: Call) -> bool:
+        """Whether no time is left for another attempt."""
+        return self._clock() >= call.deadline
+
+    async def commit[R](self, command: Command[R], call: Call, key: bytes | None) -> R:
+        """Commit at most once under `key`. Raises the errors of the metadata client."""
+        try:
+            return await commit(self._meta, command, call, key)
+        except Refused as error:
+            if error.code != "PreconditionFailed":
+                raise
+            raise with_header(error) from None
+
+    async def maybe_commit[R](self, command: Command[R], call: Call, key: bytes | None) -> R | None:
+        """As `maybe_commit`, for a command that checks by itself the objects that decisions depended on."""
+        return await maybe_commit(self._meta, command, call, key)
+
+    async def commit_stored[R](
+        self, stored: Stored, build: Callable[[], Command[R]], call: Call, key: bytes | None
+    ) -> R:
+        """Commit a command that references stored chunks. After Unavailable (PutAgain) the chunks are renewed, and the
+        command is built again, with the acknowledgements known by then.
+
+        The idempotency key stays the same, because a command that ends in Unavailable has no effect and no stored
+        result.
+        """
+        while True:
+            try:
+                done = await self.commit(build(), call, key)
+            except Unavailable as error:
+                if error.code != "PutAgain" or self.is_over(call):
+                    raise
+                await stored.put_again()
+            else:
+                stored.committed()
+                return done

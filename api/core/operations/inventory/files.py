@@ -1,0 +1,152 @@
+"""The content and the names of a report's files. Pure.
+
+Source: S3 User Guide, 'Amazon S3 Inventory list', 'Locating your inventory list' and 'Working with the Object ACL
+field'. Names are relative to the folder of the inventory.
+"""
+
+import base64
+import hashlib
+import time
+from collections.abc import Callable, Sequence
+from urllib.parse import quote
+from uuid import UUID
+
+import msgspec
+
+from api.core.access.policies.decision import Bucket as Rules
+from api.core.access.policies.public_access import effective_acl
+from api.core.operations.inventory.configuration import FIELDS, InventoryConfiguration
+from api.core.operations.replication.states import replication_status
+from api.runtime.http.timestamps import iso_second, iso_time
+from api.runtime.http.version_ids import id_of
+from metaraft.protocol.classes import STANDARD
+from metaraft.protocol.encryption import MODE_NAMES
+from metaraft.protocol.iam.model import Grant
+from metaraft.protocol.inventory import Report, ReportFile
+from metaraft.protocol.model import Bucket, DeleteMarker, Version
+from metaraft.protocol.queries.objects import ListedObject, ListedVersion
+
+_OF_MARKERS = ("LastModifiedDate", "ReplicationStatus", "ObjectOwner")
+"""The optional fields that a delete marker has."""
+
+
+def columns_of(given: InventoryConfiguration) -> list[str]:
+    """The names of all columns, in order."""
+    of_versions = ["VersionId", "IsLatest", "IsDeleteMarker"] if given.has_versions else []
+    return ["Bucket", "Key", *of_versions, *(field for field in FIELDS if field in given.optional_fields)]
+
+
+class Lines:
+    """Makes the lines of CSV for one bucket. `owner_of` returns the account that has written a version, and
+    `algorithm_of` the checksum algorithm that S3 shows for it."""
+
+    def __init__(
+        self,
+        given: InventoryConfiguration,
+        bucket: Bucket,
+        rules: Rules,
+        owner_of: Callable[[Version, Bucket], str],
+        algorithm_of: Callable[[Version], str | None],
+    ) -> None:
+        self._bucket = bucket
+        self._rules = rules
+        self._owner_of = owner_of
+        values: dict[str, Callable[[Version], str | None]] = {
+            "Size": lambda one: str(one.size),
+            "LastModifiedDate": lambda one: iso_second(one.created_ms),
+            "ETag": lambda one: one.etag,
+            "StorageClass": lambda one: one.storage_class.name if one.storage_class else STANDARD,
+            "IsMultipartUploaded": lambda one: _flag("-" in one.etag),
+            "ReplicationStatus": lambda one: replication_status(bucket, one),
+            "EncryptionStatus": lambda one: MODE_NAMES[one.encryption.mode] if one.encryption else "NOT-SSE",
+            "ObjectLockRetainUntilDate": lambda one: (
+                iso_time(one.lock.retention.until_ms) if one.lock and one.lock.retention else None
+            ),
+            "ObjectLockMode": lambda one: one.lock.retention.mode if one.lock and one.lock.retention else None,
+            "ObjectLockLegalHoldStatus": lambda one: (
+                "ON" if one.lock and one.lock.hold else "OFF" if bucket.lock else None
+            ),
+            "IntelligentTieringAccessTier": lambda _: None,
+            "BucketKeyStatus": lambda one: "ENABLED" if one.encryption and one.encryption.bucket_key else "DISABLED",
+            "ChecksumAlgorithm": algorithm_of,
+            "ObjectAccessControlList": self._acl,
+            "ObjectOwner": self._owner,
+        }
+        self._fields = [(values[name], name in _OF_MARKERS) for name in columns_of(given) if name in FIELDS]
+
+    def line(self, entry: ListedObject | ListedVersion) -> str:
+        """The line for an entry of a listing with attributes."""
+        version = entry.attributes
+        assert version is not None, "members that store inventories return attributes"
+        is_marker, cells = isinstance(version.body, DeleteMarker), [self._bucket.name, quote(entry.key)]
+        if isinstance(entry, ListedVersion):
+            cells += [
+                "" if entry.null else id_of(entry),
+                _flag(entry.latest),
+                _flag(is_marker),
+            ]
+        cells += [(value(version) or "") if of_markers or not is_marker else "" for value, of_markers in self._fields]
+        return '"' + '","'.join([cell.replace('"', '""') for cell in cells]) + '"\n'
+
+    def _owner(self, version: Version) -> str:
+        is_enforced = self._rules.ownership == "BucketOwnerEnforced"
+        return self._bucket.owner if is_enforced else self._owner_of(version, self._bucket)
+
+    def _acl(self, version: Version) -> str:
+        acl = version.acl
+        if acl is None or self._rules.ownership == "BucketOwnerEnforced":
+            acl = (Grant(self._owner(version), "FULL_CONTROL"),)
+        grants = [
+            (
+                {"uri": one.grantee, "type": "Group"}
+                if "/" in one.grantee
+                else {"canonicalId": one.grantee, "type": "CanonicalUser"}
+            )
+            | {"permission": one.permission}
+            for one in effective_acl(self._rules.block, acl)
+        ]
+        document = {"version": "2022-11-10", "status": "AVAILABLE", "grants": grants}
+        return base64.b64encode(msgspec.json.encode(document)).decode()
+
+
+def _flag(value: bool) -> str:
+    return "true" if value else "false"
+
+
+def md5_of(content: bytes) -> bytes:
+    return hashlib.md5(content, usedforsecurity=False).digest()
+
+
+def data_name(report: Report, file: ReportFile) -> str:
+    """The name of a file of CSV. It depends on the content, so a former steward cannot replace it with other lines."""
+    return f"data/{UUID(bytes=md5_of(report.revision.to_bytes(8) + file.md5), version=3)}.csv.gz"
+
+
+def manifest_name(report: Report) -> str:
+    return time.strftime("%Y-%m-%dT%H-%MZ/manifest.json", time.gmtime(report.created_ms // 1000))
+
+
+def manifests(
+    bucket: str, given: InventoryConfiguration, report: Report, files: Sequence[ReportFile]
+) -> list[tuple[str, str, bytes]]:
+    """Name, content type and content of the files that complete a report. Readers wait for the last of them."""
+    keys = [given.folder(bucket) + data_name(report, file) for file in files]
+    manifest = {
+        "sourceBucket": bucket,
+        "destinationBucket": given.target.bucket,
+        "version": "2016-11-30",
+        "creationTimestamp": str(report.created_ms),
+        "fileFormat": "CSV",
+        "fileSchema": ", ".join(columns_of(given)),
+        "files": [
+            {"key": key, "size": file.size, "MD5checksum": file.md5.hex()}
+            for key, file in zip(keys, files, strict=True)
+        ],
+    }
+    content = msgspec.json.format(msgspec.json.encode(manifest))
+    symlink = time.strftime("hive/dt=%Y-%m-%d-%H-%M/symlink.txt", time.gmtime(report.created_ms // 1000))
+    return [
+        (symlink, "text/plain", "".join(f"s3://{given.target.name}/{key}\n" for key in keys).encode()),
+        (manifest_name(report), "application/json", content),
+        (manifest_name(report).replace(".json", ".checksum"), "text/plain", md5_of(content).hex().encode()),
+    ]

@@ -1,0 +1,77 @@
+"""Stores, finds and starts inventories for a caller. `api.steward.inventory` makes their reports."""
+
+from dataclasses import dataclass
+
+import msgspec
+
+from api.core.access.authorizer import Authorizer
+from api.core.access.call import Call
+from api.core.access.keyring import Keyring
+from api.core.access.principal import denied
+from api.core.operations.commits import commit, read
+from api.core.operations.inventory.configuration import InventoryConfiguration, check_configuration
+from api.core.operations.inventory.permissions import require_configuring, require_report
+from api.core.operations.jobs.actors import Acting, starter_of
+from cluster.errors import Refused, suppress_refused
+from metaraft.protocol.client import AccessMetadata
+from metaraft.protocol.commands.inventory import SetInventory, StartReport
+from metaraft.protocol.inventory import Definition, Inventory
+from metaraft.protocol.queries.buckets import GetBucket
+from metaraft.protocol.queries.chunks import GetSpace
+from metaraft.protocol.queries.inventory import GetInventories
+
+
+@dataclass(frozen=True, slots=True)
+class Inventories:
+    """Operations on the inventories of a bucket. Each raises Refused (NoSuchBucket)."""
+
+    meta: AccessMetadata
+    authorizer: Authorizer
+    keyring: Keyring
+    like_minio: bool
+
+    async def all(self, bucket: str, call: Call) -> list[Inventory]:
+        """The inventories by id."""
+        with suppress_refused("BadQuery"):  # the leader runs a release without inventories
+            return [one for _, one in (await read(self.meta, GetInventories(bucket), call)).inventories]
+        await read(self.meta, GetBucket(bucket), call)
+        return []
+
+    async def find(self, bucket: str, name: str, call: Call) -> Inventory:
+        """Raises Refused (NoSuchInventory)."""
+        for one in await self.all(bucket, call):
+            if one.name == name:
+                return one
+        raise Refused("NoSuchInventory", f"the bucket {bucket!r} has no inventory {name[:100]!r}")
+
+    async def put(self, bucket: str, name: str, given: InventoryConfiguration, acting: Acting) -> None:
+        """Authorize the caller, and store an inventory whose reports get the caller's rights.
+
+        Raises Refused (AccessDenied, InvalidArgument, NotImplemented, TooManyConfigurations, LevelTooLow).
+        """
+        call = acting.call
+        if call.principal.kind == "anonymous":
+            raise denied(call.principal, "")
+        await require_configuring(self.authorizer, bucket, given, acting)
+        await read(self.meta, GetBucket(bucket), call)  # only checks that the bucket exists
+        check_configuration(given, name, like_minio=self.like_minio)
+        await self.meta.require_level(4, "An inventory")
+        await require_report(self.authorizer, bucket, given, acting)
+        starter = starter_of(self.keyring, acting, is_lasting=True)
+        command = SetInventory(bucket, name, Definition(msgspec.msgpack.encode(given), starter, given.every_days))
+        await commit(self.meta, command, call, call.commit_key("SetInventory", bucket, name, given))
+
+    async def remove(self, bucket: str, name: str, call: Call) -> None:
+        """Remove an inventory if there is one. Its reports stay."""
+        if any(one.name == name for one in await self.all(bucket, call)):  # below level 4 there is none
+            command = SetInventory(bucket, name, None)
+            await commit(self.meta, command, call, call.commit_key("SetInventory", bucket, name, None))
+
+    async def start(self, bucket: str, name: str, call: Call) -> int:
+        """Start a report of the present state, and return its revision. Raises as `StartReport`, and Refused
+        (InvalidRequest) in a paused cluster."""
+        await self.find(bucket, name, call)
+        if (await read(self.meta, GetSpace(), call)).space.paused:
+            raise Refused("InvalidRequest", "this cluster was restored, and makes no report before `trilith resume`")
+        key = call.commit_key("StartReport", bucket, name, None)
+        return (await commit(self.meta, StartReport(bucket, name), call, key)).revision

@@ -1,0 +1,53 @@
+"""Authorizes a report as the requests that would do the same: a listing, reads of the fields, and PUTs."""
+
+from api.core.access.authorizer import Authorizer
+from api.core.access.encryption import choice_facts
+from api.core.access.policies.actions import action_of
+from api.core.access.principal import account_id
+from api.core.encryption.choice import Choice
+from api.core.operations.inventory.configuration import FIELDS, InventoryConfiguration
+from api.core.operations.jobs.actors import Acting
+from cluster.errors import Refused, suppress_refused
+
+CONFIGURE = "s3:PutInventoryConfiguration"
+
+
+async def require_configuring(
+    authorizer: Authorizer, bucket: str, given: InventoryConfiguration, acting: Acting
+) -> None:
+    """Raises Refused unless the caller may store this configuration."""
+    fields = {"s3:inventoryaccessibleoptionalfields": given.optional_fields} if given.optional_fields else {}
+    await authorizer.require(CONFIGURE, bucket, "", acting.call, acting.context.with_facts(fields))
+
+
+async def require_report(
+    authorizer: Authorizer, bucket: str, given: InventoryConfiguration, acting: Acting, file: str = "data/file.csv.gz"
+) -> None:
+    """Raises Refused (AccessDenied, InvalidArgument, NoSuchBucket) unless the caller may read all that a report shows,
+    and may store a file in the folder of the reports."""
+    (call, context), target = acting, given.target
+    listing = "s3:ListBucketVersions" if given.has_versions else "s3:ListBucket"
+    await authorizer.require(listing, bucket, "", call, context.with_facts({"s3:prefix": given.prefix}))
+    for operation in sorted({FIELDS[field] for field in given.optional_fields} - {""}):
+        action = action_of(operation, version=given.has_versions)
+        await authorizer.require(action, bucket, given.prefix, call, context, is_folder=True)
+    writing = context.with_facts({"s3:objectcreationoperation": "true", **choice_facts(encryption_of(given))})
+    row = None
+    with suppress_refused("NoSuchBucket"):  # a client would conclude that the source is missing
+        await authorizer.require("s3:PutObject", target.name, given.folder(bucket) + file, call, writing)
+        row = call.rows.get(target.name)
+    if row is None:
+        raise Refused("InvalidArgument", f"the destination bucket {target.name[:100]!r} does not exist")
+    if target.account_id not in ("", account_id(row.owner)):
+        raise Refused(
+            "AccessDenied", f"the bucket {row.name!r} does not belong to the account that the inventory names"
+        )
+
+
+def encryption_of(given: InventoryConfiguration) -> Choice | None:
+    """The encryption that the PUTs of a report ask for."""
+    if (encryption := given.target.encryption) is None:
+        return None
+    if encryption.kms is not None:
+        return Choice("kms", encryption.kms.key_id)
+    return None if encryption.s3 is None else Choice("s3")

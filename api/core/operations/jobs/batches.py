@@ -1,0 +1,241 @@
+"""Decides the next batch of a job: reads the keys that differ, and authorizes the change of each.
+
+A key needs the rights of the requests that would do the same: a copy with its tags, its ACL and its named key, and a
+delete. The plan of a job and the job itself both come from here, so they agree.
+"""
+
+from dataclasses import dataclass, field
+from functools import partial
+from itertools import compress
+
+from api.core.access.authorizer import Authorizer
+from api.core.access.encryption import upload_facts
+from api.core.access.policies.acl import acl_facts, canned_acl
+from api.core.access.policies.decision import Bucket as Rules
+from api.core.access.policies.public_access import blocks_acl
+from api.core.access.principal import Context, Facts, denied, tag_facts
+from api.core.data.readability import Readability
+from api.core.kms.object_keys import ObjectKeys
+from api.core.operations.commits import read
+from api.core.operations.jobs.actors import Acting
+from api.core.operations.names import decode_key
+from cluster.errors import Refused, Unavailable, suppress_refused
+from metaraft.protocol.bucket_snapshots import Point
+from metaraft.protocol.client import Metadata
+from metaraft.protocol.encryption import BucketEncryption
+from metaraft.protocol.envelope import ObjectName
+from metaraft.protocol.iam.model import Acl
+from metaraft.protocol.jobs import Reserved, Scope, Skip, Step
+from metaraft.protocol.model import Version
+from metaraft.protocol.queries.jobs import ListPairs, Pair, PairsFound
+from metaraft.protocol.rewrites import goal_of
+
+_OF_ONE_KEY = frozenset(
+    {
+        "AccessDenied",
+        "InvalidKey",
+        "KeyTooLong",
+        "KeyExists",
+        "NamedKeyDisabled",
+        "NamedKeyUnusable",
+        "NoSuchNamedKey",
+        "NoSuchKey",
+        "ContentLost",
+        "NeedsCopy",
+        "NotDurable",
+        "QuotaExceeded",
+    }
+)
+"""Refusals after which a job goes on with the next key."""
+
+_LOST = "the disks that respond do not have the content, so nothing was changed; `trilith check` names what is lost"
+
+
+@dataclass(slots=True)
+class Batch:
+    """The keys of a range that ends with `until`, or with the last key: the `allowed` changes, the new keys that are
+    `kept`, the `skipped` keys, and the number of `unchanged` ones. `plain` and `weaker` are as in `Counts`.
+    `reserved` continues a forecast."""
+
+    until: str | None
+    unchanged: int
+    plain: int = 0
+    weaker: int = 0
+    reserved: Reserved = field(default_factory=dict)
+    allowed: list[Pair] = field(default_factory=list)
+    kept: list[Pair] = field(default_factory=list)
+    skipped: list[Skip] = field(default_factory=list)
+
+    @property
+    def steps(self) -> tuple[Step, ...]:
+        return tuple(pair.step for pair in self.allowed)
+
+
+class Batches:
+    """Decides batches. Methods raise Unavailable, and Refused if the whole job cannot go on."""
+
+    def __init__(self, meta: Metadata, authorizer: Authorizer, keys: ObjectKeys, readability: Readability) -> None:
+        self._readability = readability
+        self._meta = meta
+        self._authorizer = authorizer
+        self._keys = keys
+
+    async def require_listing(self, bucket: str, prefix: str, acting: Acting) -> None:
+        """Raises Refused unless the caller may list the keys below a prefix, whose names a job shows."""
+        context = acting.context.with_facts({"s3:prefix": prefix})
+        await self._authorizer.require("s3:ListBucket", bucket, "", acting.call, context)
+
+    async def require_folders(self, scope: Scope, acting: Acting) -> None:
+        """Raises Refused unless the caller may change every key on which a rename refuses the writes of others."""
+        await self._require_folder(("s3:DeleteObject",), scope.bucket, scope.prefix, acting)
+        await self._require_folder(("s3:DeleteObject", "s3:PutObject"), scope.to_bucket, scope.to_prefix, acting)
+
+    async def _require_folder(self, actions: tuple[str, ...], bucket: str, prefix: str, acting: Acting) -> None:
+        for action in actions:
+            with suppress_refused("AccessDenied"):
+                return await self._authorizer.require(action, bucket, prefix, *acting, is_folder=True)
+        folder = f"{bucket}/{prefix}"[:200]
+        raise denied(acting.call.principal, f"change every key below {folder!r}, which a rename of this size locks")
+
+    async def decide(
+        self,
+        scope: Scope,
+        base: Point | None,
+        after: str,
+        acting: Acting,
+        *,
+        has_target: bool = True,
+        reserved: Reserved | None = None,
+    ) -> Batch:
+        """The batch behind the key `after`. A commit by the same call has no effect if access rules have changed, and
+        its steps have none if their versions have. Without `has_target`, only the source is authorized. With
+        `reserved`, the keys that a quota will refuse are skipped."""
+        call = acting.call
+        query = ListPairs(scope, base, after, reserved, call.principal.name)
+        found = await read(self._meta, query, call)
+        await self.require_listing(found.source, scope.prefix, acting)
+        found, unreadable = await self._examined(scope, found, acting)
+        batch = Batch(
+            found.until, found.unchanged, reserved=found.pairs[-1].reserved if found.pairs else reserved or {}
+        )
+        for pair in found.pairs:
+            if pair.source is None and scope.keeps_new:
+                batch.kept.append(pair)
+                continue
+            try:
+                if pair.source is not None:
+                    await self._require_source(scope, ObjectName(found.source, pair.key), pair.source, acting)
+                if has_target:
+                    await self._require_target(scope, pair, acting)
+                self._require_possible(scope, found, pair, is_lost=pair.key in unreadable)
+            except Refused as error:
+                if error.code not in _OF_ONE_KEY:
+                    raise
+                batch.skipped.append(Skip(pair.key, error.code, error.message))
+            else:
+                batch.allowed.append(pair)
+                batch.plain += scope.leaves_plain(pair.source, found.target)
+                batch.weaker += scope.leaves_weaker(pair.source, pair.target, found.target)
+        call.authority.forget_objects()
+        return batch
+
+    def _require_possible(self, scope: Scope, found: PairsFound, pair: Pair, *, is_lost: bool) -> None:
+        """Raises Refused for a step that would do harm, or that its commit would refuse."""
+        if is_lost:
+            raise Refused("ContentLost", _LOST)
+        if pair.no_room:
+            raise Refused("QuotaExceeded", pair.no_room)
+        source, target = pair.source, found.target
+        if source is None or scope.kind != "rename" or scope.bucket == scope.to_bucket:
+            return
+        if not _is_encrypted_for(source, target.encryption or BucketEncryption()):
+            raise Refused("NeedsCopy", f"the bucket {target.name!r} requires another encryption; copy the object")
+        is_single = found.origin is not None and goal_of(found.origin, source).scheme.disks == 1
+        if is_single and target.scheme.disks > 1 and self._readability.has_chunks(source):
+            raise Refused("NotDurable", f"it has one copy, and the bucket {target.name!r} keeps more; copy the object")
+
+    async def _examined(self, scope: Scope, found: PairsFound, acting: Acting) -> tuple[PairsFound, set[str]]:
+        """As much of a page as could be examined in time, and its keys whose sources cannot be read. A clone, and a
+        rename to a free name, leave each object as readable as it is, so their sources are not examined."""
+        readability = self._readability
+
+        def name(pair: Pair) -> ObjectName | None:
+            if pair.source is None or (pair.target is None and scope.kind != "restore"):
+                return None
+            return ObjectName(found.source, pair.key) if readability.has_chunks(pair.source) else None
+
+        was_settled = readability.nodes.is_settled()
+        verdicts = await readability.unreadable([*map(name, found.pairs)], acting.call.deadline)
+        if any(verdicts) and not (was_settled and readability.nodes.is_settled()):
+            raise Unavailable("NoCopyReached", "the disks that have some of the objects do not respond yet")
+        unreadable = {pair.key for pair in compress(found.pairs, verdicts)}
+        return found.first(len(verdicts)) if len(verdicts) < len(found.pairs) else found, unreadable
+
+    async def _require_source(self, scope: Scope, name: ObjectName, version: Version, acting: Acting) -> None:
+        call, context = acting
+        await _note(name, version, acting)
+        require = partial(self._authorizer.require, bucket=name.bucket, key=name.key, call=call, context=context)
+        await require("s3:GetObject")
+        if version.tags:
+            await require("s3:GetObjectTagging")
+        if scope.kind == "rename":
+            await require("s3:DeleteObject")
+        await self._keys.require_source(version.encryption, (scope.bucket, name.key), call)
+
+    async def _require_target(self, scope: Scope, pair: Pair, acting: Acting) -> None:
+        (call, context), version = acting, pair.source
+        bucket, key = scope.to_bucket, decode_key(scope.target_key(pair.key).encode())
+        await _note(ObjectName(bucket, key), pair.target, acting)
+        if version is None:
+            await self._authorizer.require("s3:DeleteObject", bucket, key, call, context)
+            return
+        acl = version.acl if bucket == scope.bucket else None
+        is_exclusive = scope.kind == "rename" and not scope.overwrites
+        context = Context(context.client, partial(_facts_of_copy, context, scope, pair, is_exclusive=is_exclusive))
+        await self._authorizer.require("s3:PutObject", bucket, key, call, context)
+        if version.tags:
+            await self._authorizer.require("s3:PutObjectTagging", bucket, key, call, context)
+        if acl and acl != canned_acl("private", version.owner):
+            await self._authorizer.check(bucket, call, partial(_accept, acl, acting))
+            await self._authorizer.require("s3:PutObjectAcl", bucket, key, call, context, new=True)
+        await self._keys.require_target(version.encryption, (bucket, key), call)
+        if is_exclusive and pair.target is not None:
+            raise Refused("KeyExists", f"{key[:200]!r} exists, and the rename was not asked to overwrite")
+
+
+def _is_encrypted_for(version: Version, default: BucketEncryption) -> bool:
+    """Whether an object has the protection that a bucket gives its new objects."""
+    if version.encryption is None:
+        return default.mode is None
+    if version.encryption.mode == "customer":
+        return not default.blocks_customer_keys
+    return default.strength < 2 or version.encryption.key.name == default.key_name
+
+
+async def _note(name: ObjectName, version: Version | None, acting: Acting) -> None:
+    """Let the decisions about a key use the version that the batch has read."""
+
+    async def known() -> Version | None:
+        return version
+
+    await acting.call.authority.depend_on(name, known)
+
+
+def _accept(acl: Acl, acting: Acting, rules: Rules) -> None:
+    if rules.ownership != "BucketOwnerEnforced" and blocks_acl(rules.block, acl):
+        raise denied(acting.call.principal, "give an object a public ACL")
+
+
+def _facts_of_copy(context: Context, scope: Scope, pair: Pair, *, is_exclusive: bool) -> Facts:
+    """The condition keys of a CopyObject that would make the same version."""
+    version = pair.source
+    assert version is not None, "only an object is copied"
+    facts = {**context.facts(), **tag_facts(version.tags), "s3:objectcreationoperation": "true"}
+    facts["s3:x-amz-copy-source"] = f"{scope.bucket}/{pair.key}"
+    if is_exclusive:
+        facts["s3:if-none-match"] = "*"
+    if version.storage_class is not None:
+        facts["s3:x-amz-storage-class"] = version.storage_class.name
+    if version.acl and scope.bucket == scope.to_bucket:
+        facts |= acl_facts(version.acl)
+    return upload_facts(facts, version.encryption)

@@ -1,0 +1,190 @@
+"""Plans, starts, finds and cancels jobs for a caller. `api.steward.jobs` runs them."""
+
+from copy import replace
+
+import trio
+
+from api.core.access.call import Call
+from api.core.access.keyring import Keyring
+from api.core.access.policies.actions import READ_SNAPSHOTS
+from api.core.access.principal import denied
+from api.core.data.readability import Readability
+from api.core.kms.object_keys import ObjectKeys
+from api.core.operations.commits import commit, read
+from api.core.operations.jobs.actors import Acting, identity_of, starter_of
+from api.core.operations.jobs.batches import Batch, Batches
+from api.core.operations.listings import listing_until
+from api.core.operations.names import check_bucket
+from api.core.operations.permissions.bucket_access import BucketAccess
+from api.runtime.http.messages import Notes
+from cluster.errors import Refused, suppress_refused, suppress_unavailable
+from metaraft.protocol.bucket_snapshots import parse_alias
+from metaraft.protocol.client import AccessMetadata
+from metaraft.protocol.commands.buckets import CreateBucket
+from metaraft.protocol.commands.jobs import RenamePrefix, SetJobState, StartJob
+from metaraft.protocol.compression import Compression
+from metaraft.protocol.jobs import BucketJob, Reserved, Scope, invalid_scope
+from metaraft.protocol.queries.jobs import ListJobs, ListPairs
+
+_ATOMIC_ATTEMPTS = 3
+"""How often a small rename is tried at once while its keys change. Then it becomes a job, which refuses such writes."""
+
+
+class Jobs:
+    """Operations on jobs. Each authorizes its caller, and raises Refused (AccessDenied, NoSuchBucket, LevelTooLow)."""
+
+    def __init__(
+        self, meta: AccessMetadata, access: BucketAccess, keyring: Keyring, keys: ObjectKeys, readability: Readability
+    ) -> None:
+        self._meta = meta
+        self._access = access
+        self._authorizer = access.authorizer
+        self._keyring = keyring
+        self._batches = Batches(meta, access.authorizer, keys, readability)
+
+    async def require_source(self, bucket: str, prefix: str, acting: Acting, *, reads_snapshots: bool) -> None:
+        """Raises Refused unless the caller may learn which keys and points a job could read."""
+        if acting.call.principal.kind == "anonymous":
+            raise denied(acting.call.principal, "")
+        await self._batches.require_listing(bucket, prefix, acting)
+        await self._meta.require_level(3, "a job")
+        if bucket not in acting.call.admitted and parse_alias(bucket) is not None:
+            raise Refused("InvalidArgument", "a job takes the name of a bucket and a snapshot or a time, not an alias")
+        if reads_snapshots:
+            await self._authorizer.require(READ_SNAPSHOTS, bucket, "", *acting)
+
+    async def plan(self, scope: Scope, after: str, reserved: Reserved, acting: Acting) -> Batch:
+        """What a job that started now would do with the keys behind `after`. Raises Refused (InvalidArgument;
+        NoSuchKey for a prefix without keys)."""
+        await self._require_scope(scope, acting)
+        if not after:
+            await self._require_keys(scope, acting.call)
+        has_target = scope.kind != "clone"
+        batch = await self._batches.decide(scope, None, after, acting, has_target=has_target, reserved=reserved)
+        if not after and (scope.kind != "rename" or batch.until is not None):
+            await self._require_start(scope, acting)
+        return batch
+
+    async def start(self, scope: Scope, acting: Acting) -> BucketJob:
+        """Start a job, or do a small rename at once. Raises as `StartJob`, and for a rename as its first key that
+        cannot move, if that is in the first batch; Refused (NoSuchKey) for a prefix without keys."""
+        call, starter = acting.call, starter_of(self._keyring, acting)
+        await self._require_scope(scope, acting)
+        key = call.commit_key("StartJob", scope.bucket, "", scope)
+        for _ in range(_ATOMIC_ATTEMPTS if scope.kind == "rename" else 0):
+            batch = await self._batches.decide(scope, None, "", acting)
+            if batch.skipped or (batch.until is None and not batch.allowed):
+                return await self._earlier_or_refusal(scope, batch, acting, key)
+            if batch.until is not None:
+                break
+            command = RenamePrefix(scope, starter, batch.steps, call.owner_in(scope.to_bucket))
+            with suppress_unavailable("SourceChanged"):
+                return (await commit(self._meta, command, call, key)).job
+        await self._require_start(scope, acting)
+        if scope.kind != "rename":
+            await self._require_keys(scope, call)
+        if scope.kind != "restore":
+            await self._require_room(scope, call)
+        new_bucket = await self._new_bucket(scope, call) if scope.kind == "clone" else None
+        return (await commit(self._meta, StartJob(scope, starter, new_bucket), call, key)).job
+
+    async def _earlier_or_refusal(self, scope: Scope, batch: Batch, acting: Acting, key: bytes | None) -> BucketJob:
+        """The result of an earlier attempt of this request, which may be why its keys cannot move now."""
+        if key is not None:
+            command = RenamePrefix(scope, starter_of(self._keyring, acting), ())
+            with suppress_unavailable("SourceChanged"):  # a command without steps gets that if the key has no result
+                return (await commit(self._meta, command, acting.call, key)).job
+        if not batch.skipped:
+            raise _no_keys(scope)
+        first = batch.skipped[0]
+        raise Refused(first.code, f"nothing was moved, because {first.key[:200]!r} cannot be: {first.message}")
+
+    async def _require_scope(self, scope: Scope, acting: Acting) -> None:
+        if (reason := invalid_scope(scope)) is not None:
+            raise Refused("InvalidArgument", reason)
+        if scope.kind == "clone":
+            check_bucket(scope.to_bucket)
+            await self._authorizer.require("s3:CreateBucket", scope.to_bucket, "", *acting)
+        elif scope.kind == "rename":
+            await self._batches.require_listing(scope.to_bucket, scope.to_prefix, acting)
+
+    async def _require_keys(self, scope: Scope, call: Call) -> None:
+        """Raises Refused (NoSuchKey) if the job would meet no key below its prefix: such a prefix is mistyped."""
+        if scope.prefix:
+            found = await read(self._meta, ListPairs(scope, None, ""), call)
+            if not found.pairs and not found.unchanged and found.until is None:
+                raise _no_keys(scope)
+
+    async def _require_start(self, scope: Scope, acting: Acting) -> None:
+        """Authorize what a job does before its first step: it takes a snapshot, or refuses the writes of others."""
+        if scope.takes_snapshot:
+            await self._authorizer.require("trilith:CreateSnapshots", scope.bucket, "", *acting)
+        if scope.kind == "rename":
+            await self._batches.require_folders(scope, acting)
+
+    async def _require_room(self, scope: Scope, call: Call) -> None:
+        """Raises Refused (QuotaExceeded) if a quota would stop the job at a key that can be examined in time."""
+        query, until = ListPairs(scope, None, "", {}, call.principal.name), listing_until(trio.current_time(), call)
+        while (found := await read(self._meta, query, call)).is_limited:
+            for pair in found.pairs:
+                if pair.no_room:
+                    message = f"nothing was changed, because {pair.key[:200]!r} does not fit: {pair.no_room}"
+                    raise Refused("QuotaExceeded", message)
+            if found.until is None or trio.current_time() >= until:
+                return
+            reserved = found.pairs[-1].reserved if found.pairs else query.reserved
+            query = ListPairs(scope, None, found.until, reserved, query.owner)
+
+    async def _new_bucket(self, scope: Scope, call: Call) -> CreateBucket:
+        """A clone stores and encrypts as its source does, so that no content moves. It gets none of the source's access
+        rules."""
+        buckets = self._access.buckets
+        source = (await buckets.find(scope.bucket, call)).bucket
+        encryption = source.encryption or buckets.first_encryption
+        inherited = Compression(plain=True, encrypted=source.compression.encrypted)
+        compression = inherited if source.compression.plain else await buckets.first_compression()
+        settings = self._access.first_settings()
+        return CreateBucket(
+            scope.to_bucket, call.principal.name, source.scheme, source.region, settings, None, encryption, compression
+        )
+
+    async def list(self, bucket: str, acting: Acting, job_id: int | None = None) -> list[BucketJob]:
+        """The jobs of a bucket that the caller has started, or whose keys it may list."""
+        await self._meta.require_level(3, "a job")
+        found = await read(self._meta, ListJobs(bucket, job_id), acting.call)
+        return [job for job in found.jobs if _is_own(job, acting) or await self._may_list(job.scope, acting)]
+
+    async def find(self, bucket: str, job_id: int, acting: Acting) -> BucketJob:
+        """One of these jobs. Raises Refused (NoSuchJob)."""
+        for job in await self.list(bucket, acting, job_id):
+            return job
+        raise Refused("NoSuchJob", f"the bucket {bucket!r} has no job {job_id} that you may see")
+
+    async def cancel(self, bucket: str, job_id: int, acting: Acting) -> BucketJob:
+        """End the caller's own job, or any job of a bucket whose snapshots it manages. Raises as `find`."""
+        await self._meta.require_level(3, "a job")
+        call = acting.call
+        jobs = (await read(self._meta, ListJobs(bucket, job_id), call)).jobs
+        if not jobs or not _is_own(jobs[0], acting):
+            await self._authorizer.require("trilith:ManageSnapshots", bucket, "", *acting)
+        if not jobs:
+            raise Refused("NoSuchJob", f"the bucket {bucket!r} has no job {job_id}")
+        job = (await commit(self._meta, SetJobState(job_id, "cancelled"), call)).job
+        job.skipped = jobs[0].skipped
+        return job
+
+    async def _may_list(self, scope: Scope, acting: Acting) -> bool:
+        quiet = Acting(replace(acting.call, notes=Notes(), admitted={}, rows={}), acting.context)
+        with suppress_refused("AccessDenied", "Unauthorized", "NoSuchBucket"):
+            await self.require_source(scope.bucket, scope.prefix, quiet, reads_snapshots=scope.point is not None)
+            return True
+        return False
+
+
+def _no_keys(scope: Scope) -> Refused:
+    when = ", neither now nor at that point" if scope.kind == "restore" else " at that point" if scope.point else ""
+    return Refused("NoSuchKey", f"no key of the bucket {scope.bucket!r} begins with {scope.prefix[:200]!r}{when}")
+
+
+def _is_own(job: BucketJob, acting: Acting) -> bool:
+    return job.starter.identity == identity_of(acting.call.principal)

@@ -1,0 +1,106 @@
+"""Stores a PUT above `put_bytes_max`, which MinIO accepts, as a multipart upload.
+
+A part stays within the size that commands, rewrites and replication are made for. The object is visible once the
+digests of the whole body were verified, and its ETag is that of a multipart object.
+"""
+
+from collections.abc import AsyncIterator
+from contextlib import suppress
+from copy import replace
+from dataclasses import dataclass
+
+import trio
+
+from api.core.access.call import Call
+from api.core.operations.operations import Operations
+from api.core.operations.values import NamedPart, NewObject, Written
+from api.runtime.http.digests import DIGESTS, Digester, ExpectedDigests
+from api.runtime.http.messages import RequestBody
+from cluster.errors import TrilithError
+from cluster.limits import Limits
+from metaraft.protocol.commands.objects import Condition
+
+
+@dataclass(frozen=True, slots=True)
+class LargePuts:
+    """The operation that stores a large body."""
+
+    operations: Operations
+    limits: Limits
+
+    @property
+    def bytes_max(self) -> int:
+        """The largest body. With 1,024 parts of 5 GiB, that is the 5 TiB of MinIO."""
+        return 1024 * self.limits.put_bytes_max
+
+    async def put(
+        self,
+        bucket: str,
+        key: str,
+        new: NewObject,
+        body: RequestBody,
+        *,
+        size: int,
+        expected: ExpectedDigests,
+        condition: Condition,
+        call: Call,
+    ) -> Written:
+        """As `Objects.put`. The object keeps a CRC of all its bytes. Any other checksum is only verified."""
+        uploads, renewed = self.operations.uploads, self.operations.objects.renewed
+        attempt = replace(call, idempotency=None)  # a retry has an upload of its own, and shares only the completion
+        algorithm = next((one for one in expected.algorithms if DIGESTS[one].combine), None)
+        upload = await uploads.create(bucket, key, new, algorithm and (algorithm, "FULL_OBJECT"), attempt)
+        target, pieces, parts = (bucket, key, upload.upload_id), _Pieces(body, Digester(expected.needed())), []
+        try:
+            for number, start in enumerate(range(0, size, self.limits.put_bytes_max), 1):
+                length = min(self.limits.put_bytes_max, size - start)
+                stored = await self.operations.upload_parts.put(
+                    *target,
+                    number,
+                    pieces.take(length),
+                    size=length,
+                    expected=ExpectedDigests(algorithms=()),
+                    call=renewed(attempt),
+                    encryption=new.encryption,
+                )
+                parts.append(NamedPart(number, stored.etag))
+            content = await pieces.verified(expected), new.description, condition, *new.key_suffix()
+            call.deadline = renewed(call).deadline
+            return await uploads.complete(
+                *target, parts, size=size, condition=condition, call=call, encryption=new.encryption, content=content
+            )
+        finally:  # after a success the upload is gone, unless an earlier attempt had stored the object
+            cleanup = renewed(Call(call.principal, 0.0, call.trace_id))
+            with trio.CancelScope(deadline=cleanup.deadline, shield=True), suppress(TrilithError):
+                await uploads.abort(*target, cleanup)
+
+
+class _Pieces:
+    """Cuts one body into the bodies of parts, and digests all of it."""
+
+    def __init__(self, body: RequestBody, digester: Digester) -> None:
+        self._pieces = aiter(body)
+        self._digester = digester
+        self._rest = b""
+
+    async def take(self, length: int) -> AsyncIterator[bytes]:
+        """The next `length` bytes, or fewer if the body ends."""
+        while length:
+            if not self._rest:
+                if (received := await anext(self._pieces, None)) is None:
+                    return
+                self._rest = bytes(received)
+                await trio.to_thread.run_sync(self._digester.update, self._rest)
+            piece, self._rest = self._rest[:length], self._rest[length:]
+            length -= len(piece)
+            yield piece
+
+    async def verified(self, expected: ExpectedDigests) -> bytes:
+        """The BLAKE3 of the body, after its last signature and its trailers. Raises Refused as `Objects.put`."""
+        async for _ in self._pieces:
+            pass
+        digests = self._digester.digests()
+        digests.check(expected)
+        if expected.late is not None:
+            digests.check(expected.late())
+        return digests.blake3

@@ -1,0 +1,78 @@
+"""Reads a lifecycle configuration in JSON, as the AWS CLI, boto3 and `mc ilm export` write it. Pure.
+
+Whatever could be misread is refused, because a condition that is lost lets a rule delete more than was meant.
+"""
+
+import json
+from typing import Any
+
+from api.core.operations.lifecycle.configuration import Configuration, parse
+from api.runtime.http.timestamps import iso_time
+from cluster.errors import Refused, refused_as
+from cluster.text import decode_text, unique_fields
+
+_WRAPPERS = ("LifecycleConfiguration", "config")
+"""The field with the configuration, in the input of `aws --cli-input-json` and in the output of `mc --json`."""
+
+_IGNORED = ("ResponseMetadata", "ExpiryUpdatedAt")
+"""What boto3 and MinIO add beside the rules."""
+
+_LIMITING = (
+    *("Prefix", "Key", "Value", "ObjectSizeGreaterThan", "ObjectSizeLessThan"),
+    *("NoncurrentDays", "NewerNoncurrentVersions"),
+)
+"""The single values that limit what a rule deletes."""
+
+_GROUPS = ("Filter", "And", "Tag", "Tags")
+"""What contains such values. Tools write an empty group for one that is not set."""
+
+_NOT_SET = (("Date", "0001-01-01T00:00:00Z"), ("DeleteMarker", False), ("NewerNoncurrentVersions", 0))
+"""What `mc` writes for fields that are not set."""
+
+
+def parse_json(raw: bytes) -> Configuration:
+    """The configuration in a document, which may also be a list of rules or one rule. Raises Refused (MalformedJSON,
+    and as `configuration.parse`)."""
+    try:
+        found = _without_empty(json.loads(decode_text(raw), object_pairs_hook=unique_fields))
+    except (ValueError, RecursionError) as error:
+        raise Refused("MalformedJSON", f"The lifecycle rules are not valid JSON: {str(error)[:300]}") from None
+    if isinstance(found, dict):
+        found = next((found[name] for name in _WRAPPERS if name in found), found)
+    if not isinstance(found, dict) or found.keys() & {"ID", "Status"}:
+        found = {"Rules": found if isinstance(found, list) else [found]}
+    document = {name: value for name, value in found.items() if name not in _IGNORED}
+    if isinstance(document.get("Rules"), list):
+        document["Rules"] = [_completed(rule) if isinstance(rule, dict) else rule for rule in document["Rules"]]
+    with refused_as("MalformedXML", "MalformedJSON"):
+        return parse(document)
+
+
+def _without_empty(value: Any) -> Any:
+    """The value without the fields that tools write for what is not set."""
+    if isinstance(value, list):
+        return [_without_empty(item) for item in value]
+    if not isinstance(value, dict):
+        return value
+    for name, item in value.items():
+        if (name in _LIMITING and item in (None, {}, [])) or (name in _GROUPS and item is None):
+            raise ValueError(f"{name} is {json.dumps(item)}; give it a value, or leave it out")
+    fields = {name: _without_empty(item) for name, item in value.items() if (name, item) not in _NOT_SET}
+    return {name: item for name, item in fields.items() if item not in (None, {}, []) or name == "Rules"}
+
+
+def _completed(rule: dict[str, Any]) -> dict[str, Any]:
+    """`mc` leaves out an empty filter, has a single transition, and had a shorter name for the expiry of delete
+    markers up to 2022. The AWS CLI accepts a date in seconds since the epoch."""
+    expiration, markers = rule.get("Expiration"), "ExpiredObjectDeleteMarker"
+    if isinstance(expiration, dict) and "DeleteMarker" in expiration and markers not in expiration:
+        expiration[markers] = expiration.pop("DeleteMarker")
+    for name in ("Transition", "NoncurrentVersionTransition"):
+        if name in rule and f"{name}s" not in rule:
+            rule[f"{name}s"] = [rule.pop(name)]
+    transitions = rule.get("Transitions")
+    for action in (expiration, *(transitions if isinstance(transitions, list) else ())):
+        if isinstance(action, dict) and isinstance(date := action.get("Date"), int | float):
+            # Smaller numbers are more likely a year or digits such as 20300131, and would be a date in the past.
+            action["Date"] = iso_time(int(date * 1000)) if 1e9 <= date < 1e11 else f"the number {date}"
+    return rule if "Prefix" in rule else {"Filter": {}} | rule

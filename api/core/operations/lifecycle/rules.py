@@ -1,0 +1,226 @@
+"""What the lifecycle rules of a bucket end or move, and when. Pure.
+
+* An age in days is added to a time, and the sum is rounded up to the next midnight UTC.
+* The age of a noncurrent version counts from the creation of its successor.
+* If several rules apply, the earliest wins.
+* A version only moves to a colder storage class, and to the coldest of those that are due.
+* A version below 128 KiB only moves by a rule that has a condition on the size.
+* A delete marker has no tags and no size, so only a rule without such conditions applies to it.
+
+Source: S3, 'Lifecycle configuration elements' and 'How Amazon S3 handles conflicts in lifecycle configurations'.
+"""
+
+from bisect import bisect_right
+from collections.abc import Iterable, Iterator, Mapping
+from functools import partial
+from typing import NamedTuple
+
+from api.core.operations.lifecycle.configuration import Configuration, Expiration, NoncurrentExpiration, Rule
+from api.runtime.http.timestamps import parse_iso_ms
+from cluster.limits import KIB
+from metaraft.protocol.commands.lifecycle import COLDNESS, is_colder
+from metaraft.protocol.queries.lifecycle_filter import ALWAYS_MS, CONDITIONS_MAX, Condition
+
+MOVED_BYTES_MIN = 128 * KIB
+"""S3's default for the smallest version that a transition moves."""
+
+_TAKE_SMALL = ("GLACIER", "DEEP_ARCHIVE")
+"""The classes that take versions of any size if the minimum `varies_by_storage_class`."""
+
+
+class Ending(NamedTuple):
+    """The time at which the rule `rule_id` ends something, if that has the `tags` and `newer` noncurrent versions are
+    newer. With a `storage_class`, the rule moves the version there instead."""
+
+    due_ms: int
+    rule_id: str
+    tags: dict[str, str]
+    newer: int = 0
+    storage_class: str = ""
+
+
+class _Enabled:
+    """An enabled rule, in the form that is quickest to match."""
+
+    def __init__(self, rule: Rule) -> None:
+        scope, expiration = rule.scope, rule.expiration or Expiration()
+        uploads = rule.abort_incomplete_multipart_upload
+        self.id = rule.id
+        self.prefix = scope.prefix or ""
+        self.tags = {tag.key: tag.value for tag in scope.tags}
+        self.above, self.below = scope.object_size_greater_than, scope.object_size_less_than
+        self.days = expiration.days
+        self.date_ms = None if expiration.date is None else parse_iso_ms(expiration.date)
+        self.markers = bool(expiration.expired_object_delete_marker)
+        self.noncurrent = rule.noncurrent_version_expiration
+        self.upload_days = None if uploads is None else uploads.days_after_initiation
+        self.moves = [(one, parse_iso_ms(one.date or "") or 0) for one in rule.transitions]
+        self.noncurrent_moves = rule.noncurrent_version_transitions
+        self.for_versions = any((self.days, self.date_ms is not None, self.markers, self.noncurrent, rule.classes))
+
+    def matches(self, size: int | None, tags: Mapping[str, str]) -> bool:
+        if size is None:
+            return not (self.tags or self.above or self.below)
+        fits = (self.above is None or size > self.above) and (self.below is None or size < self.below)
+        return fits and self.tags.items() <= tags.items()
+
+
+class Rules:
+    """The enabled rules of a configuration, if a day has `day_ms`. The cost of a lookup does not grow with the number
+    of rules for other prefixes or other tags.
+
+    All keys that a rule can end or move begin with one of `version_prefixes` or `upload_prefixes`. These are in the
+    order of listings, and none begins with another.
+    """
+
+    def __init__(self, configuration: Configuration, day_ms: int) -> None:
+        enabled = [_Enabled(rule) for rule in configuration.rules if rule.status == "Enabled"]
+        self._day_ms = day_ms
+        varies = configuration.transition_default_minimum_object_size == "varies_by_storage_class"
+        self._take_small = _TAKE_SMALL if varies else ()
+        self.has_moves = any(rule.moves or rule.noncurrent_moves for rule in enabled)
+        self._by_prefix: dict[str, dict[tuple[str, str] | None, list[_Enabled]]] = {}
+        for rule in enabled:
+            by_tag = self._by_prefix.setdefault(rule.prefix, {})
+            by_tag.setdefault(next(iter(rule.tags.items()), None), []).append(rule)
+        self._lengths = sorted({len(prefix) for prefix in self._by_prefix})
+        self.version_prefixes = _outermost(rule.prefix for rule in enabled if rule.for_versions)
+        self.upload_prefixes = _outermost(rule.prefix for rule in enabled if rule.upload_days)
+        self._under: dict[str, list[_Enabled]] = {prefix: [] for prefix in self.version_prefixes}
+        for rule in enabled:
+            if rule.for_versions:
+                self._under[self.version_prefixes[bisect_right(self.version_prefixes, rule.prefix) - 1]].append(rule)
+
+    def conditions(self, prefix: str, passed_ms: int) -> tuple[Condition, ...]:
+        """A key under one of the `version_prefixes` meets one of these conditions if anything is due at `passed_ms`.
+        Too many conditions are joined into wider ones."""
+        found = [one for rule in self._under[prefix] for one in self._conditions_of(rule, passed_ms)]
+        if len(found) <= CONDITIONS_MAX:
+            return tuple(found)
+        kinds = [[one for one in found if one.of == kind] for kind in ("current", "noncurrent", "marker")]
+        return tuple(
+            Condition(some[0].of, max(one.before_ms for one in some), newer=min(one.newer for one in some))
+            for some in kinds
+            if some
+        )
+
+    def current(self, key: str, created_ms: int, size: int, tags: Mapping[str, str]) -> Ending | None:
+        """The end of a current version that is no delete marker."""
+        return _earliest(
+            Ending(due_ms, rule.id, rule.tags)
+            for rule in self._matching(key, size, tags)
+            if (due_ms := self._after(created_ms, rule.days) if rule.days else rule.date_ms) is not None
+        )
+
+    def noncurrent(
+        self, key: str, since_ms: int, newer: int, size: int | None, tags: Mapping[str, str]
+    ) -> Ending | None:
+        """The end of a version that is noncurrent since `since_ms`, while `newer` noncurrent versions are newer. `size`
+        is None for a delete marker."""
+        return _earliest(
+            self._noncurrent(rule, rule.noncurrent, since_ms)
+            for rule in self._matching(key, size, tags)
+            if rule.noncurrent is not None and newer >= (rule.noncurrent.newer_noncurrent_versions or 0)
+        )
+
+    def current_moves(self, key: str, created_ms: int, size: int, tags: Mapping[str, str]) -> Iterator[Ending]:
+        """The transitions of a current version that is no delete marker."""
+        for rule in self._matching(key, size, tags):
+            for move, date_ms in rule.moves:
+                if self._is_large(rule, size, move.storage_class):
+                    due_ms = date_ms if move.days is None else self._after(created_ms, move.days)
+                    yield Ending(due_ms, rule.id, rule.tags, 0, move.storage_class)
+
+    def noncurrent_moves(
+        self, key: str, since_ms: int, newer: int, size: int, tags: Mapping[str, str]
+    ) -> Iterator[Ending]:
+        """The transitions of a version that is no delete marker, with the arguments of `noncurrent`."""
+        for rule in self._matching(key, size, tags):
+            for move in rule.noncurrent_moves:
+                kept = move.newer_noncurrent_versions or 0
+                if newer >= kept and self._is_large(rule, size, move.storage_class):
+                    due_ms = self._after(since_ms, move.noncurrent_days)
+                    yield Ending(due_ms, rule.id, rule.tags, kept, move.storage_class)
+
+    def marker(self, key: str, created_ms: int) -> Ending | None:
+        """The end of a delete marker that is the only version of its key."""
+        return _earliest(
+            Ending(self._after(created_ms, rule.days) if rule.days else 0, rule.id, {})
+            for rule in self._matching(key, None, {})
+            if rule.days or rule.markers
+        )
+
+    def upload(self, key: str, created_ms: int) -> Ending | None:
+        """The end of a multipart upload."""
+        return _earliest(
+            Ending(self._after(created_ms, rule.upload_days), rule.id, {})
+            for rule in self._matching(key, None, {})
+            if rule.upload_days
+        )
+
+    def _conditions_of(self, rule: _Enabled, passed_ms: int) -> Iterator[Condition]:
+        def before_ms(days: int) -> int:
+            """The inverse of `_after`."""
+            return max(-ALWAYS_MS, (passed_ms // self._day_ms - days) * self._day_ms)
+
+        def above(storage_class: str = "") -> int:
+            if storage_class and not self._is_large(rule, 0, storage_class):
+                return MOVED_BYTES_MIN - 1
+            return -1 if rule.above is None else rule.above
+
+        condition = partial(Condition, prefix=rule.prefix, tag=next(iter(rule.tags.items()), None), below=rule.below)
+        if rule.days:
+            yield condition("current", before_ms(rule.days), above=above())
+        elif rule.date_ms is not None and rule.date_ms <= passed_ms:
+            yield condition("current", ALWAYS_MS, above=above())
+        if (rule.days or rule.markers) and not (rule.tags or rule.above or rule.below):
+            yield condition("marker", before_ms(rule.days) if rule.days else ALWAYS_MS)
+        if (old := rule.noncurrent) is not None:
+            since_ms = before_ms(old.noncurrent_days) if old.noncurrent_days else ALWAYS_MS
+            yield condition("noncurrent", since_ms, newer=old.newer_noncurrent_versions or 0, above=above())
+        for move, date_ms in rule.moves:
+            if move.days is not None or date_ms <= passed_ms:
+                since_ms = ALWAYS_MS if move.days is None else before_ms(move.days)
+                yield condition("current", since_ms, above=above(move.storage_class), storage_class=move.storage_class)
+        for later in rule.noncurrent_moves:
+            name, newer = later.storage_class, later.newer_noncurrent_versions or 0
+            yield condition(
+                "noncurrent", before_ms(later.noncurrent_days), newer=newer, above=above(name), storage_class=name
+            )
+
+    def _noncurrent(self, rule: _Enabled, action: NoncurrentExpiration, since_ms: int) -> Ending:
+        due_ms = self._after(since_ms, action.noncurrent_days) if action.noncurrent_days else 0
+        return Ending(due_ms, rule.id, rule.tags, action.newer_noncurrent_versions or 0)
+
+    def _is_large(self, rule: _Enabled, size: int, storage_class: str) -> bool:
+        has_condition = rule.above is not None or rule.below is not None
+        return size >= MOVED_BYTES_MIN or has_condition or storage_class in self._take_small
+
+    def _matching(self, key: str, size: int | None, tags: Mapping[str, str]) -> Iterator[_Enabled]:
+        for length in self._lengths:
+            if length > len(key):
+                return
+            if by_tag := self._by_prefix.get(key[:length]):
+                for tag in (None, *tags.items()):
+                    yield from (rule for rule in by_tag.get(tag, ()) if rule.matches(size, tags))
+
+    def _after(self, since_ms: int, days: int) -> int:
+        return (since_ms // self._day_ms + days + 1) * self._day_ms
+
+
+def coldest_due(moves: Iterable[Ending], storage_class: str, passed_ms: int) -> Ending | None:
+    """The transition that a version in `storage_class` makes at `passed_ms`."""
+    due = (one for one in moves if one.due_ms <= passed_ms and is_colder(one.storage_class, storage_class))
+    return max(due, key=lambda one: COLDNESS[one.storage_class], default=None)
+
+
+def _earliest(endings: Iterable[Ending]) -> Ending | None:
+    return min(endings, key=lambda ending: ending.due_ms, default=None)
+
+
+def _outermost(prefixes: Iterable[str]) -> list[str]:
+    found: list[str] = []
+    for prefix in sorted(prefixes):  # the order of code points is that of their UTF-8
+        if not found or not prefix.startswith(found[-1]):
+            found.append(prefix)
+    return found

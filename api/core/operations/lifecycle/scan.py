@@ -1,0 +1,253 @@
+"""Scans a bucket for what its lifecycle rules end or move, a step at a time, for the steward and `lifecycle plan`.
+
+A scan lists the uploads and then the versions under the prefixes of the rules. All its state is in a cursor, so any
+process can continue it. The pages are read at different times, so a finding is only a proposal: each names the facts
+that it rests on, and apply checks them again (`metaraft.state.lifecycle`).
+
+The listing leaves out the keys for which nothing can be due (`metaraft.query.lifecycle_filter`). The rest of a scan can
+be divided into **ranges** of keys, each with a cursor of its own.
+
+As in S3, a version that is removed does not move, and a version moves before a delete marker hides it.
+"""
+
+from bisect import bisect_right
+from collections.abc import Awaitable
+from typing import NamedTuple, Protocol
+
+import msgspec
+
+from api.core.operations.lifecycle.rules import Ending, Rules, coldest_due
+from api.runtime.http.version_ids import id_of
+from metaraft.protocol.command_and_query import Query
+from metaraft.protocol.commands.lifecycle import RANGES_MAX, Action, Expiry
+from metaraft.protocol.locks import Lock
+from metaraft.protocol.model import Versioning
+from metaraft.protocol.queries.lifecycle import SampleKeys
+from metaraft.protocol.queries.lifecycle_filter import Sieve
+from metaraft.protocol.queries.objects import ListedVersion, ListVersions
+from metaraft.protocol.queries.uploads import ListUploads
+
+STEP_ROWS = 500
+"""Rows that a step compares with the rules, which the leader reads in about 2 ms (chosen)."""
+
+SKIPPED_PER_ROW = 4
+"""A query may also leave out this many times `STEP_ROWS`, which takes about as long (measured)."""
+
+STEP_QUERIES_MAX = 20
+"""Queries of a step, if few rows can be due, or the rules have many prefixes with few rows each (chosen)."""
+
+
+class Read(Protocol):
+    """Answers a query, or raises the errors of the metadata client."""
+
+    def __call__[A](self, query: Query[A], /) -> Awaitable[A]: ...
+
+
+class Due(NamedTuple):
+    """An expiry that is due by the rule `rule_id`, with the size and the id of its version."""
+
+    expiry: Expiry
+    rule_id: str
+    size: int = 0
+    version_id: str = ""
+
+
+class Step(NamedTuple):
+    """What one step found in `rows` rows. `cursor` is where to continue, None at the end. `locked` counts the
+    versions that would be due but for object lock."""
+
+    due: list[Due]
+    rows: int
+    cursor: bytes | None
+    locked: int = 0
+
+
+class _Kept(msgspec.Struct, array_like=True):
+    """The versions of a key that the scan has passed and that stay: their number, and the oldest of them."""
+
+    count: int
+    revision: int
+    created_ms: int
+    is_marker: bool
+    null: bool
+    stored_id: str = ""
+    arrived_ms: int = 0
+    latest_ms: int = 0
+    """The latest date among the versions below it that are due."""
+
+    def noncurrent_since_ms(self, version: ListedVersion) -> int:
+        """A given date counts only for a version that has one too. So an import does not make the bucket's own
+        versions expire early. Given dates can be in any order."""
+        if version.arrived_ms:
+            return max(self.created_ms, self.latest_ms, version.created_ms)
+        return self.arrived_ms or self.created_ms
+
+
+class _ScanPosition(msgspec.Struct, array_like=True):
+    """The number of the prefix, and the last row that was examined under it. A cursor is stored in this form. Unless
+    `last_key` is empty, the range ends after that key."""
+
+    prefix: int = 0
+    key: str = ""
+    revision: int | None = None
+    upload_id: bytes = b""
+    kept: _Kept | None = None
+    last_key: str = ""
+
+
+async def next_step(
+    read: Read, bucket: str, rules: Rules, cursor: bytes, passed_ms: int, locks_late_ms: int = 0
+) -> Step:
+    """Find what is due at `passed_ms` in the rows after `cursor`, which is empty at the start. Retention ends
+    `locks_late_ms` after its date."""
+    position = msgspec.msgpack.decode(cursor, type=_ScanPosition) if cursor else _ScanPosition()
+    return await _Scan(read, bucket, rules, position, passed_ms, passed_ms - locks_late_ms).step()
+
+
+async def divide(read: Read, bucket: str, rules: Rules, cursor: bytes) -> tuple[bytes, ...]:
+    """The cursors of up to `RANGES_MAX` ranges of similar size, which together cover the rest of a scan. The first
+    range has the remaining uploads. Needs feature level 6."""
+    at, prefixes = msgspec.msgpack.decode(cursor, type=_ScanPosition), rules.version_prefixes
+    if not prefixes:
+        return (cursor,)
+    number = at.prefix - len(rules.upload_prefixes)
+    first = prefixes[0] if number < 0 else max(prefixes[number], at.key)
+    sampled = (await read(SampleKeys(bucket, first, prefixes[-1]))).keys
+    numbers = {key: bisect_right(prefixes, key) - 1 for key in sampled if key > first}
+    keys = [key for key, number in numbers.items() if key.startswith(prefixes[number])]
+    ends = sorted({keys[part * len(keys) // RANGES_MAX] for part in range(1, RANGES_MAX)}) if keys else []
+    starts = [at, *(_ScanPosition(len(rules.upload_prefixes) + numbers[key], key) for key in ends)]
+    for start, end in zip(starts, ends, strict=False):
+        start.last_key = end
+    return tuple(map(msgspec.msgpack.encode, starts))
+
+
+class _Scan:
+    def __init__(
+        self, read: Read, bucket: str, rules: Rules, position: _ScanPosition, passed_ms: int, unlocked_ms: int
+    ) -> None:
+        self._read = read
+        self._bucket = bucket
+        self._rules = rules
+        self._at = position
+        self._passed_ms = passed_ms
+        self._unlocked_ms = unlocked_ms
+        self._due: list[Due] = []
+        self._rows = self._skipped = 0
+        self._locked = 0
+
+    async def step(self) -> Step:
+        last_key = self._at.last_key
+        in_range = (prefix for prefix in self._rules.version_prefixes if not last_key or prefix <= last_key)
+        prefixes = [*self._rules.upload_prefixes, *in_range]
+        for _ in range(STEP_QUERIES_MAX):
+            number = self._at.prefix
+            if number >= len(prefixes):
+                break
+            examine = self._examine_uploads if number < len(self._rules.upload_prefixes) else self._examine_versions
+            if not await examine(prefixes[number]):
+                self._at = _ScanPosition(number + 1, last_key=last_key)
+            elif self._rows >= STEP_ROWS:
+                break
+        cursor = None if self._at.prefix >= len(prefixes) else msgspec.msgpack.encode(self._at)
+        return Step(self._due, self._rows + self._skipped, cursor, self._locked)
+
+    @property
+    def _limit(self) -> int:
+        return max(1, STEP_ROWS - self._rows)
+
+    async def _examine_uploads(self, prefix: str) -> bool:
+        """Examine a page. Returns whether more rows follow under the prefix."""
+        at = self._at
+        page = await self._read(ListUploads(self._bucket, prefix, "", at.key, at.upload_id, self._limit))
+        for upload in page.uploads:
+            at.key, at.upload_id = upload.key, upload.upload_id
+            ending = self._rules.upload(upload.key, upload.created_ms)
+            if ending is not None and ending.due_ms <= self._passed_ms:
+                self._due.append(Due(Expiry("upload", at.key, ending.due_ms, upload_id=at.upload_id), ending.rule_id))
+        self._rows += len(page.uploads)
+        return page.next_after is not None
+
+    async def _examine_versions(self, prefix: str) -> bool:
+        """As `_examine_uploads`."""
+        at = self._at
+        query = ListVersions(self._bucket, prefix, "", at.key, at.revision, limit=self._limit, with_details=True)
+        sieve = Sieve(self._rules.conditions(prefix, self._passed_ms), SKIPPED_PER_ROW * STEP_ROWS)
+        page = await self._read(msgspec.structs.replace(query, sieve=sieve, last_key=at.last_key))
+        for version in page.versions:
+            if version.latest:
+                self._end_key()
+            at.key, at.revision = version.key, version.revision
+            self._examine(version, page.bucket.versioning)
+        if page.next_after is None or page.next_after[1] is None:
+            self._end_key()
+        if page.next_after is not None:
+            at.key, at.revision = page.next_after
+        self._rows += len(page.versions)
+        self._skipped += page.skipped
+        return page.next_after is not None
+
+    def _examine(self, version: ListedVersion, versioning: Versioning) -> None:
+        """A version that is removed does not count as a successor or as a newer version, because it will be gone when
+        apply checks the next one."""
+        kept, size = self._at.kept, None if version.delete_marker else version.size
+        if kept is not None:
+            since_ms = kept.noncurrent_since_ms(version)
+            ending = self._rules.noncurrent(version.key, since_ms, kept.count - 1, size, version.tags)
+            if self._propose("noncurrent", ending, version, kept.revision):
+                kept.latest_ms = max(kept.latest_ms, version.created_ms)
+                return
+            if size is not None and self._rules.has_moves:
+                moves = self._rules.noncurrent_moves(version.key, since_ms, kept.count - 1, size, version.tags)
+                move = coldest_due(moves, version.storage_class, self._passed_ms)
+                self._propose("noncurrent", move, version, kept.revision)
+        elif size is not None:
+            self._examine_current(version, versioning)
+        count = 1 if kept is None else kept.count + 1
+        self._at.kept = _Kept(
+            count,
+            version.revision,
+            version.created_ms,
+            version.delete_marker,
+            version.null,
+            version.stored_id,
+            version.arrived_ms,
+        )
+
+    def _examine_current(self, version: ListedVersion, versioning: Versioning) -> None:
+        facts = version.key, version.created_ms, version.size, version.tags
+        ending = self._rules.current(*facts)
+        is_removed = version.null and versioning != "enabled" and ending and ending.due_ms <= self._passed_ms
+        if self._rules.has_moves and not is_removed:
+            move = coldest_due(self._rules.current_moves(*facts), version.storage_class, self._passed_ms)
+            self._propose("current", move, version)
+        self._propose("current", ending, version)
+
+    def _end_key(self) -> None:
+        at, kept = self._at, self._at.kept
+        at.kept = None
+        if kept is not None and kept.count == 1 and kept.is_marker:
+            ending = self._rules.marker(at.key, kept.created_ms)
+            if ending is not None and ending.due_ms <= self._passed_ms:
+                expiry = Expiry("marker", at.key, ending.due_ms, kept.revision)
+                self._due.append(Due(expiry, ending.rule_id, version_id=id_of(kept)))
+
+    def _propose(self, action: Action, ending: Ending | None, version: ListedVersion, successor: int = 0) -> bool:
+        """Whether the version is due."""
+        if ending is None or ending.due_ms > self._passed_ms:
+            return False
+        removes = action == "noncurrent" and not ending.storage_class  # no lock stops a move or a delete marker
+        if removes and _is_locked(version.lock, self._unlocked_ms):
+            self._locked += 1
+            return False
+        facts = version.revision, ending.tags, successor, ending.newer
+        expiry = Expiry(action, version.key, ending.due_ms, *facts, storage_class=ending.storage_class)
+        self._due.append(Due(expiry, ending.rule_id, version.size, id_of(version)))
+        return True
+
+
+def _is_locked(lock: Lock | None, passed_ms: int) -> bool:
+    """Only spares the log proposals that apply would skip, and keeps them out of a plan."""
+    return lock is not None and (
+        bool(lock.hold) or (lock.retention is not None and lock.retention.until_ms > passed_ms)
+    )

@@ -1,0 +1,61 @@
+"""The lifecycle rules in the metadata: their encoding, a cache of them, and the scans that are due."""
+
+import msgspec
+
+from api.core.operations.lifecycle.configuration import Configuration
+from api.core.operations.lifecycle.rules import Rules
+from api.core.operations.lifecycle.scan import Read
+from cluster.errors import UNDECODABLE, Corrupt, Refused
+from cluster.limits import MIB
+from cluster.memory import memory_budget
+from metaraft.protocol.calls import MetaCalls
+from metaraft.protocol.commands.lifecycle import RULES_BYTES_MAX
+from metaraft.protocol.queries.lifecycle import GetLifecycle, LifecycleFound, LifecycleTotals, ListScans, ScansFound
+
+CACHE_BYTES_MAX = 8 * MIB
+"""Encoded rules in the cache of one process. Decoded, they take about ten times as much (chosen)."""
+
+
+def encode(configuration: Configuration) -> bytes:
+    """The configuration as it is stored. Raises Refused (InvalidRequest) if it is too large."""
+    encoded = msgspec.msgpack.encode(configuration)
+    if len(encoded) > RULES_BYTES_MAX:
+        message = f"The rules take {len(encoded)} bytes; shorten their ids, prefixes and tags to {RULES_BYTES_MAX}"
+        raise Refused("InvalidRequest", message, limit={"rules_bytes_max": RULES_BYTES_MAX})
+    return encoded
+
+
+def decode(found: LifecycleFound) -> Configuration | None:
+    """The configuration of a bucket, if it has one. Raises Corrupt (UnreadableSetting)."""
+    try:
+        return None if found.rules is None else msgspec.msgpack.decode(found.rules, type=Configuration)
+    except UNDECODABLE as error:
+        message = f"the lifecycle rules of bucket {found.bucket.name!r} are unreadable"
+        raise Corrupt("UnreadableSetting", message) from error
+
+
+class RulesCache:
+    """Rules by the revision at which they were set, so an entry is never stale. A day has `day_s`."""
+
+    def __init__(self, day_s: float) -> None:
+        self.day_ms = max(1, round(day_s * 1000))
+        self._rules: dict[int, Rules] = {}
+        self._bytes = 0
+
+    async def get(self, read: Read, bucket: str, lifecycle: int) -> Rules | None:
+        """The rules that a bucket's `lifecycle` names; None if there are none, or if they have been replaced."""
+        if lifecycle and lifecycle not in self._rules:
+            found = await read(GetLifecycle(bucket))
+            if (configuration := decode(found)) is not None:
+                if self._bytes > memory_budget.size(1 / 64, CACHE_BYTES_MAX, MIB):
+                    self._rules, self._bytes = {}, 0
+                self._rules[found.bucket.lifecycle] = Rules(configuration, self.day_ms)
+                self._bytes += len(found.rules or b"")
+        return self._rules.get(lifecycle)
+
+
+async def due_scans(meta: MetaCalls, day_ms: int) -> ScansFound:
+    """All pages of `ListScans` in one. Raises Unavailable."""
+    pages = await meta.all_pages(ListScans(day_ms)) or [ScansFound((), 0, LifecycleTotals(), 0, None)]
+    due = tuple(one for page in pages for one in page.due)
+    return msgspec.structs.replace(pages[-1], due=due, buckets=sum(page.buckets for page in pages))

@@ -1,0 +1,261 @@
+"""Operations on objects: find, read, write, delete, and set tags, an ACL or a lock.
+
+A write reads the bucket's row, stores the body and then commits once. Only the commit decides conditions. A request
+that is certain to fail is refused before its body is read. A request with a client's idempotency key or an original is
+the exception, because it may repeat a write that has succeeded.
+"""
+
+from collections.abc import Sequence
+from dataclasses import replace
+from functools import partial
+
+import msgspec
+
+from api.core.access.call import Call
+from api.core.data.writer import Stored
+from api.core.encryption.choice import Choice, chosen
+from api.core.kms.object_keys import NewKey
+from api.core.operations.copies import Copies
+from api.core.operations.put_command import put_command, storing
+from api.core.operations.quotas import check_room
+from api.core.operations.values import Deleted, NewObject, Written, done_version
+from api.runtime.http.conditions import NO_CONDITION, precondition_failed, with_header, write_must_fail
+from api.runtime.http.digests import ExpectedDigests
+from api.runtime.http.messages import RequestBody
+from api.runtime.http.version_ids import id_of, in_commit_key, which_id
+from cluster.errors import Refused, Unavailable
+from cluster.limits import KIB
+from metaraft.protocol.commands.locks import SetLegalHold, SetRetention
+from metaraft.protocol.commands.named_keys import SetObjectKey
+from metaraft.protocol.commands.objects import (
+    Condition,
+    DeleteObject,
+    DeleteObjects,
+    Deletion,
+    SetAcl,
+    SetTags,
+)
+from metaraft.protocol.envelope import ObjectName
+from metaraft.protocol.iam.model import Acl
+from metaraft.protocol.locks import Retention
+from metaraft.protocol.model import Bucket, Version, Which
+from metaraft.protocol.results import ObjectDone
+
+DELETIONS_BYTES_MAX = 768 * KIB
+"""Size of the deletions in one command. Only long conditions, tags or ACLs reach it (chosen: below 1 MiB)."""
+
+
+class Objects(Copies):
+    """Operations on objects."""
+
+    async def put(
+        self,
+        bucket: str,
+        key: str,
+        new: NewObject,
+        body: RequestBody,
+        *,
+        size: int | None,
+        expected: ExpectedDigests,
+        condition: Condition,
+        call: Call,
+    ) -> Written:
+        """Store a body as the current version of the key.
+
+        Raises Refused (NoSuchBucket, PreconditionFailed, QuotaExceeded, BadDigest, IncompleteBody, EntityTooLarge) or
+        Unavailable; after these errors nothing is visible. May also raise OutcomeUnknown.
+        """
+        row = await self._admit(bucket, key, new.encryption, condition, call)
+        await check_room(self._meta, row, key, size, call)
+        choice = chosen(new.encryption, row)
+        if choice is not new.encryption:
+            new = replace(new, encryption=choice)
+        new_key = None if choice is None else await self._keys.new(choice, (bucket, key), call)
+        async with await storing(self._writer, aiter(body), size, expected, row, new, new_key, call) as stored:
+            self._commits.renew(call)
+            done = await self._commit(row, key, new, stored, new_key, condition, call)
+        if choice is not None:  # the result has no values for sealed checksums
+            done = msgspec.structs.replace(done, checksums=stored.checksums)
+        return Written.of((bucket, key), done, encryption=self._keys.shown_for(choice))
+
+    async def _admit(self, bucket: str, key: str, asked: Choice | None, condition: Condition, call: Call) -> Bucket:
+        """Return the bucket's row, or refuse a write that is certain to fail before its body is read."""
+        if condition is NO_CONDITION or call.idempotency is not None or call.original is not None:
+            return await self._buckets.for_writing(bucket, call, asked)
+        current: Version | None = None
+        try:
+            found = await self.find(bucket, key, call)
+        except Refused as error:
+            if error.code != "NoSuchKey":
+                raise
+            row = await self._buckets.for_writing(bucket, call, asked)
+        else:
+            row, current = found.bucket, found.version
+        failed = write_must_fail(condition, None if current is None else (current.etag, current.created_ms))
+        if failed is not None:
+            raise precondition_failed(key, failed, missing=current is None)
+        return row
+
+    async def _commit(
+        self,
+        row: Bucket,
+        key: str,
+        new: NewObject,
+        stored: Stored,
+        new_key: NewKey | None,
+        condition: Condition,
+        call: Call,
+    ) -> ObjectDone:
+        content: tuple[object, ...] = ()
+        if call.idempotency is not None:
+            digest = self._keys.fingerprint(stored.digests.blake3, None if new_key is None else new_key.key)
+            content = (digest, new.description, condition, *new.key_suffix())
+        while True:
+            build = partial(put_command, row, key, new, stored, new_key, condition, call)
+            commit_key = call.commit_key("PutObject", row.name, key, (row.bucket_id, *content))
+            try:
+                done = await self._commits.commit_stored(stored, build, call, commit_key)
+            except Refused as error:
+                if error.code != "NoSuchBucket":
+                    raise
+                self._buckets.forget(row.name)
+                fresh = await self._same_place(row, call)
+                if fresh.bucket_id == row.bucket_id:
+                    raise
+                row = fresh
+            else:
+                return done
+
+    async def _same_place(self, row: Bucket, call: Call) -> Bucket:
+        """The bucket that has this name now. Raises Unavailable unless the stored body suits it too."""
+        fresh = (await self._buckets.now(row.name, call)).bucket
+        if any(getattr(fresh, name) != getattr(row, name) for name in ("space", "scheme", "owner", "encryption")):
+            raise Unavailable("BucketReplaced", f"bucket {row.name!r} was created again during the upload; try again")
+        if row.name in call.admitted:  # the owner is the same, so the authorization and its results still hold
+            call.admitted[row.name], call.rows[row.name] = fresh.bucket_id, fresh
+        return fresh
+
+    async def delete(
+        self,
+        bucket: str,
+        key: str,
+        condition: Condition,
+        call: Call,
+        *,
+        version: Which | None = None,
+        bypass: bool = False,
+    ) -> Deleted:
+        """Delete the current version, or permanently the one named. A missing version is no error.
+
+        `bypass` overrides a retention of the mode GOVERNANCE. Raises Refused (NoSuchBucket, PreconditionFailed,
+        ObjectLocked).
+        """
+        # A bucket without object lock needs no bypass, and its cluster may be below the level that has one.
+        bypass = bypass and await self._buckets.has_lock(bucket, call)
+        content = (condition, in_commit_key(version), *[bypass] * bypass)
+        done = await self._commits.commit(
+            DeleteObject(bucket, key, condition, version, call.principal.name, bypass, call.replica, call.original),
+            call,
+            call.commit_key("DeleteObject", bucket, key, content),
+        )
+        shown = done_version(done) if version is None else which_id(version)
+        return Deleted(shown, done.delete_marker, done.existed)
+
+    async def delete_many(
+        self, bucket: str, deletions: Sequence[Deletion | None], call: Call, request: object
+    ) -> dict[int, Deleted | Refused] | None:
+        """Commit deletions in one command. Returns their outcomes by number, or None if they must be authorized again.
+
+        `request` is what the client asked for, which is equal in each attempt. A retry gets the outcomes of the first
+        attempt. The caller deletes those without an outcome one by one: they were None in that attempt, or too large,
+        or their objects have changed since the authorization.
+
+        Raises Refused (NoSuchBucket, LevelTooLow, CommandTooLarge).
+        """
+        if len(msgspec.msgpack.encode(deletions)) > DELETIONS_BYTES_MAX:
+            deletions = ()  # the command is still needed, so that a retry leaves out the same deletions
+        command = DeleteObjects(bucket, tuple(deletions), call.principal.name)
+        done = await self._commits.maybe_commit(command, call, call.commit_key("DeleteObjects", bucket, "", request))
+        if done is None:
+            return None
+        outcomes: dict[int, Deleted | Refused] = {}
+        for number, failed in done.refused.items():
+            outcomes[number] = with_header(Refused(failed.code, failed.message))
+        for number, one in done.done.items():
+            shown = None if done.versioning == "off" else id_of(one)
+            outcomes[number] = Deleted(shown, one.delete_marker, one.existed)
+        return outcomes
+
+    def renewed(self, call: Call) -> Call:
+        """The same call with time for a further step of a long request."""
+        return self._commits.renewed(call)
+
+    async def set_tags(
+        self, bucket: str, key: str, tags: dict[str, str], call: Call, *, version: Which | None = None
+    ) -> str | None:
+        """Replace the tags of the current version, or of the one named. Returns its id, if the bucket has versions.
+
+        Raises Refused (NoSuchBucket, NoSuchKey, NoSuchVersion; MethodNotAllowed for a delete marker).
+        """
+        command = SetTags(bucket=bucket, key=key, tags=tags, which=version, sender_version=_sender_version(call))
+        return await self._set(command, call, call.commit_key("SetTags", bucket, key, (tags, in_commit_key(version))))
+
+    async def set_acl(self, bucket: str, key: str, acl: Acl, call: Call, *, version: Which | None = None) -> str | None:
+        """Replace the ACL of the current version, or of the one named. Result and errors as `set_tags`."""
+        command = SetAcl(bucket=bucket, key=key, acl=acl, which=version)
+        return await self._set(command, call, call.commit_key("SetAcl", bucket, key, (acl, in_commit_key(version))))
+
+    async def set_retention(
+        self, name: ObjectName, retention: Retention | None, call: Call, *, bypass: bool
+    ) -> str | None:
+        """Replace or remove a retention. Result and errors as `set_tags`, and NoObjectLock, ObjectLocked."""
+        await self._buckets.require_lock(name.bucket, call)
+        command = SetRetention(name.bucket, name.key, retention, name.which, bypass, _sender_version(call))
+        return await self._set(command, call, call.commit_key("SetRetention", name.bucket, name.key, _content(command)))
+
+    async def set_hold(self, name: ObjectName, hold: bool, call: Call) -> str | None:
+        """Set or lift a legal hold. Result and errors as `set_tags`, and NoObjectLock."""
+        await self._buckets.require_lock(name.bucket, call)
+        command = SetLegalHold(name.bucket, name.key, hold, name.which, _sender_version(call))
+        return await self._set(command, call, call.commit_key("SetLegalHold", name.bucket, name.key, _content(command)))
+
+    async def set_key(self, name: ObjectName, key_id: str, call: Call, *, bucket_key: bool) -> str | None:
+        """Wrap the key of an encrypted version with another named key. Result and errors as `set_tags`, and
+        InvalidRequest, ObjectLocked, and those of `KeyService`."""
+        version = (await self.find(name.bucket, name.key, call, version=name.which)).version
+        old, place = version.encryption, (name.bucket, name.key)
+        if old is None or old.mode == "customer":
+            raise Refused("InvalidRequest", "only an object under SSE-S3 or SSE-KMS can change its key")
+        key = await self._keys.open_version(version, place, None, call)
+        new = await self._keys.new(Choice("kms", key_id, old.context, bucket_key), place, call, key)
+        command = SetObjectKey(name.bucket, name.key, old.key, new.encryption.key, bucket_key, name.which)
+        commit_key = call.commit_key(
+            "SetObjectKey", name.bucket, name.key, (key_id, bucket_key, in_commit_key(name.which))
+        )
+        return await self._set(command, call, commit_key)
+
+    async def _set(
+        self,
+        command: SetTags | SetAcl | SetRetention | SetLegalHold | SetObjectKey,
+        call: Call,
+        commit_key: bytes | None,
+    ) -> str | None:
+        version = command.which
+        try:
+            done = await self._commits.commit(command, call, commit_key)
+        except Refused as error:
+            if error.code != "VersionIsDeleteMarker":
+                raise
+            detail = {"delete_marker": "true"} | ({} if version is None else {"version_id": which_id(version)})
+            raise Refused("MethodNotAllowed", "a delete marker has no tags, ACL or lock", detail=detail) from error
+        return done_version(done)
+
+
+def _sender_version(call: Call) -> str:
+    return "" if call.replica is None else f"{call.replica.revision:016x}"
+
+
+def _content(command: SetRetention | SetLegalHold) -> dict[str, object]:
+    """The fields that a command has in all releases, so that these derive the same idempotency key."""
+    fields = msgspec.to_builtins(in_commit_key(command))
+    return {name: value for name, value in fields.items() if name != "sender_version"}

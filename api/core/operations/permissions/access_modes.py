@@ -1,0 +1,216 @@
+"""Access modes: who may list and read a bucket, in one word. Pure.
+
+A mode is one statement of the bucket's policy, recognised by its whole content. All other statements of the policy are
+kept, byte for byte. Those statements and ACLs can make the bucket public in any mode, so a report of the mode also
+lists them. The two statements by which MinIO makes a bucket public count as the mode public-read.
+
+A **public folder** is one such statement too, and a second one if everybody may list the folder.
+"""
+
+import re
+from collections.abc import Iterator
+from shlex import quote
+from typing import Literal
+
+import msgspec
+from msgspec.structs import replace
+
+from api.core.access.policies.acl import public_grants
+from api.core.access.policies.decision import Bucket as Rules
+from api.core.access.policies.public_access import opens
+
+type AccessMode = Literal["private", "public-read", "authenticated-read"]
+
+type Openness = Literal["readable", "listed"]
+
+_SIDS: dict[AccessMode, str] = {"public-read": "PublicRead", "authenticated-read": "AuthenticatedRead"}
+
+_MINIO_READ = (["s3:GetBucketLocation", "s3:ListBucket"], ["s3:GetObject"])
+_MINIO_READ_WRITE = (
+    ["s3:GetBucketLocation", "s3:ListBucket", "s3:ListBucketMultipartUploads"],
+    ["s3:AbortMultipartUpload", "s3:DeleteObject", "s3:GetObject", "s3:ListMultipartUploadParts", "s3:PutObject"],
+)
+"""The sorted actions on the bucket and on its objects that `mc anonymous set download` and `set public` allow."""
+
+
+class Exposure(msgspec.Struct, frozen=True):
+    """A statement or ACL that makes a bucket public apart from its mode, and the remedy.
+
+    `certain` is false if the exposure depends on the ACLs of objects, which the report does not read.
+    """
+
+    by: str
+    remedy: str
+    certain: bool = True
+
+
+class PublicFolder(msgspec.Struct, frozen=True):
+    """A folder whose objects everybody may read. It is empty for the whole bucket."""
+
+    folder: str
+    listing: bool
+
+
+class AccessReport(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The access mode of a bucket. `other_statements` counts the policy's statements besides that of the mode."""
+
+    access: AccessMode
+    other_statements: int
+    still_public: tuple[Exposure, ...] = ()
+    public_folders: tuple[PublicFolder, ...] = ()
+
+
+def report(rules: Rules, bucket: str) -> AccessReport:
+    """The mode of a bucket, and all else that opens it to everybody or to every user."""
+    mode, others = split_policy(None if rules.policy is None else rules.policy.text, bucket)
+    exposures = () if rules.restricted else (*_by_policy(rules, bucket), *_by_acls(rules, bucket))
+    opened = [] if rules.restricted else [found for raw in others if (found := _folder_of(raw, bucket))]
+    folders = (PublicFolder(folder, (folder, "listed") in opened) for folder, kind in opened if kind == "readable")
+    return AccessReport(mode, len(others), exposures, tuple(folders))
+
+
+def _by_policy(rules: Rules, bucket: str) -> Iterator[Exposure]:
+    if rules.policy is None:
+        return
+    remedy = f"`trilith policy set {bucket} FILE` without that statement, or `trilith policy remove {bucket}`"
+    written = _statements(msgspec.json.decode(rules.policy.text, type=_Document))
+    reading = _minio_pair(written, bucket, _MINIO_READ)  # the pair that also allows writes is more than the mode
+    for statement, raw in zip(rules.policy.statements, written, strict=True):
+        if (found := _folder_of(raw, bucket)) is not None:
+            name = f"{bucket}/{found[0]}"
+            what = "public folder" if found[1] == "readable" else "public listing of"
+            yield Exposure(f"the {what} {name}", f"`trilith share {quote(name)} --private`")
+        elif opens(statement) and _mode_of(raw, bucket) is None and raw not in reading:
+            sid = f" ({statement.sid})" if statement.sid else ""
+            yield Exposure(f"statement {statement.number}{sid} of its policy", remedy)
+
+
+def _by_acls(rules: Rules, bucket: str) -> Iterator[Exposure]:
+    if rules.ownership == "BucketOwnerEnforced" or rules.block.ignore_acls:
+        return
+    if grants := public_grants(rules.acl):
+        granted = ", ".join(f"{grant.permission} for {grant.grantee.rpartition('/')[2]}" for grant in grants)
+        yield Exposure(f"its ACL ({granted})", f"`aws s3api put-bucket-acl --bucket {bucket} --acl private`")
+    flags = {  # put-public-access-block replaces all four flags
+        "BlockPublicAcls": True,
+        "IgnorePublicAcls": True,
+        "BlockPublicPolicy": rules.block.block_policy,
+        "RestrictPublicBuckets": rules.block.restrict_buckets,
+    }
+    block = ",".join(f"{name}=true" for name, value in flags.items() if value)
+    remedy = f"`aws s3api put-public-access-block --bucket {bucket} --public-access-block-configuration {block}`"
+    yield Exposure("ACLs of its objects", remedy, certain=False)
+
+
+class _Document(msgspec.Struct, omit_defaults=True):
+    """A policy whose statements are not decoded."""
+
+    version: str | None = msgspec.field(default=None, name="Version")
+    id: str | None = msgspec.field(default=None, name="Id")
+    statement: msgspec.Raw = msgspec.field(default=msgspec.Raw(b"[]"), name="Statement")
+    dialect: str | None = msgspec.field(default=None, name="Dialect")
+
+
+def _statement(mode: AccessMode, bucket: str) -> dict[str, object]:
+    """The statement of a mode other than private."""
+    statement: dict[str, object] = {
+        "Sid": _SIDS[mode],
+        "Effect": "Allow",
+        "Principal": "*",
+        "Action": ["s3:GetObject", "s3:ListBucket"],
+        "Resource": [f"arn:aws:s3:::{bucket}", f"arn:aws:s3:::{bucket}/*"],
+    }
+    if mode == "authenticated-read":
+        statement["Condition"] = {"StringNotEquals": {"aws:PrincipalType": "Anonymous"}}
+    return statement
+
+
+def split_policy(policy: str | None, bucket: str) -> tuple[AccessMode, list[msgspec.Raw]]:
+    """The mode that a valid policy has, and its other statements."""
+    if policy is None:
+        return "private", []
+    mode: AccessMode = "private"
+    others = []
+    written = _statements(msgspec.json.decode(policy, type=_Document))
+    of_minio = [*_minio_pair(written, bucket, _MINIO_READ), *_minio_pair(written, bucket, _MINIO_READ_WRITE)]
+    for raw in written:
+        found = "public-read" if raw in of_minio else _mode_of(raw, bucket)
+        if found is None:
+            others.append(raw)
+        elif mode != "public-read":  # if the policy has both modes, the wider one counts
+            mode = found
+    return mode, others
+
+
+def with_mode(policy: str | None, bucket: str, mode: AccessMode) -> str | None:
+    """The policy with another mode; None if it has no statement left."""
+    _, statements = split_policy(policy, bucket)
+    if mode != "private":
+        statements.append(msgspec.Raw(msgspec.json.encode(_statement(mode, bucket))))
+    return _with_statements(policy, statements)
+
+
+def with_folder(policy: str | None, bucket: str, folder: str, openness: Openness | None) -> str | None:
+    """The policy in which a folder has this openness, or no statement; None if the policy has no statement left."""
+    written = [] if policy is None else _statements(msgspec.json.decode(policy, type=_Document))
+    kept = [raw for raw in written if _folder_of(raw, bucket) not in ((folder, "readable"), (folder, "listed"))]
+    kinds: tuple[Openness, ...] = () if openness is None else tuple(dict.fromkeys(("readable", openness)))
+    added = [msgspec.Raw(msgspec.json.encode(_folder_statement(bucket, folder, kind))) for kind in kinds]
+    return _with_statements(policy, kept + added)
+
+
+def _folder_statement(bucket: str, folder: str, kind: Openness) -> dict[str, object]:
+    pattern = re.sub(r"[*?$]", r"${\g<0>}", folder) + "*"
+    everybody = {"Effect": "Allow", "Principal": "*"}
+    if kind == "readable":
+        return {**everybody, "Action": "s3:GetObject", "Resource": f"arn:aws:s3:::{bucket}/{pattern}"}
+    below = {"Condition": {"StringLike": {"s3:prefix": pattern}}} if folder else {}
+    return {**everybody, "Action": "s3:ListBucket", "Resource": f"arn:aws:s3:::{bucket}", **below}
+
+
+def _folder_of(statement: msgspec.Raw, bucket: str) -> tuple[str, Openness] | None:
+    """What a statement opens, if it is one of `_folder_statement`."""
+    kind: Openness = "listed"
+    match found := msgspec.json.decode(statement):
+        case {"Condition": {"StringLike": {"s3:prefix": str(pattern)}}}:
+            pass
+        case {"Action": "s3:GetObject", "Resource": str(resource)}:
+            pattern, kind = resource.partition("/")[2], "readable"
+        case _:
+            pattern = "*"
+    folder = re.sub(r"\$\{([*?$])\}", r"\1", pattern[:-1])
+    return (folder, kind) if folder[-1:] in ("", "/") and found == _folder_statement(bucket, folder, kind) else None
+
+
+def _with_statements(policy: str | None, statements: list[msgspec.Raw]) -> str | None:
+    if not statements:
+        return None
+    old = _Document("2012-10-17") if policy is None else msgspec.json.decode(policy, type=_Document)
+    return msgspec.json.encode(replace(old, statement=msgspec.Raw(msgspec.json.encode(statements)))).decode()
+
+
+def _statements(document: _Document) -> list[msgspec.Raw]:
+    raw = document.statement
+    return msgspec.json.decode(raw, type=list[msgspec.Raw]) if bytes(raw).lstrip()[:1] == b"[" else [raw]
+
+
+def _mode_of(statement: msgspec.Raw, bucket: str) -> AccessMode | None:
+    found = msgspec.json.decode(statement)
+    return next((mode for mode in _SIDS if found == _statement(mode, bucket)), None)
+
+
+def _minio_pair(statements: list[msgspec.Raw], bucket: str, actions: tuple[list[str], list[str]]) -> list[msgspec.Raw]:
+    """The statements in MinIO's form that allow everybody these actions; none unless the policy has both."""
+    pair = [
+        {"Effect": "Allow", "Principal": {"AWS": ["*"]}, "Action": allowed, "Resource": [f"arn:aws:s3:::{resource}"]}
+        for allowed, resource in zip(actions, (bucket, f"{bucket}/*"), strict=True)
+    ]
+    decoded = [msgspec.json.decode(raw) for raw in statements]
+    for statement in decoded:
+        if statement.get("Sid") == "":
+            del statement["Sid"]
+        if isinstance(statement.get("Action"), list):
+            statement["Action"].sort(key=str)  # MinIO writes them in any order
+    if not all(each in decoded for each in pair):
+        return []
+    return [raw for raw, statement in zip(statements, decoded, strict=True) if statement in pair]

@@ -1,0 +1,103 @@
+"""Finds the accounts, users and roles that policies and ACLs name.
+
+A grant to a principal that does not exist must be refused, because somebody else could take that name later.
+"""
+
+from dataclasses import dataclass
+
+from api.core.access.call import Call
+from api.core.access.identities import incarnation_of
+from api.core.access.policies.document import Policy
+from api.core.access.policies.principals import is_reusable
+from api.core.access.principal import account_id
+from api.core.operations.commits import read
+from cluster.errors import Refused, suppress_refused
+from cluster.limits import LIST_LIMIT_MAX
+from metaraft.protocol.client import AccessMetadata
+from metaraft.protocol.command_and_query import Query
+from metaraft.protocol.iam.model import Entity, EntityKind, Role, User
+from metaraft.protocol.iam.queries import GetEntity
+from metaraft.protocol.queries.users import GetUser, ListUsers
+
+
+@dataclass(frozen=True, slots=True)
+class Accounts:
+    """Finds accounts. `root` is the canonical id of the operator's account."""
+
+    meta: AccessMetadata
+    root: str
+
+    async def exists(self, canonical_id: str, call: Call) -> bool:
+        """Whether an account has this canonical id."""
+        if canonical_id == self.root:
+            return True
+        found = await self._find(GetUser(canonical_id), call)
+        return found is not None and not found.user.account
+
+    async def by_email(self, email: str, call: Call) -> str | None:
+        """Canonical id of the account of the user with this email address; None if there is none."""
+        found = await self._find(GetUser(email=email), call)
+        return None if found is None else found.user.owner
+
+    async def bind(self, policy: Policy, call: Call) -> Policy:
+        """Bind a policy to the users and roles that have the names of its principals now.
+
+        Raises Refused (MalformedPolicy) if a principal does not exist. Services, identity providers and federated users
+        are not looked up.
+        """
+        principals = sorted(policy.principals)
+        accounts = {account_id(self.root): self.root, account_id(call.principal.name): call.principal.name}
+        wanted = {name: number for name in principals if (number := _account_in(name))}
+        if not accounts.keys() >= {*wanted.values()}:
+            accounts |= await all_accounts(self.meta, call)
+        incarnations: dict[str, str] = {}
+        for name in principals:
+            number = wanted.get(name, "")
+            if name.startswith("CanonicalUser:"):
+                found = await self.exists(name.partition(":")[2], call)
+            elif number in accounts and is_reusable(name):
+                entity = await self._named(accounts[number], name, call)
+                found = entity is not None
+                if entity is not None:
+                    incarnations[name] = incarnation_of(entity)
+            else:
+                found = not number or number in accounts
+            if not found:
+                raise Refused("MalformedPolicy", f"Invalid principal in policy: there is no {name[:200]!r}")
+        return policy.bind(tuple(incarnations[name] for name in policy.reusable_names))
+
+    async def _named(self, account: str, arn: str, call: Call) -> User | Role | None:
+        """The user or role in an ARN, if the account has it."""
+        kind, _, path = arn.split(":", 5)[5].partition("/")
+        if kind == "assumed-role":
+            role = await self._entity("role", account, path.partition("/")[0], call)
+            return role if role is not None and role.name == path.partition("/")[0] else None
+        found = await self._entity("user" if kind == "user" else "role", account, path.rpartition("/")[2], call)
+        return found if found is not None and found.path[1:] + found.name == path else None
+
+    async def _entity(self, kind: EntityKind, account: str, name: str, call: Call) -> User | Role | None:
+        found = await self._find(GetEntity(Entity(kind, account, name)), call)
+        return None if found is None else found.user or found.role
+
+    async def _find[A](self, query: Query[A], call: Call) -> A | None:
+        with suppress_refused("NoSuchUser", "NoSuchEntity"):
+            return await read(self.meta, query, call)
+        return None
+
+
+async def all_accounts(meta: AccessMetadata, call: Call) -> dict[str, str]:
+    """The canonical ids of the users that are accounts of their own, by their 12 digits, which are a hash."""
+    found: dict[str, str] = {}
+    after, more = "", True
+    while more:
+        page = await read(meta, ListUsers(after, LIST_LIMIT_MAX, accounts_only=True), call)
+        found |= {account_id(user.canonical_id): user.canonical_id for user, _ in page.users if not user.account}
+        after, more = page.users[-1][0].name if page.users else after, page.more
+    return found
+
+
+def _account_in(principal: str) -> str:
+    """The 12 digits of the account in the name of a principal, '' if it has none."""
+    if principal.startswith("arn:"):
+        return principal.split(":")[4]
+    return principal if principal.isdigit() else ""

@@ -1,0 +1,269 @@
+"""Reads and changes the access rules of a bucket: policy, ACL, ownership and public access block.
+
+A change is checked against the other rules of the bucket. If those rules change before the commit, the check is
+repeated.
+"""
+
+from codecs import BOM_UTF8
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+from functools import partial
+
+from api.core.access.authorizer import Authorizer
+from api.core.access.call import Call
+from api.core.access.identities import (
+    REMOVED,
+    block_of,
+    bucket_rules,
+    document_of,
+    encode_setting,
+    ownership_of,
+    stored_policy,
+)
+from api.core.access.new_policies import parse_new
+from api.core.access.policies.acl import accepts_acl
+from api.core.access.policies.decision import Bucket as Rules
+from api.core.access.policies.decision import decide
+from api.core.access.policies.document import Policy, parse
+from api.core.access.policies.json_text import TEXT_BYTES_MAX
+from api.core.access.policies.public_access import blocks_acl, blocks_policy
+from api.core.access.principal import Context
+from api.core.operations.buckets import Buckets
+from api.core.operations.permissions.access_modes import (
+    AccessMode,
+    AccessReport,
+    Openness,
+    report,
+    with_folder,
+    with_mode,
+)
+from api.core.operations.permissions.accounts import Accounts
+from cluster.errors import Refused, Unavailable
+from metaraft.protocol.iam.model import (
+    BUCKET_ACL,
+    BUCKET_OWNERSHIP,
+    BUCKET_POLICY,
+    BUCKET_PUBLIC_ACCESS_BLOCK,
+    Acl,
+    Ownership,
+    PublicAccessBlock,
+)
+from metaraft.protocol.queries.buckets import BucketAccessFound
+
+CONFIRM_REMOVAL = "x-amz-confirm-remove-self-bucket-access"
+"""The header by which a client confirms a policy that would keep the client from changing the policy again."""
+
+WITH_ACLS = 'Buckets that are created with `new_buckets = "acls"` in [s3] of cluster.toml accept such an ACL.'
+"""Ends the errors for an ACL that the default rules of a bucket refuse."""
+
+POLICY_BODY_BYTES_MAX = 4 * TEXT_BYTES_MAX
+"""Four bytes for each character, because a policy may be sent in UTF-32."""
+
+
+@dataclass(frozen=True, slots=True)
+class BucketAccess:
+    """Operations on the rules of a bucket. `new_with_acls`: new buckets accept ACLs, also public ones."""
+
+    buckets: Buckets
+    authorizer: Authorizer
+    accounts: Accounts
+    new_with_acls: bool = False
+
+    def first_settings(self, ownership: Ownership | None = None) -> dict[str, bytes]:
+        """The rules that a new bucket starts with, where they are not the defaults. `ownership`: the requested one."""
+        return settings_with_acls(ownership) if self.new_with_acls else {}
+
+    async def rules(self, bucket: str, call: Call) -> Rules:
+        """The rules in force. Raises Refused (NoSuchBucket)."""
+        return bucket_rules(await self._read(bucket, call))
+
+    async def _read(self, bucket: str, call: Call) -> BucketAccessFound:
+        """Read the bucket and its rules. A cluster at level 1 has no rules, and its members may not know the query."""
+        if self.authorizer.has_rules:
+            return await self.buckets.access(bucket, call)
+        return BucketAccessFound((await self.buckets.find(bucket, call)).bucket, {}, 0)
+
+    # ---- policy
+
+    async def policy(self, bucket: str, call: Call) -> bytes:
+        """The policy as it was set. Raises Refused (NoSuchBucketPolicy)."""
+        found = (await self.buckets.setting(bucket, BUCKET_POLICY, call)).value
+        if found is None:
+            raise Refused("NoSuchBucketPolicy", "The bucket policy does not exist", detail={"bucket": bucket})
+        return document_of(found.decode()).encode()
+
+    async def set_policy(
+        self, bucket: str, document: bytes, call: Call, context: Context, *, confirmed: bool = False
+    ) -> None:
+        """Replace the policy. Raises Refused as `check_policy`, and LevelTooLow."""
+        policy = await self.check_policy(bucket, document, call, context, confirmed=confirmed)
+        stored = stored_policy(_as_sent(document, policy).decode(), policy.incarnations)
+        await self._set(bucket, BUCKET_POLICY, stored.encode(), call)
+
+    async def check_policy(
+        self, bucket: str, document: bytes, call: Call, context: Context, *, confirmed: bool = False
+    ) -> Policy:
+        """Parse a policy, and check that the caller could set it.
+
+        Raises Refused: MalformedPolicy; AccessDenied if the policy is public and the bucket blocks public policies, or
+        if the caller could not change the policy again. `confirmed` turns that last check off.
+        """
+        await self.buckets.find(bucket, call)  # a mere check has no commit that would detect stale rules
+        policy = await self.accounts.bind(await parse_new(self.accounts.meta, document, "bucket", bucket), call)
+
+        def accept(rules: Rules) -> None:
+            accept_policy(policy, rules)
+            if not (confirmed or _may_change(policy, bucket, rules, call, context)):
+                message = (
+                    f"this policy would not allow you to change it again; to set it anyway: {CONFIRM_REMOVAL}: true"
+                )
+                raise Refused("AccessDenied", message)
+
+        await self.authorizer.check(bucket, call, accept)
+        return policy
+
+    async def delete_policy(self, bucket: str, call: Call) -> None:
+        """Delete the policy, if there is one."""
+        await self._set(bucket, BUCKET_POLICY, None, call)
+
+    async def mode(self, bucket: str, call: Call) -> AccessReport:
+        """The access mode, and what else makes the bucket public."""
+        return report(await self.rules(bucket, call), bucket)
+
+    async def set_mode(self, bucket: str, mode: AccessMode, call: Call) -> AccessReport:
+        """Change the access mode. Raises Refused (AccessDenied if the bucket blocks public access; MalformedPolicy if
+        the policy gets too large; LevelTooLow), Unavailable (AccessChanged)."""
+        return await self._edit(bucket, partial(with_mode, bucket=bucket, mode=mode), call, opens=mode != "private")
+
+    async def set_folder(self, bucket: str, folder: str, openness: Openness | None, call: Call) -> AccessReport:
+        """Make a folder public, or undo that (None). Raises as `set_mode`."""
+        edit = partial(with_folder, bucket=bucket, folder=folder, openness=openness)
+        return await self._edit(bucket, edit, call, opens=openness is not None)
+
+    async def _edit(
+        self, bucket: str, edit: Callable[[str | None], str | None], call: Call, *, opens: bool
+    ) -> AccessReport:
+        # Bypass the cache: if nothing changes, no commit follows that would detect a stale policy.
+        before = (await self.rules(bucket, call)).policy
+        document = edit(None if before is None else before.text)
+        policy = None if document is None else parse(document, "bucket", bucket)
+        if policy is not None and before is not None and before.incarnations:
+            policy = policy.bind(before.incarnations)
+
+        def accept(rules: Rules) -> None:
+            if _stored(before) != _stored(rules.policy):
+                raise Unavailable("AccessChanged", f"the policy of {bucket!r} has just been changed; try again")
+            if policy is not None and opens:
+                accept_policy(policy, rules)
+                if rules.block.restrict_buckets:
+                    raise _blocked("restricts public buckets to its owner")
+
+        rules = await self.authorizer.check(bucket, call, accept)
+        if (stored := _stored(policy)) != _stored(before):
+            await self._set(bucket, BUCKET_POLICY, None if stored is None else stored.encode(), call)
+        return report(replace(rules, policy=policy), bucket)
+
+    # ---- ACL, ownership, public access block
+
+    async def set_acl(self, bucket: str, acl: Acl, call: Call) -> None:
+        """Replace the ACL of the bucket. Under BucketOwnerEnforced an ACL has no effect, and is not stored.
+
+        Raises Refused as `accept_acl` does, and LevelTooLow.
+        """
+        rules = await self.authorizer.check(bucket, call, partial(accept_acl, acl=acl))
+        if rules.ownership != "BucketOwnerEnforced":
+            await self._set(bucket, BUCKET_ACL, encode_setting(acl), call)
+
+    async def ownership(self, bucket: str, call: Call) -> Ownership | None:
+        """Who owns the objects in the bucket; None if that setting was removed."""
+        settings = (await self._read(bucket, call)).settings
+        return None if settings.get(BUCKET_OWNERSHIP) == REMOVED else ownership_of(settings)
+
+    async def set_ownership(self, bucket: str, ownership: Ownership | None, call: Call) -> None:
+        """Change who owns new objects, or remove the setting. Raises Refused (InvalidBucketAclWithObjectOwnership if
+        the bucket's ACL would lose its effect; LevelTooLow)."""
+
+        def accept(rules: Rules) -> None:
+            if ownership == "BucketOwnerEnforced" != rules.ownership and not accepts_acl(
+                ownership, rules.owner, rules.acl
+            ):
+                message = "Bucket cannot have ACLs set with ObjectOwnership's BucketOwnerEnforced setting"
+                raise Refused("InvalidBucketAclWithObjectOwnership", message)
+
+        await self.authorizer.check(bucket, call, accept)
+        await self._set(bucket, BUCKET_OWNERSHIP, REMOVED if ownership is None else encode_setting(ownership), call)
+
+    async def block(self, bucket: str, call: Call) -> PublicAccessBlock | None:
+        """The public access block; None if it was removed."""
+        settings = (await self._read(bucket, call)).settings
+        return None if settings.get(BUCKET_PUBLIC_ACCESS_BLOCK) == REMOVED else block_of(settings)
+
+    async def set_block(self, bucket: str, block: PublicAccessBlock | None, call: Call) -> None:
+        """Replace or remove the public access block. Raises Refused (LevelTooLow)."""
+        value = REMOVED if block is None else encode_setting(block)
+        await self._set(bucket, BUCKET_PUBLIC_ACCESS_BLOCK, value, call)
+
+    async def _set(self, bucket: str, setting: str, value: bytes | None, call: Call) -> None:
+        """Store or remove a rule.
+
+        Storing is refused at level 1, where members would keep the rule but not enforce it.
+        """
+        if value is not None and not self.authorizer.has_rules:
+            message = "access rules can be set from feature level 2 on; `trilith level --raise` raises it"
+            raise Refused("LevelTooLow", message)
+        await self.buckets.set_setting(bucket, setting, value, call)
+
+
+def settings_with_acls(ownership: Ownership | None = None) -> dict[str, bytes]:
+    """The first settings of a bucket that accepts ACLs."""
+    return {BUCKET_OWNERSHIP: encode_setting(ownership or "ObjectWriter"), BUCKET_PUBLIC_ACCESS_BLOCK: REMOVED}
+
+
+def accept_acl(rules: Rules, acl: Acl) -> None:
+    """Check that a bucket accepts an ACL.
+
+    Raises Refused: AccessControlListNotSupported if the bucket has ACLs turned off and `acl` is not just the owner's
+    own; AccessDenied if `acl` is public and the bucket blocks public ACLs.
+    """
+    if not accepts_acl(rules.ownership, rules.owner, acl):
+        message = (
+            "The bucket does not allow ACLs: its owner owns all objects in it (BucketOwnerEnforced)."
+            f" PutBucketOwnershipControls changes that. {WITH_ACLS}"
+        )
+        raise Refused("AccessControlListNotSupported", message)
+    if blocks_acl(rules.block, acl):
+        raise _blocked(f"refuses public ACLs. DeletePublicAccessBlock changes that. {WITH_ACLS}")
+
+
+def accept_policy(policy: Policy, rules: Rules) -> None:
+    """Raises Refused (AccessDenied) if the policy is public and the bucket blocks public policies."""
+    if blocks_policy(rules.block, policy):
+        raise _blocked("refuses public policies")
+
+
+def _blocked(how: str) -> Refused:
+    return Refused("AccessDenied", f"the public access block of the bucket {how}")
+
+
+def _may_change(policy: Policy, bucket: str, rules: Rules, call: Call, context: Context) -> bool:
+    """Whether the caller could still replace the policy once it is in force."""
+    changed = replace(rules, policy=policy)
+    arn = f"arn:aws:s3:::{bucket}"
+    return decide(call.principal.caller, "s3:PutBucketPolicy", arn, context.facts(), changed).allowed
+
+
+def _stored(policy: Policy | None) -> str | None:
+    return None if policy is None else stored_policy(policy.text, policy.incarnations)
+
+
+def _as_sent(document: bytes, policy: Policy) -> bytes:
+    """The document as it was sent, but without a byte-order mark, which JSON parsers refuse.
+
+    Returns `policy.text` instead if the document is not UTF-8, or is padded beyond the size limit.
+    """
+    document = document.removeprefix(BOM_UTF8)
+    try:
+        document.decode()
+    except UnicodeDecodeError:
+        return policy.text.encode()
+    return document if len(document) <= TEXT_BYTES_MAX and b"\0" not in document else policy.text.encode()

@@ -1,0 +1,190 @@
+"""Creates, lists, withdraws and opens links.
+
+A link is a record in a setting of its bucket, so backups and `trilith check` treat it like the bucket's other settings.
+The record has no secret. The token in the URL is the link's id and a hash of the record, keyed by the secret of the
+access key that made the link. So a link ends with that secret, and each use has that key's rights of the moment.
+"""
+
+import base64
+import hmac
+import os
+import re
+import time
+from collections.abc import Callable
+from dataclasses import dataclass
+from urllib.parse import quote
+
+import msgspec
+from blake3 import blake3
+
+from api.core.access.authorizer import Authorizer
+from api.core.access.call import Call
+from api.core.access.keyring import Keyring
+from api.core.access.principal import Context, Principal
+from api.core.operations.names import decode_key
+from api.core.operations.operations import Operations
+from api.core.operations.settings.setting import Setting
+from api.runtime.http.version_ids import parse_version
+from cluster.errors import Refused, suppress_refused
+from metaraft.protocol.envelope import ObjectName
+
+PARAMETER = "trilith-link"
+"""The query parameter with the token. No log has the query of a request."""
+
+LINK_SETTINGS = "links-"
+"""Begins the names of the settings with the links."""
+
+OWN_LINKS_MAX = 1000
+"""The links of one user in one bucket, so that a reader cannot take all of the bucket's room (chosen)."""
+
+_TOKEN = re.compile(r"([0-9a-f]{12})[A-Za-z0-9_-]{24}")
+
+
+class Link(msgspec.Struct, frozen=True, array_like=True):
+    """A stored link. `key` is a folder if it is empty or ends with a slash. Times are Unix seconds, and an `expires_s`
+    of 0 means never. `owner` is the ARN of the key's user. The `salt` keeps the token from testing guessed secrets."""
+
+    id: str
+    key: str
+    version: str | None
+    access_key: str
+    owner: str
+    created_s: int
+    expires_s: int
+    salt: bytes
+
+    @property
+    def is_folder(self) -> bool:
+        return self.key[-1:] in ("", "/")
+
+    def covers(self, key: str) -> bool:
+        """Whether a key is the link's object, or is in its folder."""
+        return key.startswith(self.key) if self.is_folder else key == self.key
+
+    def token(self, bucket: str, secret: str) -> str:
+        """The value of `PARAMETER`."""
+        key = blake3(secret.encode(), derive_key_context="trilith 2026 link v1").digest()
+        signed = (bucket, self.id, self.key, self.version, self.expires_s, self.salt)
+        return self.id + base64.urlsafe_b64encode(blake3(msgspec.msgpack.encode(signed), key=key).digest(18)).decode()
+
+
+_SHARDS = {digit: Setting(LINK_SETTINGS + digit, tuple[Link, ...]) for digit in "0123456789abcdef"}
+"""By the first digit of the id. A setting has room for about 400 links."""
+
+
+def link_path(bucket: str, key: str, token: str) -> str:
+    """Path and query of a link. Browsers remove the segments `.` and `..` unless their slashes are encoded."""
+    safe = "/" if {".", ".."}.isdisjoint(key.split("/")) else ""
+    return f"/{bucket}/{quote(key, safe=safe)}?{PARAMETER}={token}"
+
+
+@dataclass(frozen=True, slots=True)
+class Links:
+    """The operations on links. `now` is the wall clock."""
+
+    operations: Operations
+    authorizer: Authorizer
+    keyring: Keyring
+    now: Callable[[], float] = time.time
+
+    async def create(
+        self, bucket: str, key: str, version: str | None, lasts_s: int, call: Call, context: Context
+    ) -> Link:
+        """Store a link that lasts `lasts_s`, or forever for 0. The caller must be able to read what it shares.
+
+        Raises Refused (AccessDenied, NoSuchKey, InvalidArgument; TooManyLinks if the caller or the bucket has no room).
+        """
+        principal, now_s = call.principal, int(self.now())
+        if principal.kind == "anonymous" or principal.session is not None:
+            raise Refused("AccessDenied", "a link that can be withdrawn needs an access key, not temporary credentials")
+        if key.startswith("/") or key in (".", ".."):
+            raise Refused("InvalidArgument", "the key of such a link cannot begin with a slash, or be . or ..")
+        seed = call.commit_key("CreateLink", bucket, key, (version, lasts_s)) or os.urandom(16)  # a retry gets its link
+        owner = self._key_of(principal), principal.caller.arn
+        link = Link(seed[:6].hex(), key, version, *owner, now_s, lasts_s and now_s + lasts_s, seed[6:])
+        await self._require_readable(bucket, link, call, context)
+        stored = await self._all(bucket, call)
+        if (earlier := next((one for one in stored if one.id == link.id), None)) is not None:
+            return earlier
+        if sum(one.owner == link.owner for one in stored) < OWN_LINKS_MAX:
+            with suppress_refused("BadSetting"):
+                await self._replace(bucket, link.id, (link,), call)
+                return link
+        message = f"a user has at most {OWN_LINKS_MAX} links in a bucket, and a bucket about 6,000; withdraw some"
+        raise Refused("TooManyLinks", message)
+
+    async def _require_readable(self, bucket: str, link: Link, call: Call, context: Context) -> None:
+        if link.is_folder:
+            if link.version is not None:
+                raise Refused("InvalidArgument", "a folder has no versions")
+            listing = context.with_facts({"s3:prefix": link.key and decode_key(link.key.encode()), "s3:delimiter": "/"})
+            await self.authorizer.require("s3:ListBucket", bucket, "", call, listing)
+            return
+        name = ObjectName(
+            bucket, decode_key(link.key.encode()), None if link.version is None else parse_version(link.version)
+        )
+        await self.authorizer.require_read(name, call, context)
+        try:
+            await self.operations.objects.find(bucket, name.key, call, version=name.which)
+        except Refused as error:
+            await self.authorizer.hide_missing(error, bucket, name.key, call, context)
+            raise
+
+    async def visible(self, bucket: str, call: Call, context: Context) -> list[Link]:
+        """The caller's links that have not expired, oldest first. Whoever may change the bucket's policy gets all."""
+        is_manager = await self.authorizer.allows("s3:PutBucketPolicy", ObjectName(bucket, ""), call, context)
+        found = [one for one in await self._all(bucket, call) if is_manager or self._owns(call.principal, one)]
+        return sorted(found, key=lambda one: (one.created_s, one.id))
+
+    async def withdraw(self, bucket: str, link_id: str, call: Call, context: Context) -> None:
+        """End one of the `visible` links. Raises Refused (NoSuchLink)."""
+        if not any(one.id == link_id for one in await self.visible(bucket, call, context)):
+            raise Refused("NoSuchLink", f"you have no link {link_id[:12]!r} in the bucket {bucket!r}")
+        await self._replace(bucket, link_id, (), call)
+
+    def own_path(self, bucket: str, link: Link, principal: Principal) -> str | None:
+        """Path and query of a link, which only the access key that has made it can compute."""
+        is_own = principal.session is None and link.access_key == self._key_of(principal)
+        return link_path(bucket, link.key, link.token(bucket, principal.secret)) if is_own else None
+
+    async def open(self, bucket: str, token: str, call: Call) -> tuple[Link, Principal] | None:
+        """The link of a token, and the principal whose rights it has. None if the link has ended or never existed."""
+        if (parsed := _TOKEN.fullmatch(token)) is None:
+            return None
+        stored: tuple[Link, ...] = ()
+        with suppress_refused("NoSuchBucket"):
+            stored = await _SHARDS[token[0]].get(self.operations.buckets, bucket, call) or ()
+        if (link := next((one for one in self._alive(stored) if one.id == parsed[1]), None)) is None:
+            return None
+        known = await self.keyring.match(
+            link.access_key,
+            lambda secret: hmac.compare_digest(token, link.token(bucket, secret)),
+            deadline=call.deadline,
+            trace_id=call.trace_id,
+        )
+        return None if known is None else (link, known.principal)
+
+    def _key_of(self, principal: Principal) -> str:
+        return principal.access_key or self.keyring.root_key
+
+    def _owns(self, principal: Principal, link: Link) -> bool:
+        """A key with limits of its own does not see the links of its user's other keys."""
+        if principal.kind == "anonymous" or principal.session is not None:
+            return False
+        caller = principal.caller
+        return link.access_key == self._key_of(principal) or (link.owner == caller.arn and caller.key_policy is None)
+
+    def _alive(self, links: tuple[Link, ...]) -> tuple[Link, ...]:
+        return tuple(one for one in links if not 0 < one.expires_s <= self.now())
+
+    async def _all(self, bucket: str, call: Call) -> list[Link]:
+        shards = [await shard.get(self.operations.buckets, bucket, call) for shard in _SHARDS.values()]
+        return [link for shard in shards for link in self._alive(shard or ())]
+
+    async def _replace(self, bucket: str, link_id: str, new: tuple[Link, ...], call: Call) -> None:
+        """Each change also drops the expired links of its setting."""
+
+        def changed(before: tuple[Link, ...] | None) -> tuple[Link, ...] | None:
+            return (*(one for one in self._alive(before or ()) if one.id != link_id), *new) or None
+
+        await _SHARDS[link_id[0]].update(self.operations.buckets, bucket, changed, call, (link_id, len(new)))

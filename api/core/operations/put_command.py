@@ -1,0 +1,57 @@
+"""Stores the body of a new object, and makes the command that commits it: for a PUT, a copy of bytes, a transaction."""
+
+from collections.abc import AsyncIterable
+from contextlib import AbstractAsyncContextManager
+
+from api.core.access.call import Call
+from api.core.data.receiver import Packet
+from api.core.data.writer import Stored, Writer
+from api.core.kms.object_keys import NewKey
+from api.core.operations.values import NewObject
+from api.runtime.http.digests import ExpectedDigests
+from metaraft.protocol.commands.objects import Condition, PutObject
+from metaraft.protocol.model import Bucket
+
+
+async def storing(
+    writer: Writer,
+    body: AsyncIterable[Packet],
+    size: int | None,
+    expected: ExpectedDigests,
+    row: Bucket,
+    new: NewObject,
+    new_key: NewKey | None,
+    call: Call,
+) -> AbstractAsyncContextManager[Stored]:
+    """`Writer.store` with the key and the storage class of a new object. Raises Refused (InvalidStorageClass)."""
+    key, scheme = None if new_key is None else new_key.key, await writer.class_scheme(new.storage_class)
+    return writer.store(body, bucket=row, size=size, expected=expected, trace_id=call.trace_id, key=key, scheme=scheme)
+
+
+def put_command(
+    row: Bucket, key: str, new: NewObject, stored: Stored, new_key: NewKey | None, condition: Condition, call: Call
+) -> PutObject:
+    """The command that makes a stored body the current version of a key."""
+    description = new.description
+    return PutObject(
+        bucket=row.name,
+        bucket_id=row.bucket_id,
+        key=key,
+        size=stored.size,
+        etag=stored.etag,
+        content_type=description.content_type,
+        body=stored.body,
+        chunks=stored.chunks(),
+        headers=description.headers,
+        user_metadata=description.user_metadata,
+        checksums=stored.checksums if new_key is None else new_key.key.shown_checksums(stored.checksums),
+        owner=call.owner_in(row.name),
+        condition=condition,
+        tags=description.tags,
+        acl=new.acl,
+        lock=new.lock,
+        storage_class=new.storage_class,
+        origin=call.replica,
+        original=call.original,
+        encryption=None if new_key is None else new_key.of_object(((1, stored.size),), stored.checksums),
+    )

@@ -1,0 +1,69 @@
+"""Quotas: set and read them, and refuse a write that certainly does not fit. Otherwise its commit decides."""
+
+from api.core.access.call import Call
+from api.core.operations.buckets import Buckets
+from api.core.operations.commits import commit, read
+from cluster.errors import Refused, suppress_refused
+from metaraft.protocol.calls import MetaCalls
+from metaraft.protocol.client import Metadata
+from metaraft.protocol.commands.quotas import SetQuota, SetRates
+from metaraft.protocol.iam.model import Entity
+from metaraft.protocol.iam.queries import GetEntity
+from metaraft.protocol.iam.rates import Rates
+from metaraft.protocol.model import Bucket
+from metaraft.protocol.queries.quotas import CheckRoom, GetQuotas, ListQuotas, QuotasFound
+from metaraft.protocol.quotas import Quota
+
+
+class Quotas:
+    """Operations on quotas and rate limits."""
+
+    def __init__(self, meta: Metadata, buckets: Buckets) -> None:
+        self._meta = meta
+        self._buckets = buckets
+
+    async def set(self, change: SetQuota | SetRates, call: Call) -> None:
+        """Raises Refused (AccessDenied, LevelTooLow, and the refusals of the command)."""
+        require_operator(call)
+        await commit(self._meta, change, call, call.commit_key("SetQuota", "", change.name, change))
+        self._buckets.forget_all()
+
+    async def of(self, bucket: Bucket, call: Call) -> dict[Quota, int]:
+        """The quotas that apply to a bucket, each with the bytes of unfinished uploads that it counts. Other accounts
+        do not see the quota of its owner."""
+        found = await read(self._meta, GetQuotas(bucket.name), call) if bucket.limited else QuotasFound(())
+        pairs = zip(found.quotas, found.upload_bytes, strict=True)
+        return {quota: size for quota, size in pairs if quota.kind == "bucket" or bucket.name not in call.guest_in}
+
+    async def rates_of_user(self, name: str, call: Call) -> Rates | None:
+        """The rate limits of a user. Raises Refused (NoSuchUser)."""
+        with suppress_refused("NoSuchEntity"):
+            if user := (await read(self._meta, GetEntity(Entity("user", "", name)), call)).user:
+                return user.rates
+        raise Refused("NoSuchUser", f"there is no user {name[:80]!r}")
+
+    async def list(self, deadline: float) -> list[Quota]:
+        """All quotas. Raises Unavailable."""
+        return await all_quotas(MetaCalls(self._meta, until=deadline))
+
+
+def require_operator(call: Call) -> None:
+    """Raises Refused (AccessDenied) unless the caller may change quotas."""
+    if not call.is_operator:
+        raise Refused(
+            "AccessDenied",
+            "only the root key may change a quota or a rate limit, and administrators with trilith:ManageQuotas",
+        )
+
+
+async def check_room(
+    meta: Metadata, bucket: Bucket, key: str, size: int | None, call: Call, part: tuple[bytes, int] | None = None
+) -> None:
+    """Raises Refused (QuotaExceeded) if a body of this size does not fit now. `part`: as in `CheckRoom`."""
+    if bucket.limited:
+        await read(meta, CheckRoom(bucket.name, key, size or 0, part, call.idempotency is not None), call)
+
+
+async def all_quotas(meta: MetaCalls) -> list[Quota]:
+    """All quotas. Raises Unavailable."""
+    return [quota for page in await meta.all_pages(ListQuotas()) for quota in page.quotas]

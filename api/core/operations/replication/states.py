@@ -1,0 +1,140 @@
+"""How far versions and links are replicated, as clients and operators see it."""
+
+import time
+
+import msgspec
+
+from api.runtime.http.timestamps import iso_time
+from cluster.text import plural
+from metaraft.protocol.calls import MetaCalls
+from metaraft.protocol.model import Bucket, Version
+from metaraft.protocol.queries.replication import LinksFound, ListLinks
+from metaraft.protocol.replication import REMARKS, Link, Verification
+
+
+class VerificationState(msgspec.Struct, frozen=True):
+    """The latest comparison of a bucket with its target. `time` is the start time while the comparison is
+    `running`, and afterwards the end time. `cause` is set if the cluster began the comparison by itself.
+
+    `found` counts the findings of each kind, and `differences` those that are faults of replicas. After it has
+    `repaired` versions it compares again, so at its end the counts are those that remain.
+    """
+
+    running: bool
+    time: str
+    read: bool
+    repair: bool
+    cause: str
+    checked: int
+    checked_bytes: int
+    differences: int
+    found: dict[str, int]
+    repaired: int
+
+
+class LinkState(msgspec.Struct, frozen=True):
+    """The replication of one bucket to one target.
+
+    `waiting` versions with `waiting_bytes` are not at the target yet, the oldest for `lag_s`. `failed` of them have
+    failed and are retried. More may be found while it is `searching` for existing versions. `unsendable` versions
+    could not be sent because of their encryption, and `left_out` of them still exist without a replica. `error` says
+    why the target cannot be used. While it is `checking`, `error` and `failed` may be outdated.
+    """
+
+    bucket: str
+    target: str
+    waiting: int
+    waiting_bytes: int
+    lag_s: float
+    failed: int
+    searching: bool
+    sent: int
+    sent_bytes: int
+    unsendable: int
+    error: str
+    left_out: int = 0
+    checking: bool = False
+    verification: VerificationState | None = None
+
+    @property
+    def differences(self) -> int:
+        return 0 if self.verification is None else self.verification.differences
+
+    @property
+    def is_verifying(self) -> bool:
+        return self.verification is not None and self.verification.running
+
+    @property
+    def is_in_doubt(self) -> bool:
+        """Whether a verification runs because replicas may be missing or wrong."""
+        one = self.verification
+        return one is not None and one.running and bool(one.cause or one.repair or one.repaired)
+
+    @property
+    def shortfalls(self) -> list[str]:
+        """Phrases for what keeps the target from being up to date, besides its lag."""
+        phrases = [f"{self.failed:,} failed"] if self.failed else []
+        if self.left_out:
+            phrases.append(f"{plural(self.left_out, 'encrypted version')} left out")
+        if self.verification is not None and self.verification.running:
+            cause = self.verification.cause and f" because {self.verification.cause}"
+            phrases.append(f"verifying{cause}, {self.verification.checked:,} compared")
+        return [*phrases, plural(self.differences, "difference")] if self.differences else phrases
+
+
+def link_states(found: LinksFound) -> list[LinkState]:
+    """The links that rules use, by bucket and target."""
+    states = [link_state(link, since_ms) for link, since_ms in found.links if not link.removed]
+    return sorted(states, key=lambda state: (state.bucket, state.target))
+
+
+def link_state(link: Link, since_ms: int | None) -> LinkState:
+    """The state of a link whose oldest version has waited since that date."""
+    return LinkState(
+        bucket=link.bucket,
+        target=link.target,
+        waiting=link.waiting,
+        waiting_bytes=link.waiting_bytes,
+        lag_s=0.0 if since_ms is None else max(0.0, round(time.time() - since_ms / 1000, 3)),
+        failed=link.failed,
+        searching=link.scan is not None,
+        sent=link.sent,
+        sent_bytes=link.sent_bytes,
+        unsendable=link.unsendable,
+        error=link.error,
+        left_out=max(0, link.unsendable - link.settled),
+        checking=link.asked > 0,
+        verification=None if link.verification is None else _verification_state(link.verification),
+    )
+
+
+def _verification_state(one: Verification) -> VerificationState:
+    return VerificationState(
+        running=one.position is not None,
+        time=iso_time(one.date_ms),
+        read=one.reads,
+        repair=one.repairs,
+        cause=one.cause,
+        checked=one.checked,
+        checked_bytes=one.checked_bytes,
+        differences=sum(count for kind, count in one.found.items() if kind not in REMARKS),
+        found={str(kind): count for kind, count in one.found.items()},
+        repaired=one.repaired,
+    )
+
+
+async def read_links(meta: MetaCalls) -> LinksFound:
+    """All links. Raises Unavailable."""
+    return await meta.read_or(ListLinks(), LinksFound(()))
+
+
+def replication_status(bucket: Bucket, version: Version) -> str | None:
+    """S3's word for the state of a version on all its links together, or None if it is not replicated."""
+    if version.replicas is None:
+        return None
+    if version.origin.source:
+        return "REPLICA"
+    states = {
+        one.state for one in version.replicas.deliveries if one.link in bucket.replication or one.state == "completed"
+    }
+    return next((state.upper() for state in ("failed", "pending", "completed") if state in states), None)

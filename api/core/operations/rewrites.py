@@ -1,0 +1,143 @@
+"""Operations that have the steward store a bucket's existing objects anew, or say what that would take.
+
+Preserved versions are stored like current ones. So while a bucket has a snapshot or a history, each change of how its
+existing objects are stored also needs the right to remove them.
+"""
+
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from msgspec.structs import replace
+
+from api.core.access.authorizer import Authorizer
+from api.core.access.call import Call
+from api.core.access.policies.actions import MANAGE_SNAPSHOTS
+from api.core.encryption.choice import chosen
+from api.core.kms.object_keys import ObjectKeys
+from api.core.operations.buckets import Buckets
+from api.core.operations.commits import commit, read
+from cluster.errors import Refused
+from metaraft.protocol.client import Metadata
+from metaraft.protocol.commands.rewrites import EncryptExisting
+from metaraft.protocol.compression import Compression
+from metaraft.protocol.encryption import BucketEncryption
+from metaraft.protocol.model import Bucket, Coded, Scheme
+from metaraft.protocol.queries.chunks import GetSpace
+from metaraft.protocol.queries.rewrites import Survey, SurveyBucket
+from metaraft.protocol.zones import ZONES_MIN, Zones
+
+SURVEY_S = 5.0
+"""How long a plan examines versions, before it estimates the rest (chosen: about a million versions)."""
+
+_SUMS = ("rewritten", "rewritten_bytes", "stored_bytes", "planned_bytes", "written_bytes")
+
+
+@dataclass(frozen=True, slots=True)
+class Plan:
+    """What a change of a bucket would do. Unless it `is_exact`, the sums are extrapolated from the first versions.
+
+    Afterwards the objects survive the loss of any `disks` disks, and if `survives_zone` that of any one zone.
+    `pool_disks` counts the disks that take the new files.
+    """
+
+    scheme: Scheme
+    sums: Survey
+    is_exact: bool
+    disks: int
+    survives_zone: bool
+    pool_disks: int
+
+
+class Rewrites:
+    """Operations on the existing objects of a bucket."""
+
+    def __init__(
+        self, meta: Metadata, buckets: Buckets, keys: ObjectKeys, authorizer: Authorizer, clock: Callable[[], float]
+    ) -> None:
+        self._meta = meta
+        self._buckets = buckets
+        self._keys = keys
+        self._authorizer = authorizer
+        self._clock = clock
+
+    async def set_scheme(self, name: str, scheme: Scheme, call: Call) -> None:
+        """As `Buckets.set_scheme`. Also raises Refused (AccessDenied)."""
+        bucket = (await self._buckets.find(name, call)).bucket
+        if bucket.scheme != scheme:
+            await self._guard_preserved(bucket, call)
+        await self._buckets.set_scheme(name, scheme, call)
+
+    async def set_compression(self, name: str, compression: Compression, call: Call) -> None:
+        """As `Buckets.set_compression`. Compressing encrypted objects weakens their encryption, so it needs the right
+        to configure that. Also raises Refused (AccessDenied)."""
+        bucket = (await self._buckets.find(name, call)).bucket
+        if bucket.compression != compression:
+            if compression.encrypted:
+                await self._authorizer.require("s3:PutEncryptionConfiguration", name, "", call, call.context)
+            if compression.existing or bucket.encrypts_existing:
+                await self._guard_preserved(bucket, call)
+        await self._buckets.set_compression(name, compression, call)
+
+    async def require_new_key(self, name: str, call: Call) -> None:
+        """Raises Refused (NoSuchBucket, AccessDenied) unless the snapshots and history of a bucket let the caller give
+        an existing version another key."""
+        await self._guard_preserved((await self._buckets.find(name, call)).bucket, call)
+
+    async def encrypt_existing(self, name: str, call: Call) -> None:
+        """Have the plain versions of a bucket encrypted. The caller must be able to use the bucket's key.
+
+        Raises Refused (NoSuchBucket, InvalidBucketState, LevelTooLow, AccessDenied), and the errors of `KeyService`.
+        """
+        bucket = (await self._buckets.find(name, call)).bucket
+        if not bucket.encrypts_existing:
+            await self._guard_preserved(bucket, call)
+        await self._require_key(bucket, call)
+        await commit(self._meta, EncryptExisting(name), call, call.commit_key("EncryptExisting", name, "", None))
+
+    async def set_encryption(self, name: str, encryption: BucketEncryption | None, call: Call) -> None:
+        """As `Buckets.set_encryption`. If the steward encrypts the bucket's plain versions, it goes on with the new
+        key, so the caller must be able to use that. Also raises Refused (AccessDenied), and the errors of
+        `KeyService`."""
+        bucket = (await self._buckets.find(name, call)).bucket
+        if bucket.encrypts_existing and bucket.encryption != encryption:
+            if encryption is not None and encryption.mode is not None:
+                await self._guard_preserved(bucket, call)
+            await self._require_key(replace(bucket, encryption=encryption), call)
+        await self._buckets.set_encryption(name, encryption, call)
+
+    async def _guard_preserved(self, bucket: Bucket, call: Call) -> None:
+        """A snapshot that is taken between this check and the commit needs no guard, because it is stored as if the
+        change had come just before it."""
+        if not (bucket.snapshot or bucket.history_ms):
+            return
+        try:
+            await self._authorizer.require(MANAGE_SNAPSHOTS, bucket.name, "", call, call.context)
+        except Refused as error:
+            if error.code != "AccessDenied":
+                raise
+            reason = f"this would also change how the snapshots and the history of {bucket.name!r} are stored"
+            raise Refused(error.code, f"{reason}, so it needs {MANAGE_SNAPSHOTS}", detail=error.detail) from None
+
+    async def _require_key(self, bucket: Bucket, call: Call) -> None:
+        if (choice := chosen(None, bucket)) is not None:
+            await self._keys.new(choice, (bucket.name, "*"), call)
+
+    async def plan(self, name: str, scheme: Scheme | None, call: Call, *, encrypt: bool) -> Plan:
+        """The plan for another scheme, for encrypting the plain versions, or both. Changes nothing.
+
+        Raises Refused (NoSuchBucket, InvalidScheme).
+        """
+        found = await self._buckets.find(name, call)
+        scheme, sums, until = scheme or found.bucket.scheme, Survey(cursor=b""), self._clock() + SURVEY_S
+        while sums.cursor is not None and (self._clock() < until or not sums.cursor):
+            page = await read(self._meta, SurveyBucket(name, scheme, encrypt, sums.cursor), call)
+            for field in ("content_bytes", *_SUMS):
+                setattr(sums, field, getattr(sums, field) + getattr(page, field))
+            sums.largest_bytes, sums.cursor = max(sums.largest_bytes, page.largest_bytes), page.cursor
+        if sums.cursor is not None and sums.content_bytes:
+            for field in _SUMS:
+                setattr(sums, field, getattr(sums, field) * found.usage.bytes // sums.content_bytes)
+        zones = Zones.of((await read(self._meta, GetSpace(), call)).space.disks)
+        disks = scheme.m if isinstance(scheme, Coded) else min(scheme.n, len(zones.pool(0))) - 1
+        survives_zone = disks > 0 and zones.count >= ZONES_MIN
+        return Plan(scheme, sums, sums.cursor is None, disks, survives_zone, len(zones.pool(scheme.pool)))

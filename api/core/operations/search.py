@@ -1,0 +1,102 @@
+"""Searches a bucket by tags, metadata and what a listing shows, and decides whose tags and headers a caller may see.
+
+A match reveals a tag, and so do the length of a page, its cursor and the time that it takes. So the members get the
+conditions on tags and metadata only if the caller may read these on every key below the prefix. Otherwise the members
+apply the other conditions, and this process compares the tags and metadata of the objects that it has authorized.
+"""
+
+from collections.abc import Sequence
+from itertools import compress
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from api.core.access.authorizer import Authorizer
+from api.core.access.call import Call
+from api.core.access.check import Check
+from api.core.access.principal import Context
+from api.core.operations.commits import read
+from api.runtime.http.version_ids import id_of
+from cluster.errors import suppress_refused
+from metaraft.protocol.client import Metadata
+from metaraft.protocol.model import Version, Which
+from metaraft.protocol.queries.objects import FindObjects, ListedObject, ListedVersion, ObjectsFound
+from metaraft.protocol.retry import level_too_low
+from metaraft.protocol.search import Matcher
+
+AUTHORIZED_MAX = 128
+"""Objects on a page that are authorized one by one. They fit in one response even with the largest tags and headers,
+so the cursor does not depend on the size of these."""
+
+type Entry = ListedObject | ListedVersion
+
+_TAGS, _HEADERS = "s3:GetObjectTagging", "s3:GetObject"
+_OF_VERSION = {_TAGS: "s3:GetObjectVersionTagging", _HEADERS: "s3:GetObjectVersion"}
+
+
+class Matches(NamedTuple):
+    """One page. `denied` counts the objects that were left out because the caller may not read their tags or metadata,
+    whether these match or not."""
+
+    objects: Sequence[ListedObject]
+    denied: int
+    next_after: str | None
+
+
+class Readable(NamedTuple):
+    """What a caller may read of one object. The `headers` include its user metadata."""
+
+    tags: bool
+    headers: bool
+
+
+async def search(meta: Metadata, authorizer: Authorizer, query: FindObjects, call: Call, context: Context) -> Matches:
+    """One page for a caller who may list the prefix. Raises Refused (NoSuchBucket, InvalidArgument, LevelTooLow)."""
+    wanted = query.filter
+    actions = [*compress((_TAGS, _HEADERS), (wanted.tags, wanted.metadata))]
+
+    async def may_read_all() -> bool:
+        return all([await authorizer.allows_folder(one, query.bucket, query.prefix, call, context) for one in actions])
+
+    if await may_read_all():
+        found = await _find(meta, query, call)
+        if await may_read_all():  # the read has shown which rules are in force
+            return Matches(found.objects, 0, found.next_after)
+    public, limit = replace(wanted, tags={}, metadata={}), min(query.limit, AUTHORIZED_MAX)
+    found = await _find(meta, replace(query, filter=public, limit=limit, with_attributes=True), call)
+    allowed: Sequence[ListedObject] = found.objects
+    for action in actions:
+        allowed = [*compress(allowed, await _allowed(authorizer, action, query.bucket, allowed, call, context))]
+    accepts = Matcher(wanted).accepts_attributes
+    matches = [one for one in allowed if accepts(_attributes(one).tags, _attributes(one).user_metadata)]
+    return Matches(matches, len(found.objects) - len(allowed), found.next_after)
+
+
+async def readable(
+    authorizer: Authorizer, bucket: str, entries: Sequence[Entry], call: Call, context: Context
+) -> list[Readable]:
+    """What the caller may read of each entry of a listing `with_attributes`, which this call has just read."""
+    verdicts = [await _allowed(authorizer, action, bucket, entries, call, context) for action in (_TAGS, _HEADERS)]
+    return [*map(Readable, *verdicts)]
+
+
+async def _allowed(
+    authorizer: Authorizer, action: str, bucket: str, entries: Sequence[Entry], call: Call, context: Context
+) -> list[bool]:
+    def check(one: Entry) -> Check:
+        if isinstance(one, ListedObject):
+            return Check(action, bucket, one.key, context)
+        return Check(_OF_VERSION[action], bucket, one.key, context, Which.of(id_of(one)))
+
+    return await authorizer.allows_each(bucket, [(check(one), _attributes(one)) for one in entries], call)
+
+
+def _attributes(entry: Entry) -> Version:
+    assert entry.attributes is not None, "the listing has asked for them"
+    return entry.attributes
+
+
+async def _find(meta: Metadata, query: FindObjects, call: Call) -> ObjectsFound:
+    with suppress_refused("BadQuery"):  # the leader runs a release that cannot search
+        return await read(meta, query, call)
+    raise level_too_low(4, "A search")

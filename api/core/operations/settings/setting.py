@@ -1,0 +1,49 @@
+"""Bucket settings: each is one value of a given type, which the metadata stores under a name.
+
+Reads are linearizable, so a change applies from the next request on.
+"""
+
+from collections.abc import Callable
+
+import msgspec
+
+from api.core.access.call import Call
+from api.core.operations.buckets import Buckets
+from cluster.errors import UNDECODABLE, Corrupt, suppress_unavailable
+
+
+class Setting[T]:
+    """One setting. Its name and type are part of the storage format."""
+
+    def __init__(self, name: str, kind: type[T]) -> None:
+        self._name = name
+        self._decode = msgspec.msgpack.Decoder(kind).decode
+
+    async def get(self, buckets: Buckets, bucket: str, call: Call) -> T | None:
+        """The value, None if it is not set. Raises Refused (NoSuchBucket), Corrupt (UnreadableSetting)."""
+        return self._decoded(bucket, (await buckets.setting(bucket, self._name, call)).value)
+
+    async def put(self, buckets: Buckets, bucket: str, value: T | None, call: Call) -> None:
+        """Set the value; None removes it. Raises Refused (NoSuchBucket, BadSetting)."""
+        await buckets.set_setting(bucket, self._name, _encoded(value), call)
+
+    async def update(
+        self, buckets: Buckets, bucket: str, changed: Callable[[T | None], T | None], call: Call, change: object
+    ) -> None:
+        """Replace the value by what `changed` returns for it, without losing a concurrent change. `change` identifies
+        the request among its retries. Raises as `get` and `put`, and Refused (LevelTooLow)."""
+        while True:  # ends at the deadline of the call
+            before = (await buckets.setting(bucket, self._name, call)).value
+            after = _encoded(changed(self._decoded(bucket, before)))
+            with suppress_unavailable("SettingChanged"):
+                return await buckets.replace_setting(bucket, self._name, before, after, call, change)
+
+    def _decoded(self, bucket: str, stored: bytes | None) -> T | None:
+        try:
+            return None if stored is None else self._decode(stored)
+        except UNDECODABLE as error:
+            raise Corrupt("UnreadableSetting", f"setting {self._name!r} of bucket {bucket!r} is unreadable") from error
+
+
+def _encoded(value: object) -> bytes | None:
+    return None if value is None else msgspec.msgpack.encode(value)

@@ -1,0 +1,108 @@
+"""The website of a bucket: its index and error pages, and its redirects. `api.protocols.s3.website` serves it.
+
+The operator lists the host names of websites in `s3.websites`. In `*.DOMAIN` the star is the name of a bucket, and any
+other entry is the name of a bucket itself. Without that list, any user could take over a name of the cluster.
+
+Source: S3, the API reference of PutBucketWebsite, and 'Configuring a webpage redirect'.
+"""
+
+import re
+from typing import Literal
+
+import msgspec
+
+from api.core.operations.names import decode_key
+from api.core.operations.settings.setting import Setting
+from cluster.errors import Refused
+
+RULES_MAX = 50
+
+_HOST = re.compile(r"[^\x00-\x20\x7f]{1,255}")
+
+
+class Redirect(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
+    """Where a request is sent instead. What is None stays as in the request, and `status` is 301 by default. `key`
+    replaces the whole key, and `prefix` the prefix of the rule."""
+
+    host: str | None = None
+    protocol: Literal["http", "https"] | None = None
+    key: str | None = None
+    prefix: str | None = None
+    status: int | None = None
+
+
+class Rule(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
+    """Redirects the keys that begin with `prefix`; with an `error`, only if reading them has that status."""
+
+    redirect: Redirect
+    prefix: str | None = None
+    error: int | None = None
+
+
+class Website(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
+    """`index` is the page of each folder, and `error` the key of the page for errors. `redirect_all` stands alone."""
+
+    index: str | None = None
+    error: str | None = None
+    rules: tuple[Rule, ...] = ()
+    redirect_all: Redirect | None = None
+
+
+WEBSITE = Setting("website", Website)
+
+
+def hosts_of(bucket: str, websites: tuple[str, ...]) -> list[str]:
+    """The host names of a bucket's website: its own name first, then the others in the operator's order."""
+    below = [bucket + entry[1:] for entry in websites if entry.startswith("*.")]
+    return [bucket, *below] if bucket in websites else below
+
+
+def checked(website: Website) -> Website:
+    """The website, if it is valid. Raises Refused (InvalidArgument, InvalidRequest)."""
+    if (everything := website.redirect_all) is not None:
+        if website != Website(redirect_all=everything):
+            raise _argument("RedirectAllRequestsTo cannot be provided in conjunction with other Routing Rules.")
+        if everything.host is None or everything != Redirect(everything.host, everything.protocol):
+            raise _argument("a redirect of all requests has a host name, and at most a protocol besides")
+        _check_redirect(everything)
+        return website
+    if website.index is None:
+        raise _argument("A value for IndexDocument Suffix must be provided if RedirectAllRequestsTo is empty")
+    if "/" in website.index or not _is_key(website.index):
+        raise _argument("The IndexDocument Suffix is not well formed: it is a name without a slash, like index.html")
+    if website.error is not None and not _is_key(website.error):
+        raise _argument("The ErrorDocument Key is not well formed: it is the key of an object, like 404.html")
+    if len(website.rules) > RULES_MAX:
+        raise _request(f"{len(website.rules)} routing rules provided; a website has at most {RULES_MAX}")
+    for rule in website.rules:
+        if rule.error is not None and not 400 <= rule.error <= 599:
+            raise _request(f"The provided HTTP error code ({rule.error}) is not valid. Valid codes are 4XX or 5XX.")
+        _check_redirect(rule.redirect)
+    return website
+
+
+def _check_redirect(redirect: Redirect) -> None:
+    if redirect == Redirect():
+        raise _request("a redirect must change the host, the protocol, the key or the status")
+    if redirect.host is not None and not _HOST.fullmatch(redirect.host):
+        raise _argument(f"the host name {redirect.host[:80]!r} is empty, too long, or has a space")
+    if redirect.key is not None and redirect.prefix is not None:
+        raise _request("You can only define ReplaceKeyPrefix or ReplaceKey but not both.")
+    if redirect.status is not None and not 301 <= redirect.status <= 399:
+        status = redirect.status
+        raise _request(f"The provided HTTP redirect code ({status}) is not valid. Valid codes are 3XX except 300.")
+
+
+def _is_key(text: str) -> bool:
+    try:
+        return bool(decode_key(text.encode()))
+    except Refused:
+        return False
+
+
+def _argument(message: str) -> Refused:
+    return Refused("InvalidArgument", message)
+
+
+def _request(message: str) -> Refused:
+    return Refused("InvalidRequest", message)

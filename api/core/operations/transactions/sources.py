@@ -1,0 +1,90 @@
+"""Predicts what the source of a copy or a rename is when the transaction reaches that step.
+
+A source is a stored object, or an object that an earlier step writes. The commit fails with SourceChanged if a stored
+source has been replaced meanwhile. So a transaction commits only if its predictions were right.
+"""
+
+from dataclasses import dataclass, field, replace
+
+from api.core.access.call import Call
+from api.core.operations.object_reads import Reads
+from api.core.operations.values import Description, NewObject
+from cluster.errors import Refused
+from metaraft.protocol.envelope import ObjectName
+from metaraft.protocol.queries.objects import ObjectFound
+
+
+@dataclass(frozen=True, slots=True)
+class Predicted:
+    """The source of a step.
+
+    `content` is a stored version, which may have another key, or the bytes that came with the request. `revision` is
+    None if an earlier step writes the source. The ACL in `properties` omits the grants to the owners of the object and
+    of its bucket.
+    """
+
+    properties: NewObject
+    content: ObjectFound | bytes
+    revision: int | None = None
+
+
+@dataclass(slots=True)
+class Sources:
+    """Finds sources, and remembers what the steps that are already planned do to their objects."""
+
+    reads: Reads
+    _written: dict[ObjectName, Predicted | Refused] = field(default_factory=dict)
+    _tags: dict[ObjectName, dict[str, str]] = field(default_factory=dict)
+
+    async def find(self, name: ObjectName, call: Call) -> Predicted:
+        """The source of the next step. Raises Refused (NoSuchBucket, NoSuchKey, NoSuchVersion, InvalidRequest)."""
+        self.require_unambiguous(name)
+        found = self._written[name] if name in self._written else await self._stored(name, call)
+        if isinstance(found, Refused):
+            raise found
+        if name not in self._tags:
+            return found
+        description = replace(found.properties.description, tags=self._tags[name])
+        return replace(found, properties=replace(found.properties, description=description))
+
+    def require_unambiguous(self, name: ObjectName) -> None:
+        """Raises Refused (InvalidRequest) if an earlier step may have changed this version under another name."""
+        for other in (*self._written, *self._tags):
+            if (other.bucket, other.key) == (name.bucket, name.key) and (other.which is None) != (name.which is None):
+                message = f"an earlier operation changes {name.key[:200]!r}; give a version id in both, or in neither"
+                raise Refused("InvalidRequest", message)
+
+    def note_written(self, name: ObjectName, properties: NewObject, content: ObjectFound | bytes) -> None:
+        self._note(name, Predicted(properties, content))
+
+    def note_completed(self, name: ObjectName) -> None:
+        self._note(
+            name, Refused("InvalidRequest", "an upload that this transaction completes cannot be a source in it")
+        )
+
+    def note_deleted(self, name: ObjectName) -> None:
+        code = "NoSuchKey" if name.which is None else "NoSuchVersion"
+        self._note(name, Refused(code, f"an earlier operation deletes or renames {name.key[:200]!r}"))
+
+    def note_tagged(self, name: ObjectName, tags: dict[str, str]) -> None:
+        self._tags[name] = tags
+
+    def _note(self, name: ObjectName, outcome: Predicted | Refused) -> None:
+        self._written[name] = outcome
+        self._tags.pop(name, None)
+
+    async def _stored(self, name: ObjectName, call: Call) -> Predicted:
+        try:
+            found = await self.reads.find(name.bucket, name.key, call, with_holders=True, version=name.which)
+        except Refused as error:
+            if error.code == "MethodNotAllowed":
+                raise Refused("InvalidRequest", "the source is a delete marker; it has no bytes") from error
+            raise Refused(error.code, error.message) from error  # without details, which would become headers
+        version = found.version
+        properties = NewObject(
+            Description(version.content_type, version.headers, version.user_metadata, version.tags),
+            tuple(grant for grant in version.acl or () if grant.grantee not in (version.owner, found.bucket.owner)),
+            encryption=self.reads.shown_encryption(version),
+            storage_class="" if version.storage_class is None else version.storage_class.name,
+        )
+        return Predicted(properties, found, version.revision)

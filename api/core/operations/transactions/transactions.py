@@ -1,0 +1,169 @@
+"""Runs a transaction: authorizes its steps, plans them, stores their contents and commits once.
+
+Only the commit decides conditions. If a source, an upload or a bucket's encryption has changed by then, the steps are
+planned again.
+"""
+
+from collections.abc import Iterator, Sequence
+from contextlib import AsyncExitStack, contextmanager
+from dataclasses import dataclass
+
+import msgspec
+from blake3 import blake3
+
+from api.core.access.call import Call
+from api.core.operations.commits import commit
+from api.core.operations.operations import Operations
+from api.core.operations.transactions.permissions import Rights
+from api.core.operations.transactions.plan import Plan
+from api.core.operations.transactions.sources import Sources
+from api.core.operations.transactions.steps import Step, numbered, operation_of
+from api.runtime.http.conditions import with_header
+from api.runtime.http.messages import Notes
+from api.runtime.http.version_ids import in_commit_key
+from cluster.errors import Refused, TrilithError, Unavailable, suppress_unavailable
+from metaraft.protocol.commands.transactions import Transact
+from metaraft.protocol.results import Transacted
+
+_OUTDATED = frozenset({"SourceChanged", "UploadChanged", "EncryptionChanged", "NamedKeyChanged"})
+"""Codes of Unavailable after which the steps are planned again, because the plan has used outdated metadata."""
+
+
+@dataclass(frozen=True, slots=True)
+class Transactions:
+    """The operation that runs a transaction."""
+
+    operations: Operations
+
+    async def run(
+        self, steps: Sequence[Step], rights: Rights, call: Call, notes: Sequence[Notes], *, is_token: bool = False
+    ) -> Transacted:
+        """Apply all steps or none. `notes` has one item for each step, which gets the decision about that step.
+
+        A retry with the call's idempotency key gets the first result. Other steps under the same key count as a new
+        transaction. With `is_token` they are refused instead (IdempotencyParameterMismatch), as S3's client token asks.
+
+        Raises the errors of the single operations, which name their step (`operation_of`). After Refused and
+        Unavailable nothing has changed. May also raise OutcomeUnknown.
+        """
+        request = ""
+        if call.idempotency is not None:
+            asked = msgspec.msgpack.encode(
+                [(type(step).__name__, in_commit_key(step)) for step in steps], order="sorted"
+            )
+            request = self.operations.keys.hidden(blake3(asked).digest()).hex()
+        # Even a retry that is denied gets the first result. So the key names the user or role, not only the account.
+        caller = call.principal.caller
+        key = call.commit_key("Transact", "", "", (caller.parent_arn or caller.arn, None if is_token else request))
+        try:
+            done = await _Run(self.operations, steps, rights, notes, key, request).result(call)
+        except Refused as error:
+            _require_same(request, (error.detail or {}).get("request", request))
+            if error.code == "PreconditionFailed":
+                raise with_header(error) from None
+            raise
+        _require_same(request, done.request)
+        return done
+
+
+@dataclass(slots=True)
+class _Run:
+    """The attempts of one request. `key` is their idempotency key, and `request` a digest of the steps."""
+
+    operations: Operations
+    steps: Sequence[Step]
+    rights: Rights
+    notes: Sequence[Notes]
+    key: bytes | None
+    request: str
+
+    async def result(self, call: Call) -> Transacted:
+        try:
+            await self._authorize(call)
+            return await self._plan_and_commit(call)
+        except Refused as error:
+            is_of_commit = "request" in (error.detail or {})
+            if not is_of_commit and (earlier := await self._earlier_result(call)) is not None:
+                return earlier
+            if operation_of(error) is None and error.code in ("AccessDenied", "NoSuchBucket"):
+                await self._authorize(call)  # a rule has changed before the commit; this error names the step
+            raise
+
+    async def _authorize(self, call: Call) -> None:
+        for number, step in enumerate(self.steps):
+            with self._at(number, call):
+                await self.rights.require(step, call)
+
+    @contextmanager
+    def _at(self, number: int, call: Call) -> Iterator[None]:
+        """Attribute the decisions and errors inside to a step."""
+        own, call.notes = call.notes, self.notes[number]
+        try:
+            with numbered(number):
+                yield
+        finally:
+            call.notes = own
+
+    async def _plan_and_commit(self, call: Call) -> Transacted:
+        operations, commits, unshared = self.operations, self.operations.commits, set[int]()
+        while True:
+            admitted = dict(call.admitted)
+            try:
+                async with AsyncExitStack() as stack:
+                    plan = Plan(operations, self.rights, Sources(operations.objects), stack, unshared)
+                    await self._fill(plan, commits.renewed(call))
+                    return await self._commit(plan, call)
+            except TrilithError as error:
+                number = operation_of(error)
+                if number is None:
+                    raise
+                if error.code == "NotDurable" and number not in unshared:
+                    unshared.add(number)
+                    continue
+                is_replaced = error.code == "NoSuchBucket" and admitted != call.admitted
+                if not (is_replaced or error.code in _OUTDATED) or commits.is_over(call):
+                    raise
+                operations.buckets.forget(self.steps[number].name.bucket)
+
+    async def _fill(self, plan: Plan, call: Call) -> None:
+        for number, step in enumerate(self.steps):
+            with self._at(number, call):
+                await plan.add(number, step, call)
+        await plan.store()
+
+    async def _commit(self, plan: Plan, call: Call) -> Transacted:
+        meta, commits = self.operations.meta, self.operations.commits
+        call = commits.renewed(call)
+        while True:
+            try:
+                done = await commit(meta, plan.command(self.request), call, self.key)
+            except Unavailable as error:
+                if error.code != "PutAgain" or commits.is_over(call):
+                    raise
+                for stored in plan.stored.values():
+                    await stored.put_again()
+            else:
+                for stored in plan.stored.values():
+                    stored.committed()
+                return done
+
+    async def _earlier_result(self, call: Call) -> Transacted | None:
+        """The result of an earlier request with the same idempotency key, if there was one. Raises its refusal.
+
+        The effects of that request may be why this one was refused before its commit: a renamed source is gone.
+        """
+        if self.key is None:
+            return None
+        deadline = self.operations.commits.renewed(call).deadline
+        with suppress_unavailable("NotApplied"):
+            return await self.operations.meta.commit(
+                Transact(()), deadline=deadline, key=self.key, trace_id=call.trace_id
+            )
+        return None
+
+
+def _require_same(request: str, first: str) -> None:
+    if request != first:
+        raise Refused(
+            "IdempotencyParameterMismatch", "this client token has been used for a request with other parameters"
+        )

@@ -1,0 +1,221 @@
+"""Parts of multipart uploads: written from a body, or copied from another object.
+
+A part is stored like the body of an object, but always in chunks. Each part has its own commit, so after a crash the
+client continues from the listed parts. A copied part references the chunks of its source. These chunks are read to
+compute digests, but are not written again. If the source or the upload is encrypted, the bytes are stored anew.
+"""
+
+from collections.abc import AsyncIterable, Callable
+from dataclasses import replace
+from typing import NamedTuple
+
+from api.core.access.call import Call
+from api.core.data.receiver import Packet, check_size
+from api.core.data.writer import Writer
+from api.core.encryption.choice import Choice
+from api.core.encryption.cipher import ObjectKey
+from api.core.kms.object_keys import ObjectKeys
+from api.core.operations.commits import Commits
+from api.core.operations.multipart_completion import check_number, part_algorithms
+from api.core.operations.object_reads import Reads, opened
+from api.core.operations.quotas import check_room
+from api.core.operations.upload_reads import UploadReads
+from api.core.operations.values import ObjectToCopy, PartStored, shown_version
+from api.runtime.http.digests import ExpectedDigests
+from api.runtime.http.messages import RequestBody
+from api.runtime.http.ranges import Span
+from api.runtime.http.version_ids import in_commit_key
+from cluster.errors import Refused, Unavailable
+from cluster.limits import Limits
+from metaraft.protocol.client import Metadata
+from metaraft.protocol.commands.objects import Condition
+from metaraft.protocol.commands.uploads import CopyPart, PutPart
+from metaraft.protocol.model import Bucket, Upload
+from metaraft.protocol.queries.objects import ObjectFound
+from metaraft.protocol.rewrites import goal_of
+
+
+class _Target(NamedTuple):
+    """An upload with its key, and its encryption as responses show it."""
+
+    bucket: Bucket
+    upload: Upload
+    key: ObjectKey | None
+    shown: Choice | None
+
+
+class UploadParts:
+    """Operations that write parts."""
+
+    def __init__(
+        self,
+        meta: Metadata,
+        uploads: UploadReads,
+        objects: Reads,
+        writer: Writer,
+        commits: Commits,
+        keys: ObjectKeys,
+        limits: Limits,
+    ) -> None:
+        self._keys = keys
+        self._meta = meta
+        self._uploads = uploads
+        self._objects = objects
+        self._writer = writer
+        self._commits = commits
+        self._limits = limits
+
+    async def put(
+        self,
+        bucket: str,
+        key: str,
+        upload_id: bytes,
+        number: int,
+        body: RequestBody,
+        *,
+        size: int | None,
+        expected: ExpectedDigests,
+        call: Call,
+        encryption: Choice | None = None,
+    ) -> PartStored:
+        """Store a body as a part; it replaces one with the same number.
+
+        `expected.algorithms` are the checksums that the request asks for; this method adds the one that the upload
+        needs. Raises Refused (NoSuchBucket, NoSuchUpload, BadPartNumber, InvalidRequest for another checksum than that
+        of the upload, and what `Objects.put` raises for a body).
+
+        The part is encrypted like its upload. `encryption` is what the request says of that, with the client's key.
+        """
+        check_number(number)
+        target = await self._open(bucket, key, upload_id, encryption, call)
+        algorithms = part_algorithms(target.upload, expected.algorithms)
+        await check_room(self._meta, target.bucket, key, size, call, (upload_id, number))
+        return await self._put(target, number, body, size, replace(expected, algorithms=algorithms), call)
+
+    async def _open(self, bucket: str, key: str, upload_id: bytes, asked: Choice | None, call: Call) -> _Target:
+        found = await self._uploads.upload(bucket, key, upload_id, call)
+        object_key = await self._keys.open_upload(found.upload, bucket, asked, call)
+        shown = self._keys.shown(found.upload.encryption, None if asked is None else asked.customer_key)
+        return _Target(found.bucket, found.upload, object_key, shown)
+
+    async def _put(
+        self,
+        target: _Target,
+        number: int,
+        body: AsyncIterable[Packet],
+        size: int | None,
+        expected: ExpectedDigests,
+        call: Call,
+    ) -> PartStored:
+        upload, row = target.upload, target.bucket
+        async with self._writer.store(
+            aiter(body),
+            bucket=row,
+            size=size,
+            expected=expected,
+            trace_id=call.trace_id,
+            inline=False,
+            key=target.key,
+            number=number,
+            scheme=goal_of(row, upload).scheme,
+        ) as stored:
+
+            def command() -> PutPart:
+                return PutPart(
+                    bucket=row.name,
+                    bucket_id=row.bucket_id,
+                    key=upload.key,
+                    upload_id=upload.upload_id,
+                    number=number,
+                    etag=stored.etag,
+                    part=stored.part,
+                    chunks=stored.chunks(),
+                )
+
+            content = (upload.upload_id, number, self._keys.fingerprint(stored.digests.blake3, target.key))
+            commit_key = call.commit_key("PutPart", row.name, upload.key, content)
+            done = await self._commits.commit_stored(stored, command, self._commits.renewed(call), commit_key)
+            return PartStored(done.etag, stored.size, done.created_ms, stored.checksums, None, target.shown)
+
+    async def copy(
+        self,
+        source: ObjectToCopy,
+        span_of: Callable[[int], Span],
+        target: tuple[str, str, bytes, int],
+        *,
+        source_condition: Condition,
+        call: Call,
+        encryption: Choice | None = None,
+        source_key: bytes | None = None,
+    ) -> PartStored:
+        """Copy a span of another object to the part `target` (bucket, key, upload id, number). `span_of` returns the
+        span for the size of the source. `source_key` is the client's key of the source.
+
+        Raises Refused (the errors of `put`, `Reads.source` and `span_of`; EntityTooLarge), Unavailable (SourceChanged
+        if the source changed during each attempt).
+        """
+        bucket, key, upload_id, number = target
+        check_number(number)
+        upload = await self._open(bucket, key, upload_id, encryption, call)
+        while True:
+            renewed = self._commits.renewed(call)
+            found = await self._objects.source(source, source_condition, renewed, with_holders=True)
+            object_key = (await self._objects.unlock(found, source.key, source_key, renewed)).key
+            span = span_of(found.version.size)
+            check_size(self._limits, span.stop - span.start)
+            await check_room(self._meta, upload.bucket, key, span.stop - span.start, renewed, (upload_id, number))
+            try:
+                stored = await self._copy(upload, number, source, found, object_key, span, renewed)
+            except Unavailable as error:
+                if error.code != "SourceChanged" or self._commits.is_over(call):
+                    raise
+            else:
+                return replace(stored, source_version_id=shown_version(found.bucket, found.version))
+
+    async def _copy(
+        self,
+        target: _Target,
+        number: int,
+        source: ObjectToCopy,
+        found: ObjectFound,
+        key: ObjectKey | None,
+        span: Span,
+        call: Call,
+    ) -> PartStored:
+        """Make a part that references the chunks of the span.
+
+        The bytes are written again instead if the span is inline, has too many chunks, has chunks under two schemes, is
+        only partly compressed, or would not survive the loss of a zone.
+        """
+        algorithms = part_algorithms(target.upload, ())
+        expected = ExpectedDigests(algorithms=algorithms)
+        content = self._objects.content(found, span, call, key)
+        if isinstance(content, bytes) or key is not None or target.key is not None:
+            async with opened(content) as pieces:
+                return await self._put(target, number, pieces, span.stop - span.start, expected, call)
+        digests = await self._objects.digest(found, span, algorithms, call)
+        command = CopyPart(
+            bucket=target.bucket.name,
+            key=target.upload.key,
+            upload_id=target.upload.upload_id,
+            number=number,
+            etag=digests.md5.hex(),
+            md5=digests.md5,
+            checksums=digests.checksums(algorithms),
+            source_bucket=source.bucket,
+            source_key=source.key,
+            source_revision=found.version.revision,
+            start=span.start,
+            stop=span.stop,
+            source_which=source.version,
+        )
+        facts = (target.upload.upload_id, number, in_commit_key(source), span, digests.blake3)
+        commit_key = call.commit_key("CopyPart", target.bucket.name, target.upload.key, facts)
+        try:
+            done = await self._commits.commit(command, self._commits.renewed(call), commit_key)
+        except Refused as error:
+            if error.code not in ("BadBody", "NotDurable"):
+                raise
+            async with content() as pieces:
+                return await self._put(target, number, pieces, span.stop - span.start, expected, call)
+        return PartStored(done.etag, span.stop - span.start, done.created_ms, command.checksums)

@@ -1,0 +1,48 @@
+"""Reads one multipart upload in progress, and the list of its parts."""
+
+from msgspec.structs import replace
+
+from api.core.access.call import Call
+from api.core.encryption.choice import Choice
+from api.core.encryption.decryption import opened_heads
+from api.core.kms.object_keys import ObjectKeys
+from api.core.operations.commits import read
+from cluster.errors import Refused, Unavailable
+from metaraft.protocol.client import Metadata
+from metaraft.protocol.queries.uploads import GetUpload, ListParts, PartsListed, UploadFound
+
+
+class UploadReads:
+    """Operations that read one upload."""
+
+    def __init__(self, meta: Metadata, keys: ObjectKeys) -> None:
+        self._keys = keys
+        self._meta = meta
+
+    async def upload(self, bucket: str, key: str, upload_id: bytes, call: Call) -> UploadFound:
+        """An upload in progress. Raises Refused (NoSuchBucket, NoSuchUpload)."""
+        return await read(self._meta, GetUpload(bucket=bucket, key=key, upload_id=upload_id), call)
+
+    async def parts(self, bucket: str, key: str, upload_id: bytes, after: int, limit: int, call: Call) -> PartsListed:
+        """Parts with numbers above `after`, at most `limit` (up to 1,000).
+
+        Raises Refused (NoSuchBucket, NoSuchUpload).
+        """
+        query = ListParts(bucket=bucket, key=key, upload_id=upload_id, after=after, limit=limit)
+        return await read(self._meta, query, call)
+
+    async def maybe_unlock(self, listed: PartsListed, customer_key: bytes | None, call: Call) -> PartsListed:
+        """The page with the values of sealed checksums, if the request has a key that opens them.
+
+        Raises Refused (InvalidRequest) for a client's key that is not that of the upload.
+        """
+        if customer_key is None and not listed.chunks:
+            return listed
+        try:
+            asked = Choice(None, customer_key=customer_key)
+            key = await self._keys.open_upload(listed.upload, listed.bucket.name, asked, call)
+        except (Refused, Unavailable):
+            if customer_key is not None:
+                raise
+            return listed
+        return replace(listed, parts=opened_heads(listed, key))

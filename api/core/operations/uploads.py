@@ -1,0 +1,263 @@
+"""Multipart uploads: create, complete, abort. `api.core.operations.upload_parts` writes the parts.
+
+Completing an upload reads its list of parts, checks the request against it, and commits for the generation of the list
+that was read. If a part changes meanwhile, the list is read again. The command has only part numbers, so it is always
+small.
+"""
+
+import os
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import NamedTuple
+
+import msgspec
+
+from api.core.access.call import Call
+from api.core.encryption.choice import Choice, chosen
+from api.core.encryption.cipher import ObjectKey, list_tag
+from api.core.encryption.decryption import opened_heads
+from api.core.kms.object_keys import NewKey, ObjectKeys
+from api.core.operations.buckets import Buckets
+from api.core.operations.commits import Commits
+from api.core.operations.multipart_completion import (
+    WholeExpected,
+    check_checksum,
+    check_order,
+    object_checksums,
+    object_etag,
+)
+from api.core.operations.object_reads import Reads
+from api.core.operations.upload_reads import UploadReads
+from api.core.operations.values import NamedPart, NewObject, Written
+from cluster.errors import Refused, Unavailable
+from cluster.limits import LIST_LIMIT_MAX, UPLOAD_PARTS_MAX, Limits
+from metaraft.protocol.commands.objects import Condition
+from metaraft.protocol.commands.uploads import AbortUpload, CompleteUpload, CreateUpload
+from metaraft.protocol.encryption import Encryption
+from metaraft.protocol.envelope import ObjectName
+from metaraft.protocol.model import Checksum, ChecksumAlgorithm, ChecksumType, PartHead, Upload, Which
+
+NO_GENERATION = 0
+"""Stands for the generation of a missing upload.
+
+A request to complete it succeeds only as the retry of one that did.
+"""
+
+
+class _Whole(NamedTuple):
+    """The object that the parts make up in one generation of the upload."""
+
+    generation: int
+    parts: Sequence[NamedPart]
+    checksums: dict[ChecksumAlgorithm, Checksum]
+    encryption: Encryption | None = None
+    """With the tag and the sealed checksums of the object."""
+    key: ObjectKey | None = None
+
+    def command(self, bucket: str, key: str, upload_id: bytes, condition: Condition, call: Call) -> CompleteUpload:
+        return CompleteUpload(
+            bucket=bucket,
+            key=key,
+            upload_id=upload_id,
+            generation=self.generation,
+            parts=tuple(part.number for part in self.parts),
+            etag=object_etag(self.parts),
+            checksums=self.checksums if self.key is None else self.key.shown_checksums(self.checksums),
+            condition=condition,
+            list_tag=b"" if self.encryption is None else self.encryption.list_tag,
+            sealed_checksums=b"" if self.encryption is None else self.encryption.checksums,
+            original=call.original,
+        )
+
+
+class Uploads:
+    """Operations that create, complete and abort multipart uploads."""
+
+    def __init__(
+        self, reads: UploadReads, objects: Reads, buckets: Buckets, commits: Commits, keys: ObjectKeys, limits: Limits
+    ) -> None:
+        self._objects = objects
+        self._buckets = buckets
+        self._keys = keys
+        self._reads = reads
+        self._commits = commits
+        self._limits = limits
+
+    async def create(
+        self, bucket: str, key: str, new: NewObject, checksum: tuple[ChecksumAlgorithm, ChecksumType] | None, call: Call
+    ) -> Upload:
+        """Create an upload. Raises Refused (NoSuchBucket, InvalidRequest for a checksum that uploads cannot have)."""
+        check_checksum(checksum)
+        row = await self._buckets.for_writing(bucket, call, new.encryption)
+        description, choice = new.description, chosen(new.encryption, row)
+        new = replace(new, encryption=choice)
+        command = CreateUpload(
+            bucket=bucket,
+            key=key,
+            nonce=os.urandom(8),
+            content_type=description.content_type,
+            headers=description.headers,
+            user_metadata=description.user_metadata,
+            tags=description.tags,
+            checksum=checksum,
+            owner=call.owner_in(bucket),
+            acl=new.acl,
+            lock=new.lock,
+            storage_class=new.storage_class,
+            origin=call.replica,
+            initiator=call.principal.caller.as_initiator if call.principal.kind == "user" else "",
+            encryption=None if choice is None else await self._keys.new_upload(choice, (bucket, key), call),
+        )
+        commit_key = call.commit_key("CreateUpload", bucket, key, (description, checksum, *new.key_suffix()))
+        try:
+            done = await self._commits.commit(command, call, commit_key)
+        except Refused as error:
+            if error.code == "LevelTooLow" and new.storage_class:
+                raise Refused("InvalidStorageClass", "No storage class is defined; use STANDARD") from None
+            if error.code != "LevelTooLow" or not command.initiator:
+                raise
+            done = await self._commits.commit(msgspec.structs.replace(command, initiator=""), call, commit_key)
+        return done.upload
+
+    def shown(self, upload: Upload, asked: Choice | None) -> Choice | None:
+        """The encryption of an upload, as the response to the request that asked for it shows it."""
+        return self._keys.shown(upload.encryption, None if asked is None else asked.customer_key)
+
+    async def complete(
+        self,
+        bucket: str,
+        key: str,
+        upload_id: bytes,
+        parts: Sequence[NamedPart] | None,
+        *,
+        size: int | None = None,
+        checksum: tuple[ChecksumAlgorithm, bytes] | None = None,
+        checksum_type: ChecksumType | None = None,
+        condition: Condition,
+        call: Call,
+        encryption: Choice | None = None,
+        content: tuple[object, ...] = (),
+    ) -> Written:
+        """Write the object from `parts`, whose numbers must ascend, and discard the others. None means all parts.
+
+        `size`, `checksum` and `checksum_type` are what the client expects of the whole object; a composite checksum
+        comes without its `-N`. A retry with the same parts, or the same idempotency key, returns the same result.
+        `content` defines the request for that key, if a retry has another upload.
+
+        `encryption` has the client's key. An upload with such a key can be completed without it, unless the upload or
+        the request has a checksum of the object. The parts are then matched by ETag, and the object gets no checksum.
+
+        Raises Refused (NoSuchBucket, NoSuchUpload, BadPartNumber, InvalidPartOrder, InvalidPart, EntityTooSmall,
+        InvalidRequest, BadDigest, PreconditionFailed), Unavailable (UploadChanged if the parts changed during each
+        attempt). The upload stays as it is after an error.
+        """
+        if parts is not None:
+            check_order(parts)
+            object_etag(parts)  # refuse invalid ETags before any query
+        expected = WholeExpected(size, checksum, checksum_type)
+        content = content or (upload_id, None if parts is None else tuple(parts), expected, condition)
+        commit_key = call.commit_key("CompleteUpload", bucket, key, content)
+        while True:
+            try:
+                whole = await self._whole(bucket, key, upload_id, parts, expected, encryption, call)
+                command = whole.command(bucket, key, upload_id, condition, call)
+                done = await self._commits.commit(command, self._commits.renewed(call), commit_key)
+            except Unavailable as error:
+                if error.code != "UploadChanged" or self._commits.is_over(call):
+                    raise
+            else:
+                customer_key = None if encryption is None else encryption.customer_key
+                written = Written.of((bucket, key), done, encryption=self._keys.shown(whole.encryption, customer_key))
+                if whole.generation == NO_GENERATION:
+                    return await self._as_before(
+                        written, Which(None if done.null else done.revision), customer_key, call
+                    )
+                return written if whole.key is None else replace(written, checksums=whole.checksums)
+
+    async def completion(
+        self, name: ObjectName, upload_id: bytes, parts: Sequence[NamedPart] | None, condition: Condition, call: Call
+    ) -> CompleteUpload:
+        """The command that completes an upload in a transaction. Raises as `complete` before its commit."""
+        if parts is not None:
+            check_order(parts)
+        whole = await self._whole(name.bucket, name.key, upload_id, parts, WholeExpected(None, None, None), None, call)
+        return whole.command(name.bucket, name.key, upload_id, condition, call)
+
+    async def _as_before(self, written: Written, which: Which, customer_key: bytes | None, call: Call) -> Written:
+        """The result of an earlier attempt, with the encryption and the sealed checksums of its version."""
+        try:
+            found = await self._objects.find(written.bucket, written.key, call, version=which)
+            if found.version.revision != written.revision:
+                return written
+            unlocked = await self._objects.maybe_unlock(found, written.key, customer_key, call)
+        except Refused:
+            return written
+        return replace(written, checksums=unlocked.found.version.checksums, encryption=unlocked.encryption)
+
+    async def _whole(
+        self,
+        bucket: str,
+        key: str,
+        upload_id: bytes,
+        parts: Sequence[NamedPart] | None,
+        expected: WholeExpected,
+        asked: Choice | None,
+        call: Call,
+    ) -> _Whole:
+        """Read all parts and check the request against them.
+
+        If the upload is missing, an earlier attempt may have completed it. The metadata decides that when it applies
+        the command.
+        """
+        heads: dict[int, PartHead] = {}
+        generation: int | None = None
+        last = UPLOAD_PARTS_MAX if parts is None else parts[-1].number
+        after, object_key = 0, None
+        while True:
+            try:
+                page = await self._reads.parts(bucket, key, upload_id, after, LIST_LIMIT_MAX, call)
+            except Refused as error:
+                if error.code != "NoSuchUpload":
+                    raise
+                return _Whole(NO_GENERATION, parts or (), {})
+            if generation not in (None, page.upload.generation):
+                raise Unavailable("UploadChanged", "parts of the upload changed while they were read; try again")
+            if generation is None:
+                object_key = await self._key_to_complete(page.upload, bucket, expected, asked, call)
+            generation = page.upload.generation
+            heads |= {head.number: head for head in opened_heads(page, object_key)}
+            after = page.parts[-1].number if page.parts else last
+            if not page.more or after >= last:
+                break
+        if parts is None:
+            parts = [NamedPart(head.number, head.etag) for head in heads.values()]
+            check_order(parts)
+        encryption = page.upload.encryption
+        is_locked = encryption is not None and object_key is None
+        least = self._limits.part_bytes_min if call.original is None else 0  # a copy keeps the parts of its original
+        checksums = object_checksums(page.upload, heads, parts, expected, part_bytes_min=least, is_locked=is_locked)
+        sizes = [(part.number, heads[part.number].size) for part in parts]
+        given = "" if call.original is None else call.original.etag
+        if given and "-" not in given and sum(size for _, size in sizes) <= self._limits.inline_bytes:
+            # Listings tell by size and ETag which objects have chunks (`Readability.needs_disks`).
+            raise Refused("InvalidArgument", "an object this small needs an ETag with a dash, or else a single PUT")
+        if encryption is not None and object_key is not None:
+            encryption = NewKey(object_key, encryption).of_object(sizes, checksums)
+        elif encryption is not None:
+            tag = list_tag(await self._keys.list_key(encryption, call), sizes)
+            encryption = msgspec.structs.replace(encryption, list_tag=tag)
+        return _Whole(generation, parts, checksums, encryption, object_key)
+
+    async def _key_to_complete(
+        self, upload: Upload, bucket: str, expected: WholeExpected, asked: Choice | None, call: Call
+    ) -> ObjectKey | None:
+        """The key of an upload; None if it is plain, or if the request may lack the client's key and does."""
+        lacks_key = upload.encryption is not None and upload.encryption.mode == "customer" and asked is None
+        if lacks_key and upload.checksum is None and expected.checksum is None:
+            return None
+        return await self._keys.open_upload(upload, bucket, asked, call)
+
+    async def abort(self, bucket: str, key: str, upload_id: bytes, call: Call) -> None:
+        """Abort an upload and discard its parts. Raises Refused (NoSuchBucket, NoSuchUpload)."""
+        command = AbortUpload(bucket=bucket, key=key, upload_id=upload_id)
+        await self._commits.commit(command, call, call.commit_key("AbortUpload", bucket, key, upload_id))

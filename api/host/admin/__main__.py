@@ -1,0 +1,37 @@
+"""`python -m api.host.admin FOLDER TASK`: carries out a task of `api.runtime.workers.tasks`, and prints its error as
+JSON."""
+
+import sys
+from pathlib import Path
+
+import msgspec
+
+from api.host.admin.replace_disk import replace_disk
+from api.host.admin.replace_member import prepare_member, replace_member
+from api.host.admin.reshape import reshape
+from api.runtime.workers.tasks import PrepareMember, Reshape, Task
+from cluster.config import FILE_NAME, MemberConfig, load
+from cluster.errors import Refused, TrilithError
+from cluster.local.supervisor import wait_until_stored
+
+
+def main(folder: Path, task: Task) -> None:
+    try:
+        config = load(folder / FILE_NAME)
+        if isinstance(task, PrepareMember):
+            prepare_member(config, task.name, task.incarnation)
+        elif isinstance(task, Reshape):
+            reshape(config, [*map(Path, task.new)])
+        elif isinstance(config.role(task.name), MemberConfig):
+            replace_member(config, task.name)
+        else:
+            replace_disk(config, task.name)
+        wait_until_stored(folder)
+    except (TrilithError, OSError) as error:
+        failure = error if isinstance(error, TrilithError) else Refused(type(error).__name__, str(error))
+        sys.stdout.buffer.write(msgspec.json.encode(failure.to_wire()))
+        sys.exit(1)
+
+
+if __name__ == "__main__":
+    main(Path(sys.argv[1]), msgspec.json.decode(sys.argv[2], type=Task))

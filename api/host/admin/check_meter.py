@@ -1,0 +1,39 @@
+"""Shows the progress of a check: as a bar on a terminal, and otherwise as a line each minute."""
+
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+
+from api.client.progress import Meter
+from api.client.terminal import meter
+from cluster.text import human_bytes
+
+LINES_S = 60.0
+"""Interval of the lines of progress, for a log file."""
+
+
+class _Lines(Meter):
+    def __init__(self, say: Callable[[str], None], amount: Callable[[int], str]) -> None:
+        super().__init__(None)
+        self._amount = amount
+        self._say = say
+        self._said_at = time.monotonic()
+        self._name, self._done = "", 0
+        self._total: int | None = None
+
+    def start(self, name: str, total: int | None) -> None:
+        self._name, self._total, self._done = name, total, 0
+
+    def add(self, count: int) -> None:
+        self._done += count
+        if time.monotonic() >= self._said_at + LINES_S:
+            self._said_at = time.monotonic()
+            total = f" of about {self._amount(self._total)}" if self._total and self._total >= self._done else ""
+            self._say(f"{self._name}: {self._amount(self._done)}{total}")
+
+
+@contextmanager
+def check_meter(say: Callable[[str], None], *, in_bytes: bool = False) -> Iterator[Meter]:
+    """A meter that passes its lines to `say` if standard error is no terminal."""
+    with meter(in_bytes=in_bytes) as bar:
+        yield bar if bar.is_shown else _Lines(say, human_bytes if in_bytes else "{:,}".format)

@@ -1,0 +1,347 @@
+"""Adds a chunk daemon on this host to the running cluster, and changes or removes one.
+
+An addition first runs the steps of `api.host.new_node`. Then the supervisor starts the process, and the disk is
+registered with its daemon's address, by which APIs and stewards find the disk. If an addition is interrupted at any
+point, repeating it completes the node.
+
+On a host without the keys of a member, API or steward, an addition only sets up the daemon. `register_remote` then
+registers the daemon from another host.
+"""
+
+from contextlib import suppress
+from pathlib import Path
+from typing import NamedTuple
+
+import msgspec
+import trio
+
+from api.core.data.nodes import Nodes
+from api.core.data.space import awaited_disks, disks_in_use
+from api.host.admin.replace_disk import pid_file, wait_started
+from api.host.background import wait_until
+from api.host.new_node import add_node, claim_folder, has_disk, plan_node
+from api.host.owner import prepare_folder
+from api.host.recovery.returning import is_old_disk, refuse_newer
+from api.host.recovery.surviving_files import Remains, find_sources, free_aside, move_aside, old_settings
+from api.host.session import administer, operate
+from api.operator.admin.action import UNOBSERVED, Admin, Observer, Plan
+from api.operator.admin.disks.add import apply_addition, plan_addition
+from api.operator.admin.disks.listing import listed
+from api.operator.admin.disks.movement import rebalancing
+from api.operator.admin.disks.requests import carry_out, report_outcome
+from api.operator.admin.schema import DiskRemoval, DiskRequest
+from chunkd.adopt import adopt
+from chunkd.protocol.client import ChunkClient
+from chunkd.protocol.messages import NodeStatus
+from chunkd.store.layout import read_format
+from cluster.config import FILE_NAME, ChunkdConfig, Config, TcpAddress, address
+from cluster.errors import Refused, Unavailable
+from cluster.identity import operator_identity, speaks_tcp
+from cluster.local.hints import recover, status
+from cluster.local.hosts import local_nodes_only
+from cluster.local.restored import find_restored
+from cluster.local.role_logs import last_reason
+from cluster.local.sections import remove_section
+from cluster.local.supervisor import PID_FILE, RUN_NAME, ask_to_end, ask_to_start, wait_until_stored
+from cluster.local.weights import weight_for
+from cluster.ports import is_taken
+from cluster.process import read_pid
+from cluster.twin_files import has_format
+from metaraft.protocol.client import MetaClient
+from metaraft.protocol.model import Disk, SpaceInfo
+
+_LEVEL = 2
+"""Feature level at which the metadata knows the addresses of disks."""
+
+
+class NewDisk(NamedTuple):
+    """What an operator has chosen for a new disk. `plan_node` gives each missing value its default."""
+
+    name: str | None = None
+    directory: str | None = None
+    zone: str | None = None
+    weight: int | None = None
+    listen: str | None = None
+
+
+def add_folder(config: Config, new: NewDisk, observer: Observer, *, plan: bool, discard_newer: bool) -> None:
+    """As `add_daemon`, for a folder that an operator has named. After a recovery it may be a disk of the old
+    cluster."""
+    if new.directory is not None:
+        prepare_folder(Path(config.home), Path(config.home, new.directory), plan=plan)
+        if not adopt_old(config, config.path(new.directory), observer, plan=plan, discard_newer=discard_newer):
+            return
+    add_daemon(config, new, observer, plan=plan)
+
+
+def add_daemon(
+    config: Config, new: NewDisk, observer: Observer = UNOBSERVED, *, plan: bool = False, is_admitted: bool = False
+) -> None:
+    """Set up a chunk daemon on this host, start it, and register its disk. With `plan`, only describe that.
+
+    A disk that `is_admitted` by an invitation may still be registered for a lost host. Raises Refused if the name or
+    the folder cannot be used, and Unavailable (NotStarted) if the daemon does not respond.
+    """
+    name, directory, zone, weight, listen = new
+    may_register = _may_register(config)
+    info, scale = _read_space(config) if may_register else (None, [])
+    if info and (
+        old := _returning(config, disks_in_use(info) if is_admitted else awaited_disks(info, config), directory)
+    ):
+        name, zone, weight = name or old.node, old.zone, old.weight
+        info = msgspec.structs.replace(info, disks=tuple(disk for disk in info.disks if disk != old))
+    node = None if info is None else find_unfinished(config, info, name, directory)
+    is_planned = node is not None
+    if node is None:
+        taken = None if info is None else _taken(info, name)
+        zones = None if info is None else {disk.node: disk.zone for disk in disks_in_use(info)}
+        node = plan_node(
+            config,
+            name,
+            directory=directory,
+            zone=zone,
+            weight=weight,
+            listen=listen,
+            taken=taken,
+            zones=zones,
+            scale=scale,
+        )
+        if info is None and may_register and has_disk(config, node):
+            raise Refused(
+                "NotRunning",
+                f"{config.path(node.directory)} is a disk already, which the running cluster must take back; start it, "
+                "and run this again",
+            )
+    if plan or info is None:  # otherwise the registration warns
+        disks = map(_disk, config.chunkd) if info is None else info.disks
+        # Only the daemon knows its present disk, so a disk with the same name is no conflict yet.
+        observer.warn(plan_addition(config, [disk for disk in disks if disk.node != node.name], _disk(node)))
+    in_use = {} if info is None else {disk.disk_id.hex(): disk.node for disk in disks_in_use(info)}
+    if plan:
+        if not is_planned:
+            claim_folder(config, node, in_use, only_check=True)
+        observer.line(_describe_plan(config, info, node))
+        return
+    if not is_planned:
+        config, node = add_node(config, node, in_use)
+    if info is None:
+        joins = "it joins when the cluster starts" if may_register else "start it, if no supervisor runs here"
+        observer.line(f"{node.name} was added to {config.home}/{FILE_NAME}; {joins}")
+        if not may_register:
+            ask_to_start(Path(config.base, RUN_NAME), node.name)
+            observer.line(
+                "then register it on a host with the keys of a member: "
+                f"trilith disk add --name {node.name} --remote {node.dial or node.listen} "
+                f"--zone {node.zone or node.host}{'' if weight is None else f' --weight {weight}'}"
+            )
+        return
+    wait_until_stored(Path(config.base))  # after a power cut, no registered disk may lack its section
+    if read_pid(pid_file(config, node)) is None and not ask_to_start(Path(config.base, RUN_NAME), node.name):
+        program = f"`python -P -m chunkd --config {config.home}/{FILE_NAME} --node {node.name}`"
+        observer.note(f"no supervisor runs here; start {program}")
+    _register(config, node, node.weight, observer)
+
+
+def register_remote(config: Config, new: NewDisk, listen: str, observer: Observer, *, plan: bool) -> None:
+    """Register the disk of a daemon that runs at `listen` on another host. `new` must have a name."""
+    assert new.name is not None
+    zone = new.zone or _zone_at(config, listen) or new.name
+    node = ChunkdConfig(name=new.name, disk_id="", listen=listen, directory="", zone=zone)
+    _register(config, node, new.weight, observer, plan=plan)
+
+
+def change_disk(config: Config, name: str, request: DiskRequest, observer: Observer = UNOBSERVED) -> None:
+    """Set, drain or remove a disk. If this host has the section of a removed disk, also end its process, and delete
+    that section. Raises Refused if the request has a risk that it does not accept."""
+
+    async def on_plan(plan: Plan) -> None:
+        observer.warn(plan)
+
+    report_outcome(administer(config, lambda admin: carry_out(admin, name, request, on_plan)), request, observer.line)
+    node = next((node for node in config.chunkd if node.name == name), None)
+    if isinstance(request, DiskRemoval) and node is not None and not request.plan:
+        _forget(config, node, observer)
+
+
+def _forget(config: Config, node: ChunkdConfig, observer: Observer) -> None:
+    """End the node's process, and remove its section."""
+    is_here = node in local_nodes_only(config).chunkd
+    if is_here:  # a supervisor also forgets a node that does not run
+        if ask_to_end(Path(config.base, RUN_NAME), node.name):
+            wait_until(lambda: read_pid(pid_file(config, node)) is None, 2 * config.timings.shutdown_s)
+        if (pid := read_pid(pid_file(config, node))) is not None:
+            observer.note(f"process {pid} of {node.name} still runs; end it")
+    remove_section(config.base, node.name)
+    if is_here:
+        observer.line(f"its folder {config.path(node.directory)} stays; keep it until {status(config.base)} reports ok")
+    else:
+        observer.note(f"{node.name} runs on another host: stop it there, and remove its section from {FILE_NAME}")
+
+
+def adopt_old(config: Config, folder: Path, observer: Observer, *, plan: bool, discard_newer: bool) -> bool:
+    """Adopt the folder if it is a disk of the cluster from which this one was restored. Returns False if the adoption
+    was only planned. Raises Refused (NewerState) if the disk has changes that the restored cluster lacks."""
+    restored = find_restored(Path(config.base))
+    if restored is None:
+        return True
+    if not has_format(folder):
+        if old := old_settings(folder, restored.snapshot.cluster_id):
+            observer.line(f"the settings of the old cluster {'would go' if plan else 'go'} to {free_aside(folder)}")
+            if not plan:
+                move_aside(folder, free_aside(folder), old)
+        return not (old and plan)
+    if (disk := read_format(folder)).cluster_id == config.cluster_id or not is_old_disk(disk, restored):
+        return True
+    if not discard_newer:
+        found = Remains(folder, None, {folder: disk})
+        found.sources = find_sources(found)
+        again = recover(config.base, [str(folder)], options=("--from", disk.cluster_id))
+        advice = f"--discard-newer drops them. To drop all since the recovery instead: `trilith down`, then {again}"
+        refuse_newer(found, config.cluster_id, restored.snapshot, advice)
+    if plan:
+        observer.line(f"{folder} is a disk of the old cluster, and would be adopted with its chunks")
+    else:
+        adopt(folder, config.cluster_id)
+    return not plan
+
+
+def _returning(config: Config, disks: list[Disk], directory: str | None) -> Disk | None:
+    """The disk in the folder `directory`, if it is one of these `disks`."""
+    with suppress(Refused, OSError):
+        disk_id = directory and read_format(config.path(directory)).disk_id
+        return next((disk for disk in disks if disk.disk_id.hex() == disk_id), None)
+    return None
+
+
+def _zone_at(config: Config, remote: str) -> str | None:
+    """The zone of the other disks at this address, or the host's name if it has none. None for a Unix socket."""
+    place = address(remote, config.base)
+    if not isinstance(place, TcpAddress):
+        return None
+    info, _ = _read_space(config)
+    for disk in () if info is None else disks_in_use(info):
+        other = address(disk.address, config.base) if disk.address else None
+        if isinstance(other, TcpAddress) and other.host == place.host:
+            return disk.zone
+    return place.host
+
+
+def _may_register(config: Config) -> bool:
+    """Whether this host has a key that gives access to the metadata."""
+    folder = config.path(config.identity.tls)
+    others = [node.name for node in config.nodes if not isinstance(node, ChunkdConfig)]
+    return not speaks_tcp(config) or any((folder / f"{name}.key").exists() for name in others)
+
+
+def _read_space(config: Config) -> tuple[SpaceInfo | None, list[tuple[int, int]]]:
+    """Read the cluster's disks and their `_scale`. None means that the cluster is not running. Raises Refused
+    (LevelTooLow), Unavailable."""
+
+    async def act(meta: MetaClient, nodes: Nodes) -> tuple[SpaceInfo, list[tuple[int, int]]]:
+        info = await nodes.space.read(since=trio.current_time())
+        if max(member.level for member in await meta.status()) < _LEVEL:
+            raise Refused(
+                "LevelTooLow", f"nodes can be added from feature level {_LEVEL} on; `trilith level --raise` raises it"
+            )
+        return info, _scale(info, nodes)
+
+    is_supervised = read_pid(Path(config.base, RUN_NAME, PID_FILE)) is not None
+    all_here = local_nodes_only(config).member == config.member
+    listening = any(is_taken(address(member.listen, config.base)) for member in config.member)
+    if all_here and not is_supervised and not listening:
+        return None, []  # the cluster is certainly down, so do not wait for timeouts
+    try:
+        # Connect without the configured chunk daemons, because unfinished daemons must not be registered yet.
+        return operate(msgspec.structs.replace(config, chunkd=()), act)
+    except Unavailable:
+        if is_supervised:
+            raise
+        return None, []
+
+
+def _scale(info: SpaceInfo, nodes: Nodes) -> list[tuple[int, int]]:
+    """The weight and the size of each disk that responds."""
+    return [(one.weight, one.bytes_total) for one in listed(info, nodes.status(), 0) if one.bytes_total]
+
+
+def _taken(info: SpaceInfo, name: str | None) -> list[str]:
+    """The names that a new node may not have. The name of a removed node is allowed only if it is given explicitly."""
+    return [disk.node for disk in info.disks if disk.state != "removed" or name is None]
+
+
+def find_unfinished(
+    config: Config, info: SpaceInfo, name: str | None, directory: str | None = None
+) -> ChunkdConfig | None:
+    """Find this host's node with the given name or folder. If neither is given, find a node that an interrupted command
+    left unregistered."""
+    if name is None and directory is not None:
+        here = local_nodes_only(config).chunkd
+        return next((node for node in here if config.path(node.directory) == config.path(directory)), None)
+    names = {disk.node for disk in disks_in_use(info)}
+    first = {disk.disk_id.hex() for disk in info.disks}
+    for node in local_nodes_only(config).chunkd:
+        if node.name == name or (name is None and node.name not in names and node.disk_id not in first):
+            return node
+    return None
+
+
+def _describe_plan(config: Config, info: SpaceInfo | None, node: ChunkdConfig) -> str:
+    text = (
+        f"{node.name} would use {config.path(node.directory)} in zone {node.zone or node.host}, with weight "
+        f"{node.weight}, at {node.dial or node.listen}"
+    )
+    if info is None:
+        return f"{text}; no cluster runs here, so it would join at the next start"
+    return f"{text}; {administer(config, lambda admin: rebalancing(admin, _disk(node))).describe(config)}"
+
+
+def _disk(node: ChunkdConfig) -> Disk:
+    return Disk(
+        disk_id=bytes.fromhex(node.disk_id),
+        node=node.name,
+        zone=node.zone or node.host,
+        weight=node.weight,
+        address=node.dial or node.listen,
+    )
+
+
+def _register(
+    config: Config, node: ChunkdConfig, weight: int | None, observer: Observer, *, plan: bool = False
+) -> None:
+    """Wait until the daemon responds, and register its disk. Without a `weight`, the disk gets one by its size."""
+
+    async def act(admin: Admin) -> bytes:
+        status, info = await _wait_for_disk(admin, node), await admin.space()
+        chosen = weight_for(status.bytes_total, _scale(info, admin.nodes)) if weight is None else weight
+        disk = msgspec.structs.replace(_disk(node), disk_id=status.disk_id, weight=chosen)
+        planned = plan_addition(config, info.disks, disk)
+        observer.warn(planned)
+        if not plan:
+            await apply_addition(admin.meta, planned)
+        return disk.disk_id
+
+    try:
+        disk_id = administer(msgspec.structs.replace(config, chunkd=()), act, quiet=True)
+    except Unavailable as error:
+        if error.code != "NotStarted":
+            raise
+        reason = last_reason(config.log_file(node.name))
+        raise Unavailable(error.code, f"{error.message}{': ' + reason if reason else ''}") from None
+    observer.line(f"{node.name} {'would be' if plan else 'is'} part of the cluster, with disk {disk_id.hex()}")
+
+
+async def _wait_for_disk(admin: Admin, node: ChunkdConfig) -> NodeStatus:
+    """The status of the daemon, once it responds. Raises Unavailable (NotStarted)."""
+    client = ChunkClient(node, admin.config, operator_identity(admin.config))
+    found: NodeStatus | None = None
+    async with trio.open_nursery() as nursery:
+        await nursery.start(client.run)
+        await wait_started(client.wait_connected, pid_file(admin.config, node))
+        with suppress(Unavailable):
+            found = await client.status(deadline=admin.meta.deadline())
+        nursery.cancel_scope.cancel()
+    if found is None:
+        raise Unavailable(
+            "NotStarted", f"{node.name} does not respond at {client.address}; run this again when it does"
+        )
+    return found

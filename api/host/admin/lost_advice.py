@@ -1,0 +1,31 @@
+"""Names the full backups that have lost chunks."""
+
+import shlex
+from collections.abc import Iterator
+
+from api.host.backup.catalog import Catalog
+from api.host.backup.opening import open_destination, scratch_parent
+from api.host.session import administer
+from api.operator.admin.check.comparison import Report
+from cluster.config import Config
+from cluster.errors import TrilithError
+from cluster.text import plural
+from metaraft.protocol.queries.backups import BackupsFound, ListBackups
+
+
+def backups_with_lost(config: Config, report: Report) -> Iterator[str]:
+    """A sentence for each recorded destination, after a look at its index."""
+    lost = sorted({bytes.fromhex(fault.chunk_id) for fault in report.faults if fault.lost})
+    found = administer(config, lambda admin: admin.meta.read_or(ListBackups(), BackupsFound()), quiet=True)
+    for name, run in found.full_backups:
+        command = shlex.join(("trilith", "backup", "check", "--repair", "--from", name, "--dir", config.home))
+        try:
+            with open_destination(name, scratch_parent(config), config) as destination:
+                if not destination.runs({}):
+                    destination.choose(None)  # raises the reason
+                count = sum(1 for _ in Catalog(destination).select(lost).entries)
+        except (TrilithError, OSError) as error:
+            yield f"the backup in {name} cannot be read here ({error}); on {run.host}, `{command}` takes what it has"
+        else:
+            remedy = f"; `{command}` brings them back" * bool(count)
+            yield f"the backup in {name} has {count or 'none'} of {plural(len(lost), 'lost chunk')}{remedy}"

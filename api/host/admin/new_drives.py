@@ -1,0 +1,56 @@
+"""Completes the recovery of a server whose lost drives were replaced, for `trilith recover --new-drive`."""
+
+from collections.abc import Sequence
+from functools import partial
+from pathlib import Path
+
+from api.client.terminal import say
+from api.host.admin.disks import change_disk
+from api.host.admin.reshape import take_folder
+from api.host.background import start_detached, stop_cluster
+from api.host.recovery.steps import Recovery
+from api.host.session import administer
+from api.host.spec import HostSpec
+from api.operator.admin.action import Observer
+from api.operator.admin.check.resume import apply_resume, plan_resume
+from api.operator.admin.schema import DiskRemoval
+from cluster.errors import Refused
+from cluster.exit_codes import CommandExit
+from cluster.host_files import is_server_folder
+from cluster.local.restored import MADE_FILE, RECOVERING
+from cluster.local.supervisor import live_config, supervisor_pid
+from cluster.local.takeover import outer_folder
+
+
+def require_new_drives(folder: Path, drives: Sequence[str]) -> None:
+    """Raises Refused (BadFolder) unless these folders exist, and `folder` is that of a server."""
+    if drives and not is_server_folder(folder):
+        raise Refused("BadFolder", f"--new-drive is for `trilith server`, and {folder} is no folder of a server")
+    for one in map(Path, drives):
+        if not outer_folder(one).is_dir() or one.resolve() == folder.resolve():
+            raise Refused("BadFolder", f"--new-drive needs a further folder that exists, and {one} is none")
+
+
+def complete_server(folder: Path, plan: Recovery, drives: Sequence[str], observer: Observer) -> CommandExit:
+    """Start the recovered cluster on private ports, give it the new drives, and stop it. If it has all objects, also
+    remove the lost disks and resume. Can be repeated. Raises the errors of these actions."""
+    if supervisor_pid(folder) is None:
+        start_detached(HostSpec(folders=(folder,), listen="127.0.0.1", port=0, admin_listen="127.0.0.1", admin_port=0))
+    try:
+        for one in drives:
+            take_folder(live_config(folder), Path(one), observer)
+        config = live_config(folder)
+        found = {node.disk_id for node in config.chunkd}
+        for disk in plan.facts.disks if plan.has_all_objects else ():
+            if disk.state != "removed" and disk.disk_id not in found:
+                change_disk(config, disk.node, DiskRemoval(), observer)
+        if plan.has_all_objects:
+            (resumption := administer(config, partial(plan_resume, checks=True))).refuse_risk()
+            administer(config, partial(apply_resume, plan=resumption))
+    finally:
+        stop_cluster(folder)
+    (folder / RECOVERING / MADE_FILE).unlink()
+    if not plan.has_all_objects:
+        say("some objects are missing, so the lost disks stay listed and the cluster is paused: see `trilith status`")
+    observer.line("the server is recovered. Start it with its usual command line, and it fills the new drives")
+    return CommandExit.OK if plan.has_all_objects else CommandExit.INCOMPLETE

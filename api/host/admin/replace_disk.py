@@ -1,0 +1,171 @@
+"""Starts a chunk daemon of this host on a new drive, whose disk then replaces the old one.
+
+`api.operator.admin.disks.replace` has the rules. A host with only chunk daemons formats its folder by
+`chunkd --prepare` instead.
+"""
+
+from collections.abc import Awaitable, Callable
+from functools import partial
+from pathlib import Path
+
+import trio
+
+from api.host.session import administer
+from api.operator.admin.action import UNOBSERVED, Admin, Observer
+from api.operator.admin.disks.movement import leaving
+from api.operator.admin.disks.replace import (
+    Replacement,
+    apply_replacement,
+    complete_replacement,
+    describe_loss,
+    plan_replacement,
+    running_disk,
+)
+from chunkd.prepare import prepare_replacement
+from cluster.config import ChunkdConfig, Config, refuse_missing
+from cluster.errors import Refused, Unavailable
+from cluster.local.hints import status, stop_process
+from cluster.local.hosts import local_nodes_only
+from cluster.local.sudo import provide_drive
+from cluster.local.supervisor import RUN_NAME, ask_to_start
+from cluster.process import read_pid
+from cluster.text import plural
+
+START_S = 60.0
+"""How long a daemon may take to start on its new disk (chosen)."""
+
+APPEAR_S = 5.0
+"""How long the supervisor may take to start the process (chosen)."""
+
+POLL_S = 0.05
+
+
+def replace_disk(
+    config: Config,
+    name: str,
+    observer: Observer = UNOBSERVED,
+    *,
+    disk_id: str | None = None,
+    lose_chunks: bool = False,
+    plan: bool = False,
+) -> None:
+    """Start the daemon `name` on the drive that is mounted at its folder, and register that disk in place of the old.
+
+    With `plan`, only describe that. Raises Refused: DiskInUse if the old disk still works, LastCopies if it has the
+    last replica of a chunk and `lose_chunks` is not set, and PrepareFailed if the folder cannot be formatted.
+    """
+    node = config.role(name)
+    if not isinstance(node, ChunkdConfig):
+        raise Refused("WrongRole", f"{name} is not a chunk daemon; `trilith member replace` is for members")
+    refuse_missing(node)
+    if not plan and node in local_nodes_only(config).chunkd and read_pid(pid_file(config, node)) is None:
+        provide_drive(config.path(node.directory))
+    started = not plan and _start(config, node)
+
+    async def examine(admin: Admin) -> Replacement:
+        if started or read_pid(pid_file(config, node)) is not None:  # an interrupted command may have started it
+            await wait_started(partial(admin.nodes.wait_answered, name), pid_file(config, node))
+        planned = await plan_replacement(admin, node, disk_id)
+        if planned.found == planned.old.disk_id and not (plan or started or lose_chunks):
+            await complete_replacement(admin, node)
+        return planned
+
+    planned = administer(config, examine)
+    observer.warn(planned)
+    if plan:
+        for line in _describe(planned, config).splitlines():
+            observer.line(line)
+        return
+    if planned.found == planned.old.disk_id:
+        if not started:
+            raise Refused(
+                "DiskInUse",
+                f"{name} runs on its disk {planned.old.disk_id.hex()}. To replace it, run "
+                f"{stop_process(name, config.base)}, mount an empty disk at {config.path(node.directory)}, "
+                "and run this again",
+            )
+        observer.line(f"{name} runs again, on the disk that it had")
+        return
+    planned.refuse_risk(accepted=lose_chunks)  # before the folder is formatted
+    if planned.risk is not None:
+        observer.note(f"{describe_loss(planned.report)}; they are lost with it")
+    if planned.found is None:
+        _prepare(config, node)
+
+    async def act(admin: Admin) -> bytes:
+        with trio.move_on_after(START_S):
+            await admin.nodes.wait_answered(name)
+        if (found := running_disk(admin, name)) is None:
+            raise Unavailable("NotStarted", f"the new disk is made; start {name}, and run this again")
+        await apply_replacement(admin, planned, found, lose_chunks=lose_chunks)
+        return found
+
+    observer.line(
+        f"{name} is on disk {administer(config, act, quiet=True).hex()}, in place of {planned.old.disk_id.hex()}"
+    )
+    left = planned.report.chunks - planned.report.missing
+    if left:
+        chunks = plural(left, "chunk")
+        observer.note(f"{chunks} had a replica on the old one; the steward makes new ones, see {status(config.base)}")
+        observer.note("keep the old disk until that reports ok: the other replicas are verified as they are copied")
+
+
+def pid_file(config: Config, node: ChunkdConfig) -> Path:
+    return config.path(config.run) / f"{node.name}.pid"
+
+
+def _start(config: Config, node: ChunkdConfig) -> bool:
+    """Request a start of the daemon if it is not running, because the old disk may be mounted again. Returns whether a
+    supervisor got the request."""
+    if read_pid(pid_file(config, node)) is not None:
+        return False
+    return ask_to_start(Path(config.base, RUN_NAME), node.name)
+
+
+async def wait_started(answer: Callable[[], Awaitable[object]], pid: Path) -> None:
+    """Wait until a starting daemon responds or exits. It exits if its disk is missing, for example."""
+    async with trio.open_nursery() as nursery:
+
+        async def watch() -> None:
+            with trio.move_on_after(APPEAR_S):
+                while read_pid(pid) is None:  # noqa: ASYNC110 - another process writes it
+                    await trio.sleep(POLL_S)
+            while read_pid(pid) is not None:  # noqa: ASYNC110 - as above
+                await trio.sleep(POLL_S)
+            nursery.cancel_scope.cancel()
+
+        nursery.start_soon(watch)
+        with trio.move_on_after(START_S):
+            await answer()
+        nursery.cancel_scope.cancel()
+
+
+def _describe(plan: Replacement, config: Config) -> str:
+    """What a replacement would do."""
+    name, old = plan.old.node, plan.old.disk_id
+    if plan.found == old:
+        return f"{name} runs on its disk {old.hex()}, and nothing needs to be replaced"
+    moved = administer(config, lambda admin: leaving(admin, old))
+    text = f"{name} would get a new disk in place of {old.hex()}; {moved.describe(config)}"
+    lost = plan.report.objects_missing
+    return (
+        f"{text}\nat risk: the last good replicas of {plural(lost, 'object or upload', 'objects or uploads')}"
+        if lost
+        else text
+    )
+
+
+def _prepare(config: Config, node: ChunkdConfig) -> None:
+    """Format the folder as a new disk, and start the daemon. Raises Refused (PrepareFailed, OtherHost)."""
+    if node not in local_nodes_only(config).chunkd:
+        raise Refused(
+            "OtherHost",
+            f"{node.name} is on another host: run this command there. If that host has only chunk daemons, make the "
+            f"new disk there with `python -P -m chunkd --config cluster.toml --node {node.name} --prepare`, "
+            f"start {node.name}, and run this again",
+        )
+    try:
+        prepare_replacement(config, node)
+    except (Refused, OSError) as error:
+        raise Refused("PrepareFailed", f"no disk could be made for {node.name}: {error}") from error
+    ask_to_start(Path(config.base, RUN_NAME), node.name)

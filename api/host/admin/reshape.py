@@ -1,0 +1,372 @@
+"""Fits a running `trilith server` to its drives: takes new folders, and takes a folder out for good.
+
+Rules:
+
+* `reshape` compares what is with what a new server of that size has. So it continues after any interruption. The
+  supervisor repeats it while the layout `is_changing`, which is stored before anything else changes.
+* Growth never lowers the protection of a bucket, and leaves a bucket alone that has the protection of the new default.
+* A number that the owner has chosen stays. If that number needs a drive, the drive is not taken out.
+* A new member has caught up before an old one leaves.
+* A cluster that is open to other hosts only gets the disks, because its members and settings belong to all hosts.
+"""
+
+import shutil
+from collections.abc import Awaitable, Callable, Collection, Sequence
+from copy import replace
+from functools import partial
+from itertools import count
+from pathlib import Path
+
+import msgspec
+
+from api.client.endpoint import local
+from api.client.http import Client, decode
+from api.core.data.coding.bucket_schemes import (
+    buckets_by_scheme,
+    is_chosen,
+    losses_survived,
+    parse_scheme,
+    space_factor,
+)
+from api.host.admin.disks import NewDisk, add_daemon, adopt_old, change_disk
+from api.host.admin.voters import add_member, remove_member
+from api.host.background import wait_until
+from api.host.new_node import free_addresses
+from api.host.restarts import Restarts
+from api.host.session import administer, operate_members
+from api.host.sharing import Sharing, certify_node
+from api.operator.admin.action import UNOBSERVED, Admin, Observer
+from api.operator.admin.disks.remove import Removal, plan_removal
+from api.operator.admin.schema import DiskDrain, DiskRemoval
+from api.operator.schema import StatusFacts
+from api.steward.host_sync.items import SETTING
+from cluster.config import FILE_NAME, MEMBER, PLAN_SUFFIX, Config, load
+from cluster.errors import Refused, TrilithError, Unavailable, suppress_refused
+from cluster.identity import speaks_tcp
+from cluster.local.endpoints import read_endpoints
+from cluster.local.hints import status
+from cluster.local.hosts import is_open_to_hosts
+from cluster.local.server_layout import (
+    MEMBERS,
+    ServerLayout,
+    change_layout,
+    default_for,
+    default_of,
+    parity_of,
+    read_layout,
+    settings_of,
+)
+from cluster.local.supervisor import supervisor_pid, wait_until_stored
+from cluster.local.takeover import outer_folder
+from cluster.text import human_bytes, plural
+from cluster.work_folder import ServerFolder, server_folders
+from metaraft.members.folders import lock_journal
+from metaraft.members.operator import Operator
+from metaraft.members.resize import next_name
+from metaraft.protocol.addresses import with_members
+from metaraft.protocol.commands.buckets import SetScheme
+from metaraft.protocol.model import Scheme
+from metaraft.protocol.queries.buckets import GetBucket
+from metaraft.protocol.queries.rewrites import ListRewrites
+
+WAIT_S = 120.0
+"""How long one call of `reshape` waits for the steward. The supervisor replaces no node meanwhile (chosen)."""
+
+POLL_S = 2.0
+
+PROGRESS_S = 10.0
+"""The pause between two reports of the command that takes a folder out (chosen)."""
+
+
+def reshape(config: Config, new: Sequence[Path]) -> None:
+    """Take the `new` folders, and do the steps that are left. The layout stays `is_changing` if the steward needs more
+    time. Raises the errors of the actions on disks and members."""
+    layout = change_layout(
+        config,
+        lambda old: replace(old, is_changing=True, retired=tuple(one for one in old.retired if Path(one) not in new)),
+    )
+    wait_until_stored(Path(config.base))
+    for folder in new:
+        take_folder(_reloaded(config), folder)
+    _register_rest(_reloaded(config))
+    wait_until_stored(Path(config.base))  # the supervisor then lists the new folders
+    staying = _staying(config := _reloaded(config), layout.leaving)
+    if not is_open_to_hosts(config):
+        _fit_members(config, staying, layout.leaving)
+        _fit_default(_reloaded(config), len(staying))
+    config = _reloaded(config)
+    if wait_until(partial(_advance, config, len(staying), layout.leaving), WAIT_S, pause_s=POLL_S):
+        change_layout(config, partial(_finished, config, len(staying), layout.leaving))
+
+
+def fit_restored(config: Config) -> str:
+    """Give the buckets the default of the present drives, if the layout is that of a smaller server in a backup. The
+    steward changes the objects afterwards. Returns a description of the default if it has changed, or else ""."""
+    layout, drives = read_layout(config), len(config.chunkd)
+    if not layout.follows(config) or layout.drives >= drives:
+        return ""
+    _fit_default(config, drives)
+    config = _reloaded(config)
+    _administer(config, partial(_fit_buckets, read_layout(config), drives))
+    change_layout(config, partial(_finished, config, drives, ()))
+    return "" if default_of(config) == layout.automatic[0] else _describe(default_of(config))
+
+
+def take_folder(config: Config, folder: Path, observer: Observer = UNOBSERVED) -> None:
+    """Add a disk in a folder of a server. A disk that the folder has already is used again."""
+    adopt_old(config, folder, observer, plan=False, discard_newer=False)
+    taken = {node.name for node in config.nodes} | {disk.node for disk in _administer(config, Admin.space).disks}
+    fresh = (name for number in count(1) if (name := f"chunk-{number}") not in taken)
+    name = next((one.name for one in sorted(folder.glob("chunk-*/")) if not one.suffix), None) or next(fresh)
+    add_daemon(config, NewDisk(name, str(folder / name)), observer)
+
+
+def take_out(config: Config, folder: Path, observer: Observer, request: DiskRemoval) -> None:
+    """Have the supervisor take a folder out of its server, and wait for the end.
+
+    Raises Refused: UnknownNode if no running server has the folder, and CannotDrain or LastCopies if the other drives
+    cannot do without it. Raises Unavailable (NotRunning) if the server stops meanwhile.
+    """
+    layout, folders = read_layout(config), server_folders(config.base)
+    found = next((one for one in folders if folder in (Path(one.path), outer_folder(Path(one.path)))), None)
+    if found is None and not {str(folder), *map(str, folder.glob(".trilith"))} & {*layout.retired}:
+        known = ", ".join(one.path for one in folders)
+        advice = f"the server has {known}" if known else "this needs a running `trilith server` with several folders"
+        raise Refused("UnknownNode", f"{folder} is no folder that can be taken out: {advice}")
+    if found is not None and not {*found.nodes} & {*layout.leaving}:
+        _begin_removal(config, found, observer, request)
+    if request.plan:
+        return
+    if read_layout(config).leaving:
+        observer.note(f"the server goes on if you end this command; {status(config.base)} shows the progress too")
+
+    def has_ended() -> bool:
+        return not read_layout(config).leaving or supervisor_pid(Path(config.base)) is None
+
+    shown: list[str] = []
+    while not wait_until(has_ended, PROGRESS_S if shown else POLL_S, pause_s=POLL_S / 4):
+        before, shown = shown, _read_progress(config) or shown
+        for line in (line for line in shown if line not in before):
+            observer.note(line)
+    if supervisor_pid(Path(config.base)) is None:
+        raise Unavailable("NotRunning", "the server has stopped; give it the folder again, and it continues")
+    wait_until_stored(Path(config.base))
+    observer.line(f"{folder} is taken out: unmount it, and remove it from the command line. It still has the keys")
+
+
+def _read_progress(config: Config) -> list[str]:
+    """What the status says about the removal of a folder, also if the removal cannot go on. Empty without a status."""
+    try:
+        with Client(local(config, read_endpoints(Path(config.base)).operator), attempts=1) as client:
+            facts = decode(client.call("GET", "/status"), StatusFacts)
+    except TrilithError:
+        return []
+    lines = [
+        line
+        for one in facts.findings
+        if one.subject == "folders" and one.is_problem
+        for line in (one.text, *one.details)
+    ]
+    left = [(one.name, one.draining) for one in facts.chunkds if one.is_draining and one.draining]
+    return [*lines, *(f"{plural(chunks, 'chunk is', 'chunks are')} left on {name}" for name, chunks in left)]
+
+
+def _begin_removal(config: Config, folder: ServerFolder, observer: Observer, request: DiskRemoval) -> None:
+    layout, drives = read_layout(config), len(_staying(config, folder.nodes))
+    if is_open_to_hosts(config):
+        raise Refused("CannotDrain", "this cluster is open to other hosts, so drain and remove its disks by name")
+    if layout.leaving or not drives:
+        raise Refused("CannotDrain", "another folder is being taken out" if drives else "no other folder would be left")
+    disks = [node.name for node in config.chunkd if node.name in folder.nodes]
+    for line in _administer(config, partial(_plan_smaller, layout, drives, disks)):
+        observer.line(line)
+    removals = [_administer(config, partial(plan_removal, name=name)) for name in disks]
+    for lost in (one for one in removals if not one.serves):
+        lost.refuse_risk(accepted=request.lose_chunks)
+    if request.plan:
+        return
+    if drives < MEMBERS:
+        observer.confirm()
+    retired = (*layout.retired, folder.path)
+    change_layout(config, lambda old: replace(old, is_changing=True, leaving=folder.nodes, retired=retired))
+    wait_until_stored(Path(config.base))
+    for lost in (one for one in removals if request.lose_chunks and not one.serves):
+        change_disk(config, lost.name, request)
+
+
+async def _plan_smaller(layout: ServerLayout, drives: int, leaving: Collection[str], admin: Admin) -> list[str]:
+    """Describe the server on this number of drives. Raises Refused (CannotDrain) if its objects do not fit."""
+    config = admin.config
+    default, changed, needed = _next_default(config, layout, drives), 0, 0.0
+    if default != "auto" and parse_scheme(default).disks > drives:
+        raise Refused(
+            "CannotDrain", f"the settings give new buckets {_describe(default)}; lower `copies` or `coded` first"
+        )
+    for scheme, names in (await buckets_by_scheme(admin.meta)).items():
+        for name in names:
+            found, after = await admin.meta.read(GetBucket(name)), scheme
+            if scheme.disks > drives:
+                changed, after = changed + 1, parse_scheme(default_for(drives) if default == "auto" else default)
+                if await is_chosen(admin.meta, name) or not layout.follows(config):
+                    advice = f"Give it fewer copies or fragments first: `trilith bucket set {name}`"
+                    raise Refused("CannotDrain", f"the bucket {name} is set to need {scheme.disks} drives. {advice}")
+                if found.bucket.lock is not None and after.disks == 1:
+                    raise Refused("CannotDrain", f"the bucket {name} has object lock, so it needs two drives")
+            needed += found.usage.bytes * (space_factor(after) - space_factor(scheme) * drives / (drives + 1))
+    statuses = [one.status for one in admin.nodes.status() if one.status and one.name not in leaving]
+    if needed > (free := sum(max(0, one.bytes_free - config.limits.disk_reserve_bytes) for one in statuses)):
+        has = f"the other drives have {human_bytes(free)} free"
+        raise Refused("CannotDrain", f"{has}, and need about {human_bytes(int(needed))}; add a drive first")
+    lines = [f"{plural(drives, 'drive remains', 'drives remain')}, and about {human_bytes(int(needed))} move there"]
+    lines += [f"{plural(changed, 'bucket changes', 'buckets change')} to {_describe(default)}"] * bool(changed)
+    return lines + ["the server then does not keep serving when a drive is lost"] * (drives < MEMBERS)
+
+
+def _describe(default: str) -> str:
+    return f"the coding {default}" if "+" in default else plural(int(default), "copy", "copies")
+
+
+def _staying(config: Config, leaving: Collection[str]) -> list[ServerFolder]:
+    disks = {node.name for node in config.chunkd}.difference(leaving)
+    return [one for one in server_folders(config.base) if disks.intersection(one.nodes)]
+
+
+def _register_rest(config: Config) -> None:
+    """Complete the additions that have ended between the section and the registration."""
+    known = {disk.node for disk in _administer(config, Admin.space).disks}
+    for node in (one for one in config.chunkd if one.name not in known and not is_open_to_hosts(config)):
+        add_daemon(config, NewDisk(node.name))
+
+
+# ---- members
+
+
+def _fit_members(config: Config, staying: Sequence[ServerFolder], leaving: Collection[str]) -> None:
+    """Give three folders a member each, or one folder if there are fewer. Only a removal lowers their number."""
+    membership = operate_members(config, Operator.leader).in_force
+    slots = {node.name: node.slot for node in with_members(config, membership).member}
+    present = [name for name, slot in slots.items() if slot in membership.assignments]
+    kept, free = list[str](), list[tuple[Path, str]]()
+    for one in sorted(staying, key=lambda one: not one.works):
+        begun = [note.stem for note in Path(one.path).glob(f"meta-*{PLAN_SUFFIX}")] if one.works else []
+        own = [name for name in present if name in one.nodes]
+        if whole := [name for name in own if name not in begun or slots[name] in membership.counted]:
+            kept.append(whole[0])
+        elif one.works:
+            free.append((Path(one.path), next((name for name in begun if name in present), "")))
+    wanted = MEMBERS if len(staying) >= MEMBERS else 1
+    for folder, name in sorted(free, key=lambda pair: not pair[1])[: max(0, wanted - len(kept))]:
+        kept.append(_add_member(_reloaded(config), folder, name))
+    if len(kept) < wanted:
+        raise Unavailable("TooFewDisks", f"too few of the folders work to take {plural(wanted, 'member')}")
+    if leaving or len(present) <= MEMBERS + 1:  # an owner may have added further members
+        _remove_members(config, kept[:wanted] if leaving or wanted > 1 else present, staying)
+
+
+def _add_member(config: Config, folder: Path, name: str) -> str:
+    """Add a member in a folder, or resume the addition of the member `name`. Returns its name."""
+    name = name or next_name(config, operate_members(config, Operator.leader).in_force)
+    if speaks_tcp(config):
+        certify_node(config, name, MEMBER)
+    listen = next((node.listen for node in config.member if node.name == name), "")
+    add_member(config, name, listen or free_addresses(config, name)[0], folder=folder)
+    wait_until_stored(Path(config.base))
+    return name
+
+
+def _remove_members(config: Config, kept: Collection[str], staying: Sequence[ServerFolder]) -> None:
+    """Remove all other members, those without a working folder first. Delete their files in the folders that stay."""
+    config = _reloaded(config)
+    known = with_members(config, operate_members(config, Operator.leader).in_force).member
+    working = {name for one in staying if one.works for name in one.nodes}
+    for node in sorted({*config.member, *known}, key=lambda node: (node.name in working, node.slot)):
+        if node.name not in kept:
+            remove_member(_reloaded(config), node.name)
+            if node.name in working:
+                _delete_when_unused(config.path(node.directory))
+
+
+def _delete_when_unused(folder: Path) -> None:
+    def delete() -> bool:
+        if (lock := lock_journal(folder)) is not None:
+            with lock:
+                shutil.rmtree(folder, ignore_errors=True)
+        return lock is not None
+
+    wait_until(delete, WAIT_S)
+
+
+# ---- buckets and chunks
+
+
+def _next_default(config: Config, layout: ServerLayout, drives: int) -> str:
+    default = default_of(config)
+    return default_for(drives, parity_of(default)) if layout.follows(config) else default
+
+
+def _fit_default(config: Config, drives: int) -> None:
+    """Change the settings, and wait until all API processes use them."""
+    layout = read_layout(config)
+    if (default := _next_default(config, layout, drives)) != default_of(config):
+        change_layout(config, lambda old: replace(old, automatic=(*old.automatic, default)))
+        wait_until_stored(Path(config.base))
+        sharing, restarts = Sharing(config), Restarts(config)
+        sharing.publish({SETTING + key: msgspec.json.encode(one) for key, one in settings_of(default).items()})
+        wait_until_stored(Path(config.base))
+        sharing.finish(restarts)
+
+
+def _advance(config: Config, drives: int, leaving: Collection[str]) -> bool:
+    """Take the next step for the buckets and the leaving disks. Returns whether all is done."""
+    layout = read_layout(config)
+    is_fitted = not layout.follows(config) or is_open_to_hosts(config)
+    is_fitted = is_fitted or _administer(config, partial(_fit_buckets, layout, drives))
+    for name in (node.name for node in _reloaded(config).chunkd if node.name in leaving):
+        planned = _administer(config, partial(plan_removal, name=name))
+        if planned.serves and not (is_fitted and _is_drained(config, planned)):
+            return False
+        change_disk(_reloaded(config), name, DiskRemoval())
+    return is_fitted
+
+
+async def _fit_buckets(layout: ServerLayout, drives: int, admin: Admin) -> bool:
+    """Give the default to the buckets that need it. Returns whether all their objects have it."""
+    default, former = parse_scheme(default_of(admin.config)), {*map(parse_scheme, layout.automatic)}
+
+    def needs_default(scheme: Scheme) -> bool:
+        is_weaker = scheme in former and losses_survived(scheme) < losses_survived(default)
+        return is_weaker or (bool(layout.leaving) and scheme.disks > drives)
+
+    buckets = await buckets_by_scheme(admin.meta)
+    fitted = [*buckets.get(default, ())]
+    for name in (name for scheme in filter(needs_default, buckets) for name in buckets[scheme]):
+        if not await is_chosen(admin.meta, name):
+            fitted.append(name)
+            with suppress_refused("NoSuchBucket"):
+                await admin.meta.commit(SetScheme(name, default))
+    if (await admin.space()).converting:  # read first, because a conversion queues the rewrites
+        return False
+    return (await admin.meta.read(ListRewrites())).buckets.keys().isdisjoint(fitted)
+
+
+def _is_drained(config: Config, planned: Removal) -> bool:
+    """Begin the drain of a disk if necessary. Stripes of the former coding stay in the garbage for an hour, so they
+    must not prevent it."""
+    if planned.disk is not None and planned.disk.state != "draining":
+        change_disk(config, planned.name, DiskDrain(force=True))
+        return False
+    return planned.risk is None
+
+
+def _finished(config: Config, drives: int, handled: tuple[str, ...], layout: ServerLayout) -> ServerLayout:
+    if layout.leaving != handled:  # a command has asked for a removal meanwhile
+        return layout
+    return ServerLayout(drives, (default_of(config),) * layout.follows(config), retired=layout.retired)
+
+
+def _reloaded(config: Config) -> Config:
+    return load(Path(config.base, FILE_NAME))
+
+
+def _administer[T](config: Config, act: Callable[[Admin], Awaitable[T]]) -> T:
+    return administer(config, act, quiet=True)

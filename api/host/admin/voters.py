@@ -1,0 +1,187 @@
+"""Adds and removes metadata members while the cluster serves, also as a part of the removal of a host."""
+
+import secrets
+from functools import partial
+from pathlib import Path
+
+import msgspec
+
+from api.core.data.nodes import Nodes
+from api.host.new_node import free_addresses
+from api.host.session import operate_members
+from api.host.sharing import certify_node
+from api.operator.admin.action import UNOBSERVED, Admin, Observer
+from api.operator.admin.hosts.locations import publish_addresses, read_members
+from api.operator.admin.hosts.removal_plan import RemovalPlan
+from api.operator.admin.hosts.remove import apply_host_removal, plan_host_removal
+from cluster.config import MEMBER, PLAN_SUFFIX, Config, MemberConfig, TcpAddress
+from cluster.errors import Refused, Unavailable
+from cluster.identity import speaks_tcp
+from cluster.local.hosts import is_this_host
+from cluster.local.sections import write_members
+from cluster.local.supervisor import RUN_NAME, ask_to_end
+from cluster.ports import host_of
+from metaraft.members.folders import incarnation_of
+from metaraft.members.operator import Operator, member_of
+from metaraft.members.replace import Replacement
+from metaraft.members.replacement_state import make_note, noted, sole_command
+from metaraft.members.resize import add_learner, next_name, promote_joining, remove_slot, wait_caught_up
+from metaraft.protocol.addresses import added_member, added_slot, new_address, with_members
+from metaraft.protocol.client import MetaClient
+from metaraft.raft.membership import RESIZE_LEVEL, SLOTS_MAX, AddLearner, Membership, RemoveSlot
+
+
+def add_next_member(config: Config, address: str, observer: Observer) -> str:
+    """Add a member on this host under the next free name, or resume an addition, and return the name. Without an
+    `address`, the member gets a free one."""
+    membership = operate_members(config, Operator.leader).in_force
+    config = with_members(config, membership)
+    name = _unfinished(config, membership) or next_name(config, membership)
+    if speaks_tcp(config):
+        certify_node(config, name, MEMBER)
+    listen, dial = (address, "") if address else free_addresses(config, name)
+    add_member(config, name, dial or listen, observer)
+    return name
+
+
+def add_member(
+    config: Config, name: str, address: str, observer: Observer = UNOBSERVED, *, folder: Path | None = None
+) -> None:
+    """Add the member `meta-SLOT` on this host, or resume its addition, and promote the members that are due. The member
+    goes into `folder`, by default that of the cluster. Raises Refused if the cluster cannot take this member
+    (LevelTooLow, SlotTaken, TooManyMembers), and Unavailable without a leader."""
+    slot = added_slot(name)
+    if slot is None:
+        raise Refused("BadName", f"a new member cannot be called {name!r}; its name is meta-NUMBER")
+    if (host := host_of(new_address(config, address))) and not is_this_host(host):
+        raise Refused("OtherHost", f"{address} is not an address of this host; run this command on {host}")
+    node = added_member(slot, address)
+    if folder is not None:
+        node = msgspec.structs.replace(node, directory=str(folder / name))
+        members = (*(one for one in config.member if one.name != name), node)
+        founders = tuple(incarnation for _, incarnation in sorted(config.first_incarnations.items()))
+        config = msgspec.structs.replace(config, member=members, founders=founders)
+
+    async def act(operator: Operator) -> None:
+        await operator.client.require_level(RESIZE_LEVEL, "Adding a member")
+        membership, plan = (await operator.leader()).in_force, noted(config, node)
+        if plan is None and not membership.is_assigned(slot, incarnation_of(config.path(node.directory))):
+            _require_free(membership, node)
+            plan = make_note(config, node, address=address, other_host=False)
+        if plan is not None:
+            await Replacement(operator, node, plan, observer.note).run()
+        observer.note(describe_voters(operator.config, await promote_joining(operator)))
+        write_members(config.base, operator.config)
+
+    with sole_command(config, node):
+        operate_members(config, act)
+
+
+def remove_member(config: Config, name: str, observer: Observer = UNOBSERVED) -> None:
+    """Remove a member, and end its process if it runs on this host. Raises Refused (LevelTooLow, UnknownNode,
+    LastMember, CostsQuorum), and Unavailable without a leader."""
+    membership = operate_members(config, Operator.leader).in_force
+    if (slot := _known(config, membership, name).slot) in membership.assignments:
+        left = len(membership.changed(RemoveSlot(slot), 0).assignments)
+        observer.note(f"{name} leaves the cluster, and cannot return; {left} of the members remain")
+        observer.confirm()
+
+    async def act(operator: Operator) -> None:
+        node = _known(config, (await operator.leader()).in_force, name)
+        observer.note(describe_voters(operator.config, await remove_slot(operator, node.slot)))
+        if (folder := config.path(node.directory)).exists():
+            observer.note(f"the folder {folder} can be deleted")
+        write_members(config.base, operator.config)
+
+    operate_members(config, act)
+    ask_to_end(Path(config.base, RUN_NAME), name)
+
+
+async def plan_removal_of_host(config: Config, host: str, meta: MetaClient, nodes: Nodes) -> RemovalPlan:
+    """Raises Refused (UnknownHost, HostNeeded, LevelTooLow) if the host cannot be removed."""
+    admin, members = Admin(config, meta, nodes), await read_members(meta, config)
+    await publish_addresses(meta, config, await admin.space())
+    plan = await plan_host_removal(admin, host, members)
+    if plan.members:
+        await meta.require_level(RESIZE_LEVEL, "Removing a host with a member")
+    return plan
+
+
+async def remove_host(
+    config: Config, host: str, observer: Observer, meta: MetaClient, nodes: Nodes, *, lose_chunks: bool
+) -> bool:
+    """Move a host's data and members to other hosts, and return whether its keys are locked out."""
+    plan = await plan_removal_of_host(config, host, meta, nodes)  # the confirmation may have taken long
+    hand_over = partial(_hand_over, Operator(meta), observer)
+    return await apply_host_removal(Admin(config, meta, nodes), plan, hand_over, observer.note, lose_chunks=lose_chunks)
+
+
+async def _hand_over(operator: Operator, observer: Observer, name: str, place: TcpAddress | None) -> None:
+    """Remove a member, once its successor at `place` has caught up."""
+    slot = member_of(operator.config, name).slot
+    if place is not None:
+        membership = (await operator.leader()).in_force
+        successor = next((at for at, one in membership.assignments.items() if one.address == str(place)), None)
+        if successor is None:
+            if len(membership.assignments) >= SLOTS_MAX:  # the four others survive a failure meanwhile
+                membership = await remove_slot(operator, slot)
+            successor = added_slot(next_name(operator.config, membership))
+            assert successor is not None
+            await add_learner(operator, AddLearner(successor, secrets.token_hex(16), str(place)))
+        observer.note(f"copying the metadata to {place.host}")
+        if not await wait_caught_up(operator, successor):
+            await remove_slot(operator, successor)
+            raise Unavailable(
+                "NotStarted",
+                f"no new member has started at {place}; run `trilith member add` on that host, and then this again",
+            )
+    observer.note(f"{name} is removed; {describe_voters(operator.config, await remove_slot(operator, slot))}")
+    write_members(operator.config.base, operator.config)
+
+
+def describe_voters(config: Config, membership: Membership) -> str:
+    """How many members vote, how many of them may fail, and what waits for a further member."""
+    count = len(membership.counted)
+    spare = count - membership.majority
+    text = f"{count} {'member votes' if count == 1 else 'members vote'}, of which {spare or 'none'} may fail"
+    joining = [
+        member.name for member in config.member if member.slot in membership.assignments.keys() - membership.counted
+    ]
+    if joining and len(membership.assignments) % 2:
+        return f"{text}; {', '.join(joining)} will vote once all members are up and have caught up"
+    if joining:
+        return f"{text}; {', '.join(joining)} will vote together with the next member that is added"
+    return text if count % 2 else f"{text}; that is no better than {count - 1}, so add a member or remove another one"
+
+
+def _known(config: Config, membership: Membership, name: str) -> MemberConfig:
+    """The section of a present or removed member. Raises Refused (UnknownNode, WrongRole)."""
+    slot = added_slot(name)
+    if all(node.name != name for node in config.nodes):
+        config = with_members(config, membership)
+        if slot is not None and slot in membership.removed:
+            return added_member(slot, "")
+    return member_of(config, name)
+
+
+def _unfinished(config: Config, membership: Membership) -> str | None:
+    """The member whose addition on this host was interrupted."""
+    for note in sorted(Path(config.home).glob(f"meta-*{PLAN_SUFFIX}")):
+        slot = added_slot(note.stem)
+        if slot is not None and slot not in (*membership.counted, *membership.removed):
+            return note.stem
+    if len(membership.assignments) % 2:  # then no member should be left joining
+        for member in config.member:
+            if (
+                member.slot in membership.assignments.keys() - membership.counted
+                and config.path(member.directory).exists()
+            ):
+                return member.name
+    return None
+
+
+def _require_free(membership: Membership, node: MemberConfig) -> None:
+    if node.slot in membership.assignments or node.slot in membership.removed:
+        raise Refused("SlotTaken", f"the cluster has, or had, a member {node.name}")
+    if len(membership.assignments) >= SLOTS_MAX:
+        raise Refused("TooManyMembers", f"the cluster has {SLOTS_MAX} members, which is the most; remove one first")

@@ -1,0 +1,422 @@
+"""One run of a full backup: saves the metadata, and sends the chunks of that state which the destination lacks.
+
+* The cluster holds back garbage from before the state is saved until after the last chunk is read, and the lock keeps
+  the chunks that the destination had. Both are confirmed before the manifest is written.
+* A chunk that cannot be read is tried again at the end. If it fails again, the manifest names its objects.
+* A run also mends the earlier runs (`api.host.backup.repair`). The **upkeep** follows it: the removal of old runs, and
+  the extension of the retention.
+* In a bucket with a default retention, that extension keeps the files that a run shares with earlier runs locked as
+  long as the run. Dates are rounded up to a step. Between two steps, only the files that the last extension did not
+  cover cost a request.
+"""
+
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
+from contextlib import AbstractContextManager, contextmanager, suppress
+from functools import partial
+from itertools import chain, product
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import trio
+from msgspec.structs import replace
+
+from api.client.http import status_of
+from api.client.progress import Meter
+from api.core.events.registry import read_targets
+from api.host.backup.catalog import Catalog, in_packs, pack_name
+from api.host.backup.connection import Connection, connect
+from api.host.backup.destination import Destination, Run, new_run_name
+from api.host.backup.locks import Lock
+from api.host.backup.mounts import remember_drive, require_drive
+from api.host.backup.opening import TARGET, canonical, is_remote, open_destination, root_folder, scratch_parent
+from api.host.backup.remove import Removal, remove_runs, surplus
+from api.host.backup.repair import Mending
+from api.host.backup.saved import loss_of, open_rows, referenced, rows_of
+from api.host.backup.stores import BucketStore
+from api.host.backup.streams import SortedRecords, in_threads, packs_at_once
+from api.host.backup.verify import report_damage
+from api.operator.admin.action import Admin
+from api.steward.backups import host_name
+from api.steward.repair.decoding import read_stripe
+from api.steward.repair.located import Located
+from api.steward.repair.rebuild import read_chunk
+from chunkd.protocol.chunk_format import name_chunk
+from cluster.config import Config
+from cluster.disk import FULL
+from cluster.errors import UNDECODABLE, Corrupt, Refused, TrilithError
+from cluster.local.sudo import provide_folder, require_access
+from cluster.process import release_memory, use_one_heap
+from cluster.sealing import key_id
+from metaraft.backup.runs import RecordedRun, find_record, record_run, wait_for_turn
+from metaraft.backup.save import Watcher, save
+from metaraft.protocol.commands.backups import (
+    BackupProgress,
+    BackupRecord,
+    BackupSchedule,
+    NoteOldRuns,
+    SetBackupSchedule,
+)
+from metaraft.protocol.locks import DAY_MS, Retention
+from metaraft.protocol.queries.chunks import ListedChunk
+from metaraft.rows.schema import Reader
+
+_CONFIRM_S = 30.0
+"""How long a run that the cluster has ended may go on sending (chosen)."""
+
+_RETENTION_FILE = "retention"
+_STEP_DAYS_MAX = 7
+
+
+class Added(msgspec.Struct):
+    """A finished run. `is_key_new` is true if no earlier run used the same cluster key. `removal` names the old runs
+    that were removed. If the upkeep failed, `not_removed` has the reason. The earlier `damaged_runs` cannot be restored
+    in full."""
+
+    destination: str
+    run: Run
+    is_key_new: bool
+    removal: Removal | None = None
+    not_removed: str = ""
+    damaged_runs: list[str] = []
+
+
+def add_run(
+    config: Config,
+    text: str,
+    keep: int = 0,
+    *,
+    scheduled: bool = False,
+    schedule: BackupSchedule | None = None,
+    read: bool = False,
+    force: bool = False,
+    key_file: Path | None = None,
+    progress: Meter | None = None,
+) -> Added:
+    """Back up the running cluster to the destination `text`, and then keep only `keep` runs, unless that is 0.
+
+    The run contains a new `schedule`, which stays unless the run fails. With `read`, all files of the destination are
+    read back. `force` skips `require_drive`. Raises as that function, `wait_for_turn`, `record_run`,
+    `open_destination`, `Lock`, `save` and `Destination`.
+    """
+    if packs_at_once() == 1:
+        use_one_heap()
+    name = canonical(text)
+    with connect(config) as cluster:
+        if not scheduled:
+            (progress or Meter(None)).start("waiting for another run", None)
+            cluster.call(wait_for_turn, cluster.admin.meta, name)
+        before = cluster.call(find_record, cluster.admin.meta, name)
+        has_runs = bool(before.schedule or (before.good and before.good.full))
+        if not has_runs:  # a typing error is no failed backup
+            _require_place(cluster, text)
+        with _recorded(cluster, name, scheduled=scheduled) as record:
+            scratch = _prepare_folders(config, name, has_runs=has_runs, force=force)
+            opened = partial(open_destination, text, scratch, config, key_file, progress)
+            try:
+                with opened() as destination, _with_schedule(cluster, record, schedule, before.schedule):
+                    run, earlier = _add(cluster, destination, record, before, read=read, scheduled=scheduled)
+            except (TrilithError, OSError) as error:
+                if scheduled and keep and _is_full(name, error):  # this run would have replaced the oldest one
+                    with suppress(TrilithError, OSError), opened() as destination:
+                        remove_runs(destination, surplus(destination.runs({}), config.cluster_id, max(1, keep - 1)))
+                raise
+            leaving = surplus([*earlier, run], config.cluster_id, keep) if keep else []
+            damaged = [one.name for one in earlier if not one.is_whole and one.name not in leaving]
+            if run.metadata.level >= 5:
+                record.progress = replace(record.progress, mended_files=run.mended_files, damaged_runs=len(damaged))
+        removal, failure = _keep_up(opened, config, keep)
+        if failure:
+            with suppress(TrilithError):  # the caller has the reason too
+                cluster.call(cluster.admin.meta.commit, NoteOldRuns(name, failure))
+    is_key_new = all(one.cluster_keys[:1] != run.cluster_keys[:1] for one in earlier)
+    return Added(name, run, is_key_new, removal, failure, damaged)
+
+
+def repeat_upkeep(config: Config, name: str, keep: int) -> None:
+    """Repeat the upkeep after the last run, if it has failed."""
+    with connect(replace(config, chunkd=())) as cluster:
+        record = cluster.call(find_record, cluster.admin.meta, name)
+        if record.needs_upkeep and (is_remote(name) or root_folder(name).is_dir()):
+            _, failure = _keep_up(partial(open_destination, name, scratch_parent(config), config), config, keep)
+            cluster.call(cluster.admin.meta.commit, NoteOldRuns(name, failure))
+
+
+def _keep_up(
+    opened: Callable[[], AbstractContextManager[Destination]], config: Config, keep: int
+) -> tuple[Removal | None, str]:
+    """Returns what was removed, and what has failed."""
+    removal, failures = None, []
+    if keep:
+        try:
+            with opened() as destination:
+                try:
+                    removal = remove_runs(destination, surplus(destination.runs({}), config.cluster_id, keep))
+                except Corrupt:  # outside the share of the run
+                    report_damage(destination, config)
+                    raise
+        except (TrilithError, OSError) as error:
+            failures.append(f"the space of old runs was not freed: {error}")
+    try:
+        with opened() as destination:
+            extend_retention(destination, config.cluster_id)
+    except (TrilithError, OSError) as error:
+        failures.append(f"the retention was not extended, which needs s3:PutObjectRetention: {error}")
+    return removal, "; ".join(failures)
+
+
+def _is_full(name: str, error: TrilithError | OSError) -> bool:
+    if isinstance(error, OSError):
+        return error.errno in FULL and Path(error.filename or "").is_relative_to(root_folder(name))
+    return status_of(error) == "507" or error.code.endswith("QuotaExceeded")
+
+
+def _require_place(cluster: Connection, text: str) -> None:
+    if is_remote(text):
+        return
+    require_access(folder := Path(canonical(text)))
+    if not folder.is_dir():
+        if any(target.name == text for target in cluster.call(read_targets, cluster.admin.meta)):
+            raise Refused("BadDestination", f"write {TARGET}{text} for the target, or ./{text} for a new folder")
+        if folder.exists() or not folder.parent.is_dir():
+            raise Refused("BadDestination", f"{folder if folder.exists() else folder.parent} is no folder")
+
+
+def _prepare_folders(config: Config, name: str, *, has_runs: bool, force: bool) -> Path:
+    """Check the drive of the destination, and return the folder for temporary files."""
+    if not is_remote(name):
+        require_access(Path(name))
+        if not force:
+            require_drive(config, name, has_runs=has_runs)
+        provide_folder(root_folder(name))
+        remember_drive(config, name)
+    return scratch_parent(config)
+
+
+def _add(
+    cluster: Connection,
+    destination: Destination,
+    record: RecordedRun,
+    before: BackupRecord,
+    *,
+    read: bool,
+    scheduled: bool,
+) -> tuple[Run, list[Run]]:
+    """Write a run. Also returns the earlier runs."""
+    record.steps = lambda: destination.steps
+    with Lock(destination.store, exclusive=False).held() as lock:
+        mending = Mending(destination)
+        for error in mending.unreadable.values():
+            # A person can bring an unknown key. A schedule sends everything anew under its own key.
+            if isinstance(error, Refused) and not (scheduled and error.code == "NoClusterKey"):
+                raise error
+        read |= before.failed is not None and before.failed.code == "BackupDamaged" and not mending.verdicts
+        run = _write_state(cluster, destination, record, mending, read=read)
+        cluster.call(record.confirm)
+        lock.require()
+        destination.write_run(run)
+        mending.settle()
+    return run, mending.runs
+
+
+@contextmanager
+def _recorded(cluster: Connection, name: str, *, scheduled: bool) -> Iterator[RecordedRun]:
+    """`record_run` around a block. If the cluster ends the run, the block's next `confirm` raises."""
+    started, ended = Future[RecordedRun](), Future[None]()
+
+    async def work(record: RecordedRun) -> None:
+        started.set_result(record)
+        await trio.to_thread.run_sync(ended.result, abandon_on_cancel=True)
+
+    with ThreadPoolExecutor(1) as pool:
+        host = host_name(cluster.admin.config)
+        recording = partial(record_run, cluster.admin.meta, name, work, full=True, scheduled=scheduled, host=host)
+        recorded = pool.submit(cluster.call, recording)
+        try:
+            either: list[Future[Any]] = [started, recorded]
+            wait(either, return_when=FIRST_COMPLETED)
+            if not started.done():
+                recorded.result()
+            yield started.result()
+        except BaseException as error:
+            ended.set_exception(error if isinstance(error, Exception) else Refused("Interrupted", "it was interrupted"))
+            raise
+        ended.set_result(None)
+
+
+@contextmanager
+def _with_schedule(
+    cluster: Connection, record: RecordedRun, schedule: BackupSchedule | None, former: BackupSchedule | None
+) -> Iterator[None]:
+    """Set a schedule, and undo that if the block fails. No steward starts a run while this run is recorded."""
+    if schedule in (None, former) or not record.revision:
+        yield
+        return
+    try:
+        cluster.call(cluster.admin.meta.commit, SetBackupSchedule(record.destination, schedule))
+        yield
+    except BaseException:
+        with suppress(TrilithError):
+            cluster.call(cluster.admin.meta.commit, SetBackupSchedule(record.destination, former))
+        raise
+
+
+class _Saving(Watcher):
+    """Shows the progress of saving the metadata, and counts it as steps of the run."""
+
+    def __init__(self, destination: Destination) -> None:
+        self._destination = destination
+
+    def step(self, what: str, total: int | None) -> None:
+        self._destination.progress.start(f"metadata: {what}", total)
+
+    def moved(self, count: int) -> None:
+        self._destination.progress.add(count)
+        self._destination.advance()
+
+
+def _write_state(
+    cluster: Connection, destination: Destination, record: RecordedRun, mending: Mending, *, read: bool
+) -> Run:
+    """Write all of a run but its manifest."""
+    name, file, admin = new_run_name(), destination.scratch / "metadata", cluster.admin
+    destination.write_former_keys()
+    manifest = save(admin.config, admin.nodes.me, file, replace=False, watcher=_Saving(destination))
+    catalog = Catalog(destination, writes=True)
+    mending.read_packs(catalog, manifest.state_time_ms, everything=read)
+    with open_rows(file, destination.advance) as rows:
+        chunks = total = 0
+        for _, size in referenced(rows):
+            chunks, total = chunks + 1, total + size
+        present = catalog.select(chunk_id for chunk_id, _ in referenced(rows))
+        record.progress = BackupProgress(present.size, total)
+        destination.progress.start("sending the content", total - present.size)
+        lost = present.missing
+        for _ in range(2):
+            lost = _send(cluster, destination, catalog, record, rows, lost)
+        catalog.write_index()
+        release_memory()  # other threads compress the metadata, and cannot reuse what the packs took
+        loss = loss_of(rows, lost, destination.scratch)
+        id_parts = destination.write_chunk_ids(name, (chunk_id for chunk_id, _ in referenced(rows)))
+    metadata_parts = destination.write_metadata(name, file)
+    record.progress = replace(record.progress, done_bytes=total, lost_chunks=loss.chunks)
+    assert destination.own_keys is not None, "it was opened for a cluster"
+    run = Run(
+        name=name,
+        metadata=manifest,
+        metadata_parts=len(metadata_parts),
+        id_parts=len(id_parts),
+        chunks=chunks,
+        content_bytes=total,
+        sent_chunks=sum(1 for _ in present.missing) - sum(1 for _ in lost),
+        sent_bytes=catalog.written_bytes + sum(id_parts) + sum(metadata_parts),
+        cluster_keys=tuple(key_id(key).hex() for key in destination.own_keys.all),
+        lost=loss,
+        folder=admin.config.home if admin.config.home.isprintable() else "",
+    )
+    return mending.mend(catalog, run)
+
+
+def _send(
+    cluster: Connection,
+    destination: Destination,
+    catalog: Catalog,
+    record: RecordedRun,
+    rows: Reader,
+    chunk_ids: SortedRecords,
+) -> SortedRecords:
+    """Send chunks, and return the ids of those that could not be read."""
+
+    def send_pack(chunks: list[list[ListedChunk]]) -> list[tuple[ListedChunk, bool]]:
+        contents = [*zip((one[0] for one in chunks), cluster.map(partial(_read, cluster.admin), chunks), strict=True)]
+        catalog.write_pack((chunk.chunk_id, data) for chunk, data in contents if data)
+        return [(chunk, bool(data)) for chunk, data in contents]
+
+    lost, confirmed_at = SortedRecords(destination.scratch), time.monotonic()
+    if chunk_ids:
+        cluster.call(_wait_for_disks, cluster.admin)
+    packs = in_packs((rows_of(rows, chunk_id) for chunk_id in chunk_ids), lambda schemes: schemes[0].size)
+    for results in in_threads(send_pack, packs):
+        size, now = sum(chunk.size for chunk, is_sent in results if is_sent), record.progress
+        done_bytes = min(now.total_bytes, now.done_bytes + size)
+        record.progress = replace(now, done_bytes=done_bytes, sent_bytes=now.sent_bytes + size)
+        destination.progress.add(size)
+        for chunk, is_sent in results:
+            if not is_sent:
+                lost.add(chunk.chunk_id)
+        if time.monotonic() - confirmed_at > _CONFIRM_S:
+            cluster.call(record.confirm)
+            confirmed_at = time.monotonic()
+    return lost
+
+
+async def _wait_for_disks(admin: Admin) -> None:
+    """Give daemons that restart the time to connect."""
+    timings = admin.config.timings
+    with trio.move_on_after(timings.connect_s + timings.reconnect_s):
+        for state in admin.nodes.status():
+            if node := admin.nodes.node(state.disk_id):
+                await node.wait_connected()
+
+
+async def _read(admin: Admin, schemes: list[ListedChunk]) -> bytearray | None:
+    """A chunk from its holders in the saved state, or else from any disk, because repair may have moved it since."""
+    nodes, timings = admin.nodes, admin.config.timings
+    disks, silent = {node.disk_id: node for node in nodes.responding()}, set[bytes]()
+    for everywhere, chunk in product((False, True), schemes):
+        if chunk.fragments:
+            data = await read_stripe(Located.of(chunk, {}), disks, timings, silent, everywhere=everywhere)
+            if data and (await trio.to_thread.run_sync(name_chunk, data))[0] == chunk.chunk_id:
+                return data
+        else:
+            sources = nodes.for_get((disks.keys() if everywhere else disks.keys() & chunk.holders) - silent)
+            if data := await read_chunk(chunk, sources, timings, silent.add):
+                return data
+    return None
+
+
+class _Extension(msgspec.Struct):
+    """The files that `run` needs have this `retention`, if they were written before `before_s` of the store's clock."""
+
+    run: str
+    retention: Retention
+    before_s: float
+
+
+def extend_retention(destination: Destination, cluster_id: str) -> None:
+    """Lock the files of a cluster's newest run. Raises as `Destination` and `Lock`."""
+    if not isinstance(store := destination.store, BucketStore):
+        return
+    if not (runs := [run for run in destination.runs({}) if run.metadata.cluster_id == cluster_id]):
+        return
+    run = runs[-1]
+    file = next((one for one in store.files("runs") if one.name == f"runs/{run.name}"), None)
+    if file is None or (own := store.retention(file)) is None:
+        return
+    days = round((own.until_ms - 1000 * file.written_s) / DAY_MS)
+    step_ms = DAY_MS * max(1, min(_STEP_DAYS_MAX, days // 4))
+    wanted = Retention(own.mode, -(-own.until_ms // step_ms) * step_ms)
+    with Lock(store, exclusive=False).held():
+        catalog = Catalog(destination)
+
+        def files_of(one: Run) -> set[str]:
+            packs = catalog.select(destination.chunk_ids(one)).by_pack()
+            return {pack_name(entries[0].pack_id) for entries in packs} | {*catalog.index_files, *destination.key_files}
+
+        needed, covered, before_s = files_of(run), set[str](), 0.0
+        with suppress(Corrupt, Refused, *UNDECODABLE):
+            last = msgspec.json.decode(destination.read(_RETENTION_FILE), type=_Extension)
+            if last.retention == wanted:
+                covered, before_s = files_of(destination.run(last.run)), last.before_s
+        due = (
+            one.name
+            for one in chain.from_iterable(map(store.files, ("keys", "states", "packs", "index")))
+            if one.name in needed or one.name.startswith(f"states/{run.name}.")
+            if one.name not in covered or one.written_s >= before_s
+        )
+        destination.progress.start("extending the retention", None)
+        for _ in in_threads(partial(store.retain, wanted), due):
+            pass
+        destination.write(_RETENTION_FILE, msgspec.json.encode(_Extension(run.name, wanted, file.written_s)))

@@ -1,0 +1,272 @@
+"""The chunks of a destination: the packs that hold them, and the index that says where they are.
+
+* The index only saves reading. An entry counts if its pack is listed and long enough, and a pack that no index file
+  names is read. So an interrupted run loses no finished pack, and a damaged index file loses no chunk.
+* One index file has all entries of a pack.
+* If several packs have a chunk, the newest one counts. So a chunk that is sent again replaces a damaged one.
+"""
+
+import os
+import re
+import secrets
+import struct
+import threading
+from collections.abc import Buffer, Callable, Iterable, Iterator, Sequence
+from contextlib import nullcontext, suppress
+from itertools import chain, count, groupby
+from typing import NamedTuple
+
+from api.host.backup import blobs
+from api.host.backup.destination import Destination
+from api.host.backup.stores import FolderStore
+from api.host.backup.streams import Lookup, SortedRecords, in_threads, packs_at_once, split
+from chunkd.protocol.chunk_format import ID_BYTES, name_chunk
+from cluster.errors import Corrupt, Refused, suppress_refused
+from cluster.limits import MIB
+
+PACK_BYTES = 16 * MIB
+"""The most content in a pack (chosen: a request costs little beside it, and a few fit into memory)."""
+
+PACK_CHUNKS_MAX = 2048
+INDEX_ENTRIES = 8192
+INDEX_PACKS = 256
+"""An index file is written after `INDEX_ENTRIES` entries or `INDEX_PACKS` packs. After a kill, the packs without an
+index are read again."""
+
+_ENTRY = struct.Struct(">12sII32s")
+_PACK_ID_BYTES = 12
+_PACK_NAME = re.compile(r"packs/([0-9a-f]{5})/([0-9a-f]{19})")
+_SUBJECT = "chunk"
+
+
+class Entry(NamedTuple):
+    """A chunk of `size` bytes, whose blob begins at `offset` of a pack."""
+
+    pack_id: bytes
+    offset: int
+    size: int
+    chunk_id: bytes
+
+    @property
+    def end(self) -> int:
+        return self.offset + self.size + blobs.OVERHEAD_BYTES
+
+
+class Content(NamedTuple):
+    """A verified chunk with its hash list."""
+
+    chunk_id: bytes
+    hashes: bytes
+    data: bytes
+
+
+class Selection(NamedTuple):
+    """The encoded `entries` of some chunks, which have `size` bytes, and the ids of the `missing` chunks."""
+
+    entries: SortedRecords
+    size: int
+    missing: SortedRecords
+
+    def by_pack(self) -> Iterator[list[Entry]]:
+        return (decode_entries(some) for _, some in groupby(self.entries, lambda record: record[:_PACK_ID_BYTES]))
+
+
+def decode_entries(records: Iterable[bytes]) -> list[Entry]:
+    return [Entry._make(_ENTRY.unpack(record)) for record in records]
+
+
+def _id_first(entry: Entry) -> bytes:
+    return entry.chunk_id + _ENTRY.pack(*entry)[:-ID_BYTES]
+
+
+def _pack_of(record: bytes) -> bytes:
+    """The id of the pack in a result of `_id_first`."""
+    return record[ID_BYTES : ID_BYTES + _PACK_ID_BYTES]
+
+
+def pack_name(pack_id: bytes) -> str:
+    return f"packs/{pack_id.hex()[:5]}/{pack_id.hex()[5:]}"
+
+
+def in_packs[T](chunks: Iterable[T], size_of: Callable[[T], int]) -> Iterator[list[T]]:
+    """Group chunks so that each group fills a pack. Little memory makes the packs smaller."""
+    group: list[T] = []
+    size, most = 0, PACK_BYTES if packs_at_once() > 1 else PACK_BYTES // 2
+    for chunk in chunks:
+        if group and (size + size_of(chunk) > most or len(group) == PACK_CHUNKS_MAX):
+            yield group
+            group, size = [], 0
+        group.append(chunk)
+        size += size_of(chunk)
+    if group:
+        yield group
+
+
+class Catalog:
+    """The chunks that a destination had when this was made, and the chunks written since. Raises as `Destination`.
+
+    It skips the files that need another key, and unless it `writes` also the files that need a later program. Unless it
+    `scans`, it knows only indexed packs. `index_files` had `indexed` entries, and the `damaged` ones could not be read.
+    `written_bytes` counts packs and index files.
+    """
+
+    def __init__(self, destination: Destination, *, writes: bool = False, scans: bool = True) -> None:
+        self._destination = destination
+        self._skipped = {"BackupDamaged", "NoClusterKey", *(() if writes else ("BackupFormat",))}
+        self._bad = SortedRecords(destination.scratch)  # the records of `_by_id` whose chunks are damaged
+        self._lock = threading.Lock()
+        self._unindexed: list[bytes] = []  # the entries of each pack
+        self.damaged: list[str] = []
+        self.indexed = self.written_bytes = 0
+        destination.progress.start("reading the index", None)
+        self.index_files = [file.name for file in destination.store.files("index")]
+        self._entries = SortedRecords(destination.scratch)
+        for data in in_threads(self._read_index, self.index_files):
+            self.indexed += len(data) // _ENTRY.size
+            for record in split(data, _ENTRY.size):
+                self._entries.add(record)
+        self._packs = SortedRecords(destination.scratch, self._list_packs())
+        self._numbers = count(int.from_bytes(max(self._packs, default=b"")[:4]) + 1)
+        unindexed = (pack_id for pack_id, _, known in self.packs() if not known)
+        for entries in in_threads(self._scan, unindexed) if scans else ():
+            for entry in entries:
+                self._entries.add(_ENTRY.pack(*entry))
+            if writes:
+                self.add_to_index(entries)
+        by_id = (_id_first(one) for _, _, entries in self.packs() for one in entries)
+        self._by_id = SortedRecords(destination.scratch, by_id)
+
+    def packs(self) -> Iterator[tuple[bytes, int, list[Entry]]]:
+        """The id, size and entries of each pack, in order."""
+        entries = Lookup(self._entries)
+        for record in self._packs:
+            pack_id, size = record[:_PACK_ID_BYTES], int.from_bytes(record[_PACK_ID_BYTES:])
+            yield pack_id, size, [entry for entry in decode_entries(entries.take(pack_id)) if entry.end <= size]
+
+    def select(self, chunk_ids: Iterable[bytes]) -> Selection:
+        """Find the chunks with these sorted ids. A chunk that was found damaged is missing."""
+        entries, missing = SortedRecords(self._destination.scratch), SortedRecords(self._destination.scratch)
+        stored, bad, size = Lookup(self._by_id), Lookup(self._bad), 0
+        for chunk_id in chunk_ids:
+            if (found := stored.take(chunk_id)) and not bad.take(found[-1]):
+                entries.add(found[-1][ID_BYTES:] + chunk_id)
+                size += int.from_bytes(found[-1][-4:])
+            else:
+                missing.add(chunk_id)
+        return Selection(entries, size, missing)
+
+    def select_packs(self, is_chosen: Callable[[str], bool]) -> Selection:
+        """The chunks that count in the packs whose names are chosen."""
+        newest = (max(records) for _, records in groupby(self._by_id, lambda record: record[:ID_BYTES]))
+        return self.select(record[:ID_BYTES] for record in newest if is_chosen(pack_name(_pack_of(record))))
+
+    def finder(self) -> Callable[[bytes], list[Entry]]:
+        """A function for any thread that returns all entries of a chunk, the newest first."""
+        find = self._by_id.index()
+        return lambda chunk_id: decode_entries(record[ID_BYTES:] + chunk_id for record in reversed(find(chunk_id)))
+
+    def read(self, entries: Sequence[Entry]) -> list[Content]:
+        """Read chunks of one pack, given in their order, with one request. Damaged chunks are left out."""
+        destination, name, start = self._destination, pack_name(entries[0].pack_id), entries[0].offset
+        try:
+            data = memoryview(destination.fetch(name, start, entries[-1].end))
+        except Corrupt:
+            # A bad sector costs only its chunk.
+            is_divisible = len(entries) > 1 and isinstance(destination.store, FolderStore)
+            return [content for entry in entries for content in self.read([entry])] if is_divisible else []
+        found = ((entry, self._open(data[entry.offset - start : entry.end - start])) for entry in entries)
+        good = [content for entry, content in found if content and content.chunk_id == entry.chunk_id]
+        if len(good) < len(entries):
+            destination.note_damage(name, "has chunks that cannot be read")
+        return good
+
+    def find_damaged(self, selection: Selection, *, skips_archived: bool = False) -> None:
+        """Read all selected chunks. The damaged ones are missing from later selections."""
+
+        def damaged(entries: list[Entry]) -> list[Entry]:
+            self._destination.progress.add(sum(entry.size for entry in entries))
+            with suppress_refused("InvalidObjectState") if skips_archived else nullcontext():
+                good = {content.chunk_id for content in self.read(entries)}
+                return [entry for entry in entries if entry.chunk_id not in good]
+            return []
+
+        self._destination.progress.start("verifying the content", selection.size)
+        for entry in chain.from_iterable(in_threads(damaged, selection.by_pack())):
+            self._bad.add(_id_first(entry))
+
+    def damaged_packs(self) -> Iterator[bytes]:
+        """The pack of each chunk that was found damaged, and was not sent again."""
+        stored = Lookup(self._by_id)
+        return (_pack_of(record) for record in self._bad if stored.take(record[:ID_BYTES])[-1:] == [record])
+
+    # ---- writing, by any number of threads
+
+    def write_pack(self, chunks: Iterable[tuple[bytes, bytes | bytearray]]) -> None:
+        """Store a group of `in_packs`, given as ids and contents. Call `write_index` after the last one."""
+        pack_id = next(self._numbers).to_bytes(4) + os.urandom(_PACK_ID_BYTES - 4)
+        entries: list[Entry] = []
+        pieces: list[Buffer] = []
+        for chunk_id, data in chunks:
+            entries.append(Entry(pack_id, entries[-1].end if entries else 0, len(data), chunk_id))
+            pieces += self._destination.encode(data, _SUBJECT)
+        if entries:
+            self._destination.store.write(pack_name(pack_id), pieces)
+            with self._lock:
+                self.written_bytes += entries[-1].end
+                for entry in entries:
+                    self._by_id.add(_id_first(entry))
+            self.add_to_index(entries)
+
+    def add_to_index(self, entries: Iterable[Entry]) -> None:
+        """Enter all chunks of a pack into the next index file."""
+        with self._lock:
+            self._unindexed.append(b"".join(_ENTRY.pack(*entry) for entry in entries))
+            if len(self._unindexed) >= INDEX_PACKS or sum(map(len, self._unindexed)) >= INDEX_ENTRIES * _ENTRY.size:
+                self.write_index()
+
+    def write_index(self) -> None:
+        """Write the entries that no index file has yet."""
+        if data := b"".join(self._unindexed):
+            self.written_bytes += self._destination.write(f"index/{secrets.token_hex(12)}", data)
+        self._unindexed = []
+
+    # ---- loading
+
+    def _read_index(self, name: str) -> bytes:
+        try:
+            data = self._destination.read(name)
+        except (Corrupt, Refused) as error:
+            if error.code not in self._skipped:
+                raise
+            self._destination.damaged[name] = error.message
+            self.damaged.append(name)
+            return b""
+        self._destination.progress.add(len(data))
+        return data
+
+    def _list_packs(self) -> Iterator[bytes]:
+        for file in self._destination.store.files("packs"):
+            if name := _PACK_NAME.fullmatch(file.name):
+                yield bytes.fromhex(name[1] + name[2]) + file.size.to_bytes(8)
+
+    def _scan(self, pack_id: bytes) -> list[Entry]:
+        entries, offset = [], 0
+        with suppress(Corrupt):  # nothing says where the blob after a damaged header begins
+            data = memoryview(self._destination.fetch(pack_name(pack_id)))
+            self._destination.progress.add(len(data))
+            while offset < len(data):
+                length = blobs.length(data[offset:])
+                if content := self._open(data[offset : offset + length]):
+                    entries.append(Entry(pack_id, offset, len(content.data), content.chunk_id))
+                offset += length
+        self._destination.damaged.pop(pack_name(pack_id), None)  # if a run needs its chunks, these are missing
+        return entries
+
+    def _open(self, blob: memoryview) -> Content | None:
+        try:
+            data = self._destination.decode(blob, _SUBJECT)
+        except (Corrupt, Refused) as error:
+            if error.code not in self._skipped:
+                raise
+            return None
+        return Content(*name_chunk(data), data)

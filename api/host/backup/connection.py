@@ -1,0 +1,83 @@
+"""Connections to a running cluster for blocking code. Their event loop runs in a thread."""
+
+import threading
+from collections.abc import Awaitable, Callable, Iterable, Iterator
+from concurrent.futures import Future
+from contextlib import AbstractAsyncContextManager, contextmanager
+from dataclasses import dataclass
+
+import trio
+
+from api.operator.admin.action import Admin, connected
+from cluster.config import Config
+from cluster.tasks import leaves
+from metaraft.protocol.client import MetaClient
+
+_CHUNKS_AT_ONCE = 24
+"""For each pack. With four packs at a time, that keeps 72 disks busy (chosen)."""
+
+
+@dataclass(frozen=True)
+class Connection:
+    """Only functions that are passed to `call` and `map` may use `admin` and its `client` of the members."""
+
+    admin: Admin
+    client: MetaClient
+    _token: trio.lowlevel.TrioToken
+
+    def call[*A, R](self, function: Callable[[*A], Awaitable[R]], *arguments: *A) -> R:
+        return trio.from_thread.run(function, *arguments, trio_token=self._token)
+
+    def map[T, R](self, function: Callable[[T], Awaitable[R]], chunks: Iterable[T]) -> list[R]:
+        """The results for all chunks of a pack, in their order. Raises the first error."""
+        numbered = enumerate(chunks)
+        results: dict[int, R] = {}
+
+        async def work() -> None:
+            for number, chunk in numbered:
+                results[number] = await function(chunk)
+
+        async def run() -> None:
+            async with trio.open_nursery() as nursery:
+                for _ in range(_CHUNKS_AT_ONCE):
+                    nursery.start_soon(work)
+
+        try:
+            self.call(run)
+        except ExceptionGroup as errors:
+            raise next(leaves(errors)) from None
+        return [results[number] for number in range(len(results))]
+
+
+@contextmanager
+def connect(config: Config) -> Iterator[Connection]:
+    """Connect as the operator. Raises Refused (BadKeys)."""
+    with in_background(connected(config)) as ((meta, nodes), token):
+        yield Connection(Admin(config, meta, nodes), meta, token)
+
+
+@contextmanager
+def in_background[T](context: AbstractAsyncContextManager[T]) -> Iterator[tuple[T, trio.lowlevel.TrioToken]]:
+    """Enter a context in an event loop of its own."""
+    opened, closing = Future[tuple[T, trio.lowlevel.TrioToken]](), threading.Event()
+
+    async def serve() -> None:
+        async with context as value:
+            opened.set_result((value, trio.lowlevel.current_trio_token()))
+            await trio.to_thread.run_sync(closing.wait, abandon_on_cancel=True)
+
+    def run() -> None:
+        try:
+            trio.run(serve)
+        except Exception as error:
+            if opened.done():
+                raise
+            opened.set_exception(error)
+
+    thread = threading.Thread(target=run, daemon=True)
+    thread.start()
+    try:
+        yield opened.result()
+    finally:
+        closing.set()
+        thread.join()

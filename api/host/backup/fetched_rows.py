@@ -1,0 +1,68 @@
+"""Reads the rows of a run in place: only the parts of its metadata that a lookup reaches are fetched."""
+
+import os
+import threading
+from bisect import bisect_left, bisect_right
+from collections.abc import Iterator
+from functools import lru_cache
+from operator import attrgetter
+from typing import IO
+
+from api.host.backup.destination import PART_BYTES, Destination, Run
+from cluster.errors import Corrupt, Refused
+from metaraft.recovery.salvage.pages import Pages
+from metaraft.rows.checksums import unseal
+from metaraft.rows.schema import LEVEL, SCHEMA
+from metaraft.rows.tree import BRANCH, LEAF
+
+_CACHED_PAGES = 256
+_key_of = attrgetter("key")
+
+
+class FetchedRows:
+    """A `Reader` for any number of threads, which keeps the fetched parts in `file`. Raises as `Destination`."""
+
+    def __init__(self, destination: Destination, run: Run, file: IO[bytes]) -> None:
+        if run.metadata.schema != SCHEMA or run.metadata.level > LEVEL:
+            raise Refused("SnapshotFormat", f"the run {run.name} needs version {run.metadata.version} of Trilith")
+        self._destination = destination
+        self._name = f"{run.name}.metadata"
+        self._file = file
+        self._fetched: set[int] = set()
+        self._lock = threading.Lock()
+        self._pages = Pages(self._read)
+        self._page = lru_cache(_CACHED_PAGES)(self._pages.page)
+        if (meta := max(self._pages.metas(), key=lambda meta: meta.transaction, default=None)) is None:
+            raise Corrupt("BackupDamaged", f"the metadata of the run {run.name} is no database")
+        self._meta = meta
+
+    def get(self, key: bytes) -> bytes | None:
+        row = self.first(key, key + b"\0")
+        return None if row is None else row[1]
+
+    def first(self, start: bytes, stop: bytes) -> tuple[bytes, bytes] | None:
+        return next(self.scan(start, stop), None)
+
+    def scan(self, start: bytes, stop: bytes) -> Iterator[tuple[bytes, bytes]]:
+        return self._below(self._meta.root, self._meta.depth, start, stop)
+
+    def _below(self, number: int, depth: int, start: bytes, stop: bytes) -> Iterator[tuple[bytes, bytes]]:
+        kind, _, nodes, is_tiled = self._page(number)
+        if kind != (BRANCH if depth > 1 else LEAF) or not is_tiled:
+            raise Corrupt("BackupDamaged", f"page {number} of {self._name} is not valid")
+        if kind == LEAF:
+            for node in nodes[bisect_left(nodes, start, key=_key_of) : bisect_left(nodes, stop, key=_key_of)]:
+                yield node.key, unseal(node.key, self._pages.value(node, 1 << 64))
+            return
+        # The key of a branch's first node has no meaning.
+        for node in nodes[bisect_right(nodes, start, 1, key=_key_of) - 1 : bisect_left(nodes, stop, 1, key=_key_of)]:
+            yield from self._below(node.size, depth - 1, start, stop)
+
+    def _read(self, offset: int, size: int) -> bytes:
+        with self._lock:
+            for number in {*range(offset // PART_BYTES, (offset + size - 1) // PART_BYTES + 1)} - self._fetched:
+                self._file.seek(number * PART_BYTES)
+                self._file.write(self._destination.read_part(self._name, number))
+                self._file.flush()
+                self._fetched.add(number)
+        return os.pread(self._file.fileno(), size, offset).ljust(size, b"\0")

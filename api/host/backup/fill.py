@@ -1,0 +1,152 @@
+"""Stores the chunks that a running cluster cannot read, from a destination. It can be repeated at any point.
+
+* A chunk's id names its content, so any run may have brought the chunk.
+* The disks are chosen as for a write. But a write is refused if the disks are too few for its scheme, whereas a chunk
+  of a backup gets as many replicas as there are disks, or several fragments on a disk.
+* One command records all files of a chunk, so that a kill leaves no chunk half recorded.
+"""
+
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from functools import partial
+from itertools import batched, chain, cycle
+from pathlib import Path
+
+import msgspec
+import trio
+
+from api.client.progress import Meter
+from api.core.data.chunk_rows import QUERIED_MAX, read_named
+from api.core.data.coding.fragments import Fragment, Shape, encode
+from api.core.data.coding.placement import additions
+from api.core.data.locations import find_replicas
+from api.host.backup.catalog import Catalog, Content
+from api.host.backup.connection import Connection, connect
+from api.host.backup.destination import Destination
+from api.host.backup.locks import Lock
+from api.host.backup.opening import open_destination, scratch_parent
+from api.host.backup.streams import SortedRecords, in_threads
+from api.operator.admin.action import Admin
+from api.steward.repair.located import Located
+from chunkd.protocol.client import ChunkClient
+from cluster.config import Config
+from cluster.errors import TrilithError, Unavailable
+from metaraft.protocol.commands.chunks import Ack, AddHolders, StoredChunk
+from metaraft.protocol.model import Coded, Scheme, SpaceInfo
+from metaraft.protocol.queries.chunks import ListChunks, ListedChunk
+from metaraft.protocol.zones import Zones
+
+
+class Filled(msgspec.Struct):
+    """`chunks` with `size` bytes were stored. The destination lacks the `missing` ones, or they are damaged there."""
+
+    chunks: int = 0
+    size: int = 0
+    missing: int = 0
+
+
+def fill_from(config: Config, text: str, key_file: Path | None = None, progress: Meter | None = None) -> Filled:
+    """Raises Unavailable (TooFewDisks) if no disk takes a chunk, and as `open_destination`, `Lock` and the metadata."""
+    with open_destination(text, scratch_parent(config), config, key_file, progress) as destination:
+        if not destination.runs({}):
+            destination.choose(None)  # raises the reason
+        with Lock(destination.store, exclusive=False).held(if_writable=True), connect(config) as cluster:
+            return _fill(cluster, destination)
+
+
+def _fill(cluster: Connection, destination: Destination) -> Filled:
+    destination.progress.start("finding lost chunks", None)
+    if not (lost := SortedRecords(destination.scratch, _lost(cluster))):
+        return Filled()
+    catalog = Catalog(destination)
+    selection = catalog.select(lost)
+    done = Filled(missing=sum(1 for _ in lost))
+    destination.progress.start("restoring the content", selection.size)
+    for sizes in in_threads(lambda entries: fill_chunks(cluster, catalog.read(entries)), selection.by_pack()):
+        done = Filled(done.chunks + len(sizes), done.size + sum(sizes), done.missing - len(sizes))
+        destination.progress.add(sum(sizes))
+    return done
+
+
+def _lost(cluster: Connection) -> Iterator[bytes]:
+    cursor: bytes | None = b""
+    while cursor is not None:
+        page = cluster.call(cluster.admin.meta.read, ListChunks(cursor))
+        yield from (chunk.chunk_id for chunk in cluster.call(_unreadable, cluster.admin, page.chunks))
+        cursor = page.cursor
+
+
+async def _unreadable(admin: Admin, chunks: Sequence[ListedChunk]) -> list[ListedChunk]:
+    held = defaultdict[bytes, list[bytes]](list)
+    for file in (file for chunk in chunks for file in chunk.files):
+        for disk_id in file.holders:
+            held[disk_id].append(file.chunk_id)
+    wanted = {node: held[node.disk_id] for node in admin.nodes.responding() if node.disk_id in held}
+    found = await find_replicas(wanted, trio.current_time() + admin.config.timings.request_deadline_s)
+    return [chunk for chunk in chunks if Located.of(chunk, found).confirmed().state == "lost"]
+
+
+async def lost_among(admin: Admin, chunk_ids: Sequence[bytes]) -> set[bytes]:
+    """Which of these chunks the cluster references and cannot read."""
+    return {chunk.chunk_id for chunk in await _unreadable(admin, await read_named(admin.meta, chunk_ids))}
+
+
+def fill_chunks(cluster: Connection, saved: list[Content]) -> list[int]:
+    """Store chunks under all their schemes, and return their sizes."""
+    admin, contents = cluster.admin, {content.chunk_id: content for content in saved}
+    rows = [chunk for chunk in cluster.call(read_named, admin.meta, [*contents]) if chunk.chunk_id in contents]
+    for scheme in {chunk.scheme for chunk in rows}:
+        ids = (chunk.chunk_id for chunk in rows if chunk.scheme == scheme)
+        for batch in batched(ids, QUERIED_MAX // scheme.disks, strict=False):
+            chunks = [(chunk_id, files_of(scheme, contents[chunk_id])) for chunk_id in batch]
+            stored = cluster.map(partial(store_files, admin, cluster.call(admin.space), scheme), chunks)
+            cluster.call(admin.meta.commit, AddHolders(scheme, tuple(chain.from_iterable(stored))))
+    return [len(content.data) for content in contents.values()]
+
+
+def files_of(scheme: Scheme, content: Content) -> list[Fragment]:
+    """The fragments of a chunk, or the chunk itself."""
+    data = memoryview(content.data)
+    if not isinstance(scheme, Coded):
+        return [Fragment(content.chunk_id, content.hashes, data, b"")]
+    return encode(scheme, data, content.hashes, memoryview(bytearray(scheme.m * Shape(scheme, len(data)).slice_bytes)))
+
+
+async def store_files(
+    admin: Admin, space: SpaceInfo, scheme: Scheme, chunk: tuple[bytes, list[Fragment]]
+) -> list[StoredChunk]:
+    """Store the files of a chunk. The next disk replaces one that fails. Raises Unavailable (TooFewDisks)."""
+    chunk_id, files = chunk
+    usable = {node.disk_id: node for node in admin.nodes.for_put(chunk_id, space, scheme.pool)}
+    holders: list[list[bytes]] = [[] for _ in files]
+    reason = "no disk is up"
+
+    async def put(index: int, node: ChunkClient) -> None:
+        nonlocal reason
+        name, hashes, blocks, tail = files[index]
+        deadline = trio.current_time() + admin.config.timings.request_deadline_s
+        try:
+            await node.put(name, hashes, blocks, tail=tail, seen=space.revision, deadline=deadline, cached=False)
+        except TrilithError as error:
+            admin.nodes.back_off(node)
+            usable.pop(node.disk_id, None)
+            reason = f"{node.name}: {error.code}: {error.message}"
+        else:
+            holders[index].append(node.disk_id)
+
+    while puts := _further(admin.nodes.targets(space).zones, scheme, holders, [*usable]):
+        async with trio.open_nursery() as nursery:
+            for index, disk_id in puts:
+                nursery.start_soon(put, index, usable[disk_id])
+    if not all(holders):
+        raise Unavailable("TooFewDisks", f"no disk takes a chunk ({reason}); add a disk or a host, and repeat this")
+    acks = (tuple(Ack(disk_id, space.revision) for disk_id in disks) for disks in holders)
+    return [StoredChunk(file.fragment_id, file.size, some) for file, some in zip(files, acks, strict=True)]
+
+
+def _further(zones: Zones, scheme: Scheme, holders: list[list[bytes]], usable: list[bytes]) -> list[tuple[int, bytes]]:
+    """Which further files to store on which disks."""
+    if not isinstance(scheme, Coded):
+        return [(0, disk_id) for disk_id in usable if disk_id not in holders[0]][: scheme.disks - len(holders[0])]
+    homeless = [index for index, disks in enumerate(holders) if not disks]
+    return additions(zones, scheme, holders, usable) or [*zip(homeless, cycle(usable))]

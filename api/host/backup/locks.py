@@ -1,0 +1,166 @@
+"""Locks a destination, so that no command of any cluster uses it during a removal.
+
+* A process writes its lock file and then lists the others. So of two processes at least one sees the other.
+* A lock ends `EXPIRY_S` after its last file was written, by the store's clock. Its holder stops trusting it after half
+  that time. The lock of a process that has ended on the same machine ends at once.
+* No file is replaced, because some stores forbid that. A renewal adds a file, and keeps the one before it for a listing
+  that is under way. If the store refuses to delete the files, a further, empty file ends the lock.
+* Process ids say nothing after a reboot, or in another container. So on a drive of its machine, a process also takes
+  flock(2) for as long as its file exists, and says so in the file's name. If another process gets a flock that
+  conflicts with that one, the holder has ended.
+"""
+
+import os
+import re
+import secrets
+import time
+from collections import defaultdict
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from itertools import count
+from pathlib import Path
+
+from blake3 import blake3
+
+from api.client.http import status_of
+from api.host.backup.stores import HOLE, Listed, Store
+from cluster.errors import Refused, TrilithError, Unavailable
+from cluster.process import start_time
+from cluster.tasks import repeating
+from cluster.text import plural
+
+EXPIRY_S = 1200.0
+WAIT_S = 60.0
+"""How long a command waits for the lock (chosen: longer than a replaced run goes on)."""
+
+_RENEWAL_S, _RETRY_S = 180.0, 30.0
+"""Chosen: a store that deletes nothing gets few files, and a renewal may fail for seven minutes."""
+
+_FLOCKED = "f10c00000"  # longer than the random digits after it; earlier releases accept only hex digits there
+_NAME = re.compile(r"locks/(shared|exclusive)-([0-9a-f]+)-(\d{1,10})-(\d{1,20})-((?:f10c00000)?[0-9a-f]{1,8})")
+"""The name of a lock. Each file of the lock has this name and a number. Earlier releases write no number."""
+
+
+class Lock:
+    """One process's lock on a store."""
+
+    def __init__(self, store: Store, *, exclusive: bool) -> None:
+        self._store = store
+        self._exclusive = exclusive
+        self._name = ""
+        self._files: list[str] = []
+        self._numbers = count()
+        self._holder = f"{_machine()}-{os.getpid()}-{start_time(os.getpid())}"
+        self._has_flock = False
+        self._written_at = _now()
+
+    @contextmanager
+    def held(self, *, if_writable: bool = False) -> Iterator["Lock"]:
+        """Raises Unavailable (DestinationBusy). With `if_writable`, a store that refuses the file stays unlocked."""
+        with ExitStack() as flock:
+            try:
+                self._begin_attempt(flock)
+            except (TrilithError, OSError) as error:
+                if not if_writable or not (isinstance(error, Refused | OSError) or status_of(error) == "507"):
+                    raise
+                yield self
+                return
+            try:
+                self._wait_for_others(flock)
+                with repeating(self._renew, _RETRY_S):
+                    yield self
+            finally:
+                with suppress(TrilithError, OSError):  # it expires
+                    self._release()
+
+    def require(self) -> None:
+        """Raises Unavailable (LockExpired) unless the lock has been held without a gap."""
+        if _now() - self._written_at > EXPIRY_S / 2:
+            raise Unavailable("LockExpired", "the lock on the destination was not renewed in time; repeat the command")
+
+    def _begin_attempt(self, flock: ExitStack) -> None:
+        """The files alone decide if the flock is busy, because a frozen process keeps it after its lock has expired."""
+        self._has_flock = self._store.try_flock(flock, exclusive=self._exclusive)
+        kind, token = "exclusive" if self._exclusive else "shared", secrets.token_hex(4)
+        self._name = f"locks/{kind}-{self._holder}-{_FLOCKED * self._has_flock}{token}"
+        self._write()
+
+    def _next_file(self) -> str:
+        return f"{self._name}{next(self._numbers):06x}"
+
+    def _write(self) -> None:
+        began = _now()
+        self._files.append(self._next_file())  # a write that fails may have created it
+        self._store.write(self._files[-1], [HOLE])
+        self.require()
+        self._written_at = began
+
+    def _renew(self) -> None:
+        if _now() - self._written_at >= _RENEWAL_S:
+            with suppress(TrilithError, OSError):  # `require` reports it
+                self._write()
+                while len(self._files) > 2 and self._store.delete(self._files[0], or_hide=True):
+                    del self._files[0]
+
+    def _release(self) -> None:
+        files, self._files = self._files, []
+        if not all(self._store.delete(name, or_hide=True) for name in files):
+            self._store.write(self._next_file(), [])
+
+    def _wait_for_others(self, flock: ExitStack) -> None:
+        deadline, pause_s = _now() + WAIT_S, 0.2
+        while True:
+            try:
+                return self._refuse_others()
+            except Unavailable as error:
+                if error.code != "DestinationBusy" or _now() >= deadline:
+                    raise
+            self._release()  # the other process may be waiting too
+            flock.close()
+            time.sleep(pause_s := min(WAIT_S / 4, pause_s * (1.5 + secrets.randbelow(100) / 100)))
+            self._begin_attempt(flock)
+
+    def _refuse_others(self) -> None:
+        locks = defaultdict[str, list[Listed]](list)
+        for file in sorted(self._store.files("locks"), key=lambda file: (file.written_s, file.name)):
+            if name := _NAME.match(file.name):
+                locks[name[0]].append(file)
+        if (own := locks.pop(self._name, None)) is None:
+            raise Unavailable("BadAnswer", "the destination does not list a file that it has just stored")
+        ended = []
+        for files in locks.values():
+            name = _NAME.match(files[0].name)
+            assert name is not None
+            conflicts = self._exclusive or name[1] == "exclusive"
+            if _has_ended(files, name, own[-1].written_s, lacks_flock=conflicts and self._has_flock):
+                ended += files
+            elif conflicts:
+                doing = "removing runs from" if name[1] == "exclusive" else "using"
+                where = "this machine" if name[2] == _machine() else "another machine, container or boot"
+                left_s = EXPIRY_S - (own[-1].written_s - files[-1].written_s)
+                raise Unavailable(
+                    "DestinationBusy",
+                    f"process {name[3]} of {where} is {doing} the destination. If it was killed, its lock ends "
+                    f"in {plural(1 + int(left_s // 60), 'minute')}, or when you delete its files {name[0]}*",
+                )
+        for file in ended:
+            if not self._store.delete(file.name, or_hide=True):
+                break  # the later files are younger, so the store keeps them too
+
+
+def _has_ended(files: list[Listed], name: re.Match[str], now_s: float, *, lacks_flock: bool) -> bool:
+    if name[2] == _machine():
+        is_dead = start_time(int(name[3])) != int(name[4])
+    else:
+        is_dead = lacks_flock and name[5].startswith(_FLOCKED)
+    return is_dead or any(not file.size for file in files) or abs(now_s - files[-1].written_s) > EXPIRY_S
+
+
+def _machine() -> str:
+    """Equal for processes that see each other's ids."""
+    boot = Path("/proc/sys/kernel/random/boot_id").read_text()
+    return blake3(f"{boot} {Path('/proc/self/ns/pid').readlink()} {os.getuid()}".encode()).hexdigest(8)
+
+
+def _now() -> float:
+    return time.clock_gettime(time.CLOCK_BOOTTIME)  # it also counts while the machine is suspended

@@ -1,0 +1,60 @@
+"""Keeps a run out of the folder beneath a drive that is not mounted.
+
+Each host remembers the mount on which it has last written to each folder. If the backup is gone and a drive of its own
+is mounted there again, that drive was emptied or replaced, and the backup begins anew.
+"""
+
+import os
+from contextlib import suppress
+from pathlib import Path
+
+import msgspec
+
+from api.host.backup.opening import root_folder
+from cluster.config import Config
+from cluster.errors import UNDECODABLE, Refused
+from cluster.volumes import mount_of, volume_of
+from metaraft.protocol.commands.backups import DESTINATIONS_MAX
+
+_FILE = "backup-mounts.json"
+
+
+def require_drive(config: Config, folder: str, *, has_runs: bool) -> None:
+    """`has_runs` says that the cluster has recorded a backup there. Raises Refused (BadDestination), OSError."""
+    known, mount = _known(config).get(folder), _own_mount(config, folder)
+    if root_folder(folder).is_dir():
+        if mount or not known:
+            return
+        fault = f"{folder} has had a drive of its own, and is on the drive of the system or of the data"
+    elif not (has_runs or known) or mount == known != "":
+        return
+    else:
+        fault = f"this host has no backup in {folder}"
+    raise Refused("BadDestination", f"{fault}; its drive may not be mounted. `--force` writes there anyway")
+
+
+def remember_drive(config: Config, folder: str) -> None:
+    with suppress(OSError):  # without the file, a missing backup is refused
+        known, mount = _known(config), _own_mount(config, folder)
+        if known.pop(folder, "") != mount:
+            newest = [*known.items(), (folder, mount)][-DESTINATIONS_MAX:]
+            Path(config.home, config.run, _FILE).write_bytes(msgspec.json.encode(dict(newest)))
+
+
+def _known(config: Config) -> dict[str, str]:
+    with suppress(OSError, *UNDECODABLE):
+        return msgspec.json.decode(Path(config.home, config.run, _FILE).read_bytes(), type=dict[str, str])
+    return {}
+
+
+def is_beside_data(config: Config, folder: Path) -> bool:
+    """Whether the cluster uses the file system of a folder."""
+    used = [config.home, *(one.directory for one in config.chunkd), *(one.directory for one in config.member)]
+    return volume_of(folder).file_system in {volume_of(config.path(one)).file_system for one in used}
+
+
+def _own_mount(config: Config, folder: str) -> str:
+    """The mount of a folder; empty if the system or the cluster uses its file system."""
+    root = root_folder(folder)
+    nearest = next(filter(os.path.isdir, (root, *root.parents)))
+    return "" if is_beside_data(config, nearest) or volume_of(nearest) == volume_of(Path("/")) else mount_of(nearest)

@@ -1,0 +1,275 @@
+"""The objects of a run: lists them, and reads their content. It needs no cluster."""
+
+import tempfile
+import threading
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import ExitStack, aclosing, closing, contextmanager, nullcontext
+from itertools import chain, groupby, takewhile
+from typing import Literal, NamedTuple, cast
+
+import msgspec
+import trio
+from msgspec.structs import replace
+
+from api.client.names import Name
+from api.core.data.frames import FrameReader
+from api.core.encryption.cipher import ObjectKey, PartKey, parts_of
+from api.core.encryption.decryption import inline_content
+from api.core.encryption.sealing import binding, unseal
+from api.core.kms.material import credentials_of, opens, sealed_with, version_bytes
+from api.core.kms.object_keys import open_with_customer_key
+from api.core.kms.service import unbound
+from api.core.kms.vault import Vault
+from api.host.backup.catalog import Catalog, Content, Entry
+from api.host.backup.connection import in_background
+from api.host.backup.destination import Destination, Run
+from api.host.backup.fetched_rows import FetchedRows
+from api.host.backup.saved import NAMED_MAX
+from api.host.backup.streams import in_threads, packs_at_once
+from api.operator.admin.schema import Extracted, SavedObject, Unextracted
+from api.runtime.http.timestamps import iso_time
+from api.runtime.http.version_ids import id_of
+from cluster.errors import Corrupt, Refused, Unavailable
+from cluster.sealing import Sealer
+from metaraft.protocol.command_and_query import Query
+from metaraft.protocol.encryption import Encryption
+from metaraft.protocol.model import DEFAULT_SPACE, Assembled, ChunkRef, Inline, Part, Parts, Version, Which
+from metaraft.protocol.named_keys import VaultKey
+from metaraft.protocol.queries import QueryResult
+from metaraft.protocol.queries.objects import GetObject, ListedVersion, ListObjects, ListVersions
+from metaraft.protocol.results import Failed
+from metaraft.query.dispatch import run_query
+from metaraft.rows.lookups import find_part, rows_below
+from metaraft.rows.named_keys import find_named_key
+from metaraft.rows.schema import Reader, name_key
+
+_ROWS_MAX = 10_000
+_decode = msgspec.msgpack.Decoder(QueryResult).decode
+
+
+class Taken(NamedTuple):
+    """What became of one key. It got `versions` with `size` bytes, and `left_out` further ones."""
+
+    state: Literal["restored", "present", "newer", "deleted"]
+    versions: int = 0
+    size: int = 0
+    left_out: int = 0
+
+
+class SavedKeys:
+    """Opens the keys of a run's objects with the named keys of that run, for any number of threads. Methods raise
+    Refused (NoClusterKey, NoSuchNamedKey, ...) and Corrupt (BadSeal)."""
+
+    def __init__(self, rows: Reader, cluster_keys: Iterable[bytes]) -> None:
+        self._rows = rows
+        self._sealer = Sealer(*keys) if (keys := [*cluster_keys]) else None
+        self._vaults: dict[str, tuple[Vault, trio.lowlevel.TrioToken]] = {}
+        self._failures: dict[str, Unavailable] = {}
+        self._lock = threading.Lock()
+        self._opened = ExitStack()
+
+    def close(self) -> None:
+        self._opened.close()
+
+    def open(self, version: Version, customer_key: bytes | None) -> ObjectKey | None:
+        """The key of a version; None if it is plain."""
+        if (encryption := version.encryption) is None:
+            return None
+        if encryption.mode != "customer":
+            key = ObjectKey(self.unwrap(encryption))
+        elif customer_key is None:
+            raise Refused("InvalidRequest", "it is encrypted with a client's own key; give that by --customer-key")
+        else:
+            key = open_with_customer_key(encryption, customer_key)
+        key.check_list(version)
+        return key
+
+    def unwrap(self, encryption: Encryption) -> bytes:
+        """An object key that a named key has wrapped."""
+        wrapped, sealer = encryption.key, self._sealer
+        key = find_named_key(self._rows, wrapped.name)
+        if key is None or (version := key.version_of(wrapped)) is None:
+            raise Refused("NoSuchNamedKey", f"its key {wrapped.name!r} was removed before this run")
+        if sealer is None or not opens(sealer, key):
+            needed = ", ".join(sealed_with(key))
+            raise Refused("NoClusterKey", f"it needs the cluster key {needed}; give that by --cluster-key-file")
+        associated = binding(encryption.mode, wrapped.key_id, encryption.context)
+        if key.vault is None:
+            return unseal(version_bytes(sealer, key, version), "object key", wrapped.sealed, associated)
+        return unbound(self._ask_vault(sealer, key.name, key.vault, wrapped.sealed), associated)
+
+    def _ask_vault(self, sealer: Sealer, name: str, key: VaultKey, sealed: bytes) -> bytes:
+        """After a failure Vault is not asked again, because it locks a role after a few refused logins."""
+        with self._lock:
+            if name not in self._vaults:
+                vault = Vault(key.url, key.namespace, credentials_of(sealer, name, key), nullcontext)
+                self._vaults[name] = self._opened.enter_context(in_background(aclosing(vault)))
+            vault, token = self._vaults[name]
+            if name not in self._failures:
+                try:
+                    return trio.from_thread.run(vault.decrypt, key, sealed, trio_token=token)
+                except Unavailable as error:
+                    self._failures[name] = error
+            raise Refused(self._failures[name].code, self._failures[name].message)
+
+
+@contextmanager
+def open_run(destination: Destination, name: str | None) -> Iterator["SavedRun"]:
+    """The run with this name, or the newest one."""
+    run = destination.choose(name)
+    with tempfile.TemporaryFile(dir=destination.scratch) as file:
+        rows = FetchedRows(destination, run, file)
+        with closing(SavedKeys(rows, destination.keys.values())) as keys:
+            yield SavedRun(destination, run, rows, keys)
+
+
+class SavedRun:
+    """For any number of threads. Methods raise as `Destination`, and the refusals of queries."""
+
+    def __init__(self, destination: Destination, run: Run, rows: FetchedRows, keys: SavedKeys) -> None:
+        self.destination = destination
+        self.run = run
+        self.rows = rows
+        self.keys = keys
+        self._catalogs: dict[bool, tuple[Catalog, Callable[[bytes], list[Entry]]]] = {}
+        self._ended = threading.Event()
+        self._lock = threading.Lock()
+
+    def ask[A](self, query: Query[A]) -> A:
+        """The answer that the cluster gave at the time of the run."""
+        found = _decode(run_query(self.rows, msgspec.msgpack.encode((DEFAULT_SPACE, query)), _ROWS_MAX).encoded)
+        if isinstance(found, Failed):
+            raise self._lacks(found.message)
+        return cast(A, found)
+
+    def _lacks(self, message: str) -> Refused:
+        advice = "`trilith backup ls` shows the runs and what each has, and --run chooses one"
+        return Refused("NotInBackup", f"{message} in the run {self.run.name}; {advice}", detail={"status": "404"})
+
+    # ---- listing
+
+    def buckets(self) -> list[str]:
+        return [key.removeprefix(name_key("")).decode() for key, _ in rows_below(self.rows, name_key(""))]
+
+    def objects(self, name: Name, delimiter: str = "", after: str = "") -> Iterator[SavedObject]:
+        """The current objects and the folders below a prefix, in order."""
+        position: str | None = after
+        while position is not None:
+            page = self.ask(ListObjects(name.bucket, name.key, delimiter, position))
+            found = [SavedObject(one.key, one.size, iso_time(one.created_ms)) for one in page.objects]
+            yield from sorted([*found, *map(SavedObject, page.prefixes)], key=lambda one: one.key)
+            position = page.next_after
+
+    def versions(self, name: Name) -> Iterator[ListedVersion]:
+        """All versions below a prefix, the newest of each key first. Pages grow, so that one key costs few rows."""
+        query = ListVersions(name.bucket, name.key, limit=2)
+        while True:
+            page = self.ask(query)
+            yield from page.versions
+            if page.next_after is None:
+                return
+            key, revision = page.next_after
+            query = replace(query, after_key=key, after_revision=revision, limit=min(1000, 4 * query.limit))
+
+    def chosen(self, name: Name) -> Iterator[list[ListedVersion]]:
+        """The versions of the key `name`, or else of each key with that prefix. Raises Refused (NotInBackup)."""
+        versions = self.versions(name)
+        first = next(versions, None)
+        versions = chain([first], versions) if first else versions
+        if name.version is not None or (first and first.key == name.key and not name.key.endswith("/")):
+            own = takewhile(lambda one: one.key == name.key, versions)
+            if found := [one for one in own if name.version in (None, id_of(one))]:
+                return iter([found])
+            raise self._lacks(f"{name} has no version {name.version}")
+        if first is None and name.key:
+            raise self._lacks(f"no key begins with {name}")
+        return ([*some] for _, some in groupby(versions, lambda one: one.key))
+
+    def version(self, bucket: str, listed: ListedVersion) -> Version:
+        return self.ask(GetObject(bucket, listed.key, with_holders=False, which=Which.of(id_of(listed)))).version
+
+    def take_all(
+        self, keys: Iterable[list[ListedVersion]], take: Callable[[list[ListedVersion]], Taken], threads: int = 0
+    ) -> Extracted:
+        """Call `take` for each key, and sum up. A key that is refused or damaged does not stop the others.
+        No chunk can be read afterwards."""
+
+        def attempt(versions: list[ListedVersion]) -> tuple[str, Taken | Unextracted]:
+            key = versions[0].key
+            try:
+                return key, take(versions)
+            except (Refused, Corrupt) as error:
+                return key, Unextracted(key, error.code, error.message)
+
+        done = Extracted(self.run.name)
+        for key, taken in in_threads(attempt, keys, threads or packs_at_once() ** 2 // 2, self._ended.set):
+            if isinstance(taken, Unextracted):
+                done.failed += 1
+                done.failures += [taken] * (done.failed <= NAMED_MAX)
+                continue
+            setattr(done, taken.state, getattr(done, taken.state) + 1)
+            done.newer_keys += [key] * (taken.state == "newer" and done.newer <= NAMED_MAX)
+            done.versions += taken.versions
+            done.size += taken.size
+            done.left_out += taken.left_out
+        return done
+
+    # ---- content
+
+    def parts(self, version: Version) -> Iterator[tuple[int, Part]]:
+        """The parts of a version in chunks, with their numbers."""
+        body = version.body
+        if isinstance(body, Parts):
+            for place, ((number, _), part) in enumerate(zip(parts_of(body), body.parts, strict=True), 1):
+                yield number or place, part
+        elif isinstance(body, Assembled):
+            for number, _ in body.parts:
+                if (found := find_part(self.rows, DEFAULT_SPACE, body.upload_id, number)) is None:
+                    raise Corrupt("BackupDamaged", f"the metadata lacks part {number}")
+                yield number, found
+
+    def content(self, version: Version, customer_key: bytes | None = None) -> Iterator[bytes]:
+        """The verified bytes of a version, as a client gets them. Also raises as `SavedKeys.open`."""
+        key = self.keys.open(version, customer_key)
+        if isinstance(version.body, Inline):
+            yield inline_content(version, version.body, key)
+        for number, part in self.parts(version):
+            part_key, offset = None if key is None else key.open_part(number, part.size, part.chunks, part.seal).key, 0
+            for ref in part.chunks:
+                yield self.plain(ref, part_key, offset)
+                offset += ref.length
+
+    def plain(self, ref: ChunkRef, key: PartKey | None = None, offset: int = 0) -> bytes:
+        """The content of a reference that begins at `offset` of its part."""
+        start, stop = wanted = ref.offset, ref.offset + ref.length
+        if ref.frames is not None:
+            start, stop = ref.frames.cover(*wanted)
+        data = self.chunk(ref.chunk_id).data[start:stop]
+        if key is not None:
+            data = key.apply(offset - ref.offset + start, data)
+        if ref.frames is None:
+            return data
+        frames, pieces = FrameReader(ref.frames, *wanted), []
+        frames.feed(data)
+        while frames.has_content:
+            pieces.append(frames.read_nowait())
+        return b"".join(pieces)
+
+    def chunk(self, chunk_id: bytes) -> Content:
+        """A verified chunk, from any pack that has it. Packs without an index are read only if no other has it."""
+        if self._ended.is_set():
+            raise Unavailable("Interrupted", "the command has ended")
+        for scans in (False, True):
+            with self._lock:
+                if scans not in self._catalogs:
+                    catalog = Catalog(self.destination, scans=scans)
+                    self._catalogs[scans] = catalog, catalog.finder()
+                    self.destination.progress.start("fetching the content", None)
+            catalog, find = self._catalogs[scans]
+            for entry in find(chunk_id):
+                for content in catalog.read([entry]):
+                    self.destination.progress.add(entry.size)
+                    return content
+        if self.run.is_whole:
+            self.destination.note_damage(f"runs/{self.run.name}", "needs chunks that are missing or damaged")
+        raise Corrupt("BackupDamaged", f"its chunk {chunk_id.hex()} is missing or damaged in the backup")

@@ -1,0 +1,167 @@
+"""Opens the destination that a text names: a folder, `target:NAME[/PREFIX]`, or `https://HOST/BUCKET[/PREFIX]`."""
+
+import dataclasses
+import os
+import shutil
+import tempfile
+from collections.abc import Iterator
+from contextlib import ExitStack, closing, contextmanager, suppress
+from functools import partial
+from pathlib import Path
+from urllib.parse import urlsplit
+
+from msgspec.structs import replace
+
+from api.client.endpoint import require_endpoint, with_environment_keys
+from api.client.progress import Meter
+from api.client.s3 import path_of
+from api.core.events import senders
+from api.core.events.registry import read_targets
+from api.core.events.targets import destination_of
+from api.host.backup.connection import connect
+from api.host.backup.destination import Destination
+from api.host.backup.stores import BucketStore, FolderStore, Store
+from api.steward.backups import ROOT
+from api.steward.replication.client import TargetClient
+from cluster.config import Config
+from cluster.disk import FULL, lock_file
+from cluster.errors import Refused
+from cluster.identity import read_cluster_keys
+from cluster.local.sudo import as_caller, readable, require_access
+from cluster.outside_proxy import set_proxy
+from cluster.sealing import ClusterKeys, Sealer
+from metaraft.protocol.targets import Target
+from metaraft.snapshot.snapshot_file import roomy_folder
+
+TARGET = "target:"
+
+_SCRATCH = ".trilith-scratch-"
+
+
+def is_remote(text: str) -> bool:
+    return text.startswith(TARGET) or "://" in text
+
+
+def is_destination(text: str) -> bool:
+    """Whether a text names a place for full backups, and not a backup file."""
+    return is_remote(text) or os.path.isdir(text)
+
+
+def root_folder(text: str) -> Path:
+    return Path(canonical(text), ROOT)
+
+
+def canonical(text: str) -> str:
+    """The name under which the cluster records a destination. Raises Refused (BadDestination, BadEndpoint)."""
+    if not text or not text.isprintable():
+        raise Refused("BadDestination", "the name of the destination is empty, or has unprintable characters")
+    if not is_remote(text):
+        return os.path.abspath(text).removesuffix(f"/{ROOT}") or "/"
+    text = text.rstrip("/").removeprefix("s3+")  # as `trilith target` writes it
+    parts = text.split("/")
+    is_url = not text.startswith(TARGET)
+    names = parts[3:] if is_url else [parts[0].removeprefix(TARGET), *parts[1:]]
+    is_bad_url = is_url and (parts[0] not in ("http:", "https:") or {*text} & {*"@?#"})
+    if is_bad_url or not names or {*names} & {"", ".", ".."}:  # the text may have a password, and is not shown
+        raise Refused("BadDestination", "a destination is FOLDER, target:NAME[/PREFIX] or https://HOST/BUCKET[/PREFIX]")
+    if is_url:
+        require_endpoint("/".join(parts[:3]))
+    return text.removesuffix(f"/{ROOT}") if len(names) > 1 else text
+
+
+@contextmanager
+def open_destination(
+    text: str,
+    parent: Path,
+    config: Config | None = None,
+    key_file: Path | None = None,
+    progress: Meter | None = None,
+) -> Iterator[Destination]:
+    """Open a destination with the keys of a cluster and those in `key_file`. Only a target needs that cluster to run.
+    Its scratch folder is made in `parent`.
+
+    Raises Refused (BadDestination, NoSuchTarget, NoClusterKey, NoKeys), and the errors of the store.
+    """
+    name = canonical(text)
+    own_file = None if config is None else config.path(config.identity.cluster_key)
+    keys = [read_cluster_keys(file) for file in (own_file, readable(key_file)) if file is not None]
+    with ExitStack() as stack:
+        store: Store = FolderStore(root_folder(name))
+        if is_remote(name):
+            store = stack.enter_context(closing(_bucket(name, config, keys)))
+        else:
+            require_access(root_folder(name))
+        scratch = stack.enter_context(scratch_folder(parent))
+        yield Destination(name, store, scratch, *keys, progress=progress or Meter(None))
+
+
+def _bucket(name: str, config: Config | None, keys: list[ClusterKeys]) -> BucketStore:
+    if config is not None:
+        set_proxy(config.outbound)
+    if name.startswith(TARGET):
+        if config is None:
+            advice = "without one, give https://HOST/BUCKET[/PREFIX], with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"
+            raise Refused("NoSuchTarget", f"only a running cluster knows {name}; {advice}")
+        target_name, *prefix = name.removeprefix(TARGET).split("/")
+        with connect(replace(config, chunkd=())) as cluster:
+            targets = {one.name: one for one in cluster.call(read_targets, cluster.admin.meta) if one.kind == "s3"}
+        if (target := targets.get(target_name)) is None:
+            raise Refused("NoSuchTarget", f"there is no S3 target {target_name!r}; `trilith target add` adds one")
+        login = destination_of(target, Sealer(*keys[0].all))
+    elif not keys:
+        raise Refused("NoClusterKey", "a backup in a bucket is encrypted; give its cluster.key by --cluster-key-file")
+    else:
+        url = urlsplit(name)
+        _, bucket, *prefix = url.path.split("/")
+        target, login = _from_environment(f"{url.scheme}://{url.netloc}", bucket)
+    key_prefix = "/".join([*prefix, ROOT])
+    return BucketStore(partial(TargetClient, target, login), target.bucket, key_prefix, target.bytes_per_s)
+
+
+def _from_environment(endpoint: str, bucket: str) -> tuple[Target, senders.Destination]:
+    """A target with the keys, authorities and region that S3 clients use. The store may name another region."""
+    with as_caller():
+        access = with_environment_keys(endpoint, "a backup at a URL")
+        ca = Path(access.ca_file).read_text("ascii", "ignore") if access.ca_file else ""
+    login = senders.Destination(endpoint, access.access_key, access.secret_key, ca, session_token=access.session_token)
+    region = os.environ.get("AWS_REGION") or os.environ.get("AWS_DEFAULT_REGION", "")
+    target = Target("", "s3", endpoint, bucket=bucket, region=region)
+    try:
+        with TargetClient(target, login) as client:
+            client.headers("GET", path_of(bucket), query={"list-type": "2", "max-keys": "1"})
+    except Refused as error:  # a refusal for another reason comes again
+        target = replace(target, region=(error.detail or {}).get("region", region))
+        if (bare := endpoint.replace(f"://{bucket}.", "://", 1)) != endpoint:  # https://BUCKET.HOST/BUCKET
+            return replace(target, virtual_host=True), dataclasses.replace(login, url=bare)
+    return target, login
+
+
+def scratch_parent(config: Config | None) -> Path:
+    """The folder for a command's temporary files."""
+    return Path(tempfile.gettempdir()) if config is None else roomy_folder(Path(config.home), Path(config.base))
+
+
+def remove_abandoned_scratch(parent: Path) -> None:
+    """Delete the scratch folders of killed commands, because each may have a copy of the metadata."""
+    for lock in parent.glob(f"{_SCRATCH}*/lock"):
+        with suppress(OSError):  # in use, or another user's
+            if lock.parent.lstat().st_uid == os.getuid():
+                os.close(lock_file(lock))
+                shutil.rmtree(lock.parent)
+
+
+@contextmanager
+def scratch_folder(parent: Path) -> Iterator[Path]:
+    """A temporary folder. If this process is killed, the next call removes that folder."""
+    remove_abandoned_scratch(parent)
+    with tempfile.TemporaryDirectory(prefix=_SCRATCH, dir=parent, ignore_cleanup_errors=True) as name:
+        descriptor = lock_file(Path(name, "new"))
+        try:
+            Path(name, "new").rename(Path(name, "lock"))
+            yield Path(name)
+        except OSError as error:
+            if error.errno not in FULL or error.filename:
+                raise
+            raise OSError(error.errno, error.strerror, name) from error  # the error of a write names no file
+        finally:
+            os.close(descriptor)

@@ -1,0 +1,144 @@
+"""Removes runs, and frees the space that the remaining ones do not need.
+
+Each step leaves all remaining runs whole, and the next removal finishes an interrupted one. Nothing is freed unless
+the list of chunks of every remaining run could be read.
+"""
+
+import heapq
+from collections.abc import Collection, Iterable, Iterator
+from itertools import chain, groupby
+from typing import NamedTuple
+
+import msgspec
+
+from api.host.backup import blobs
+from api.host.backup.catalog import INDEX_ENTRIES, INDEX_PACKS, Catalog, Entry, decode_entries, in_packs, pack_name
+from api.host.backup.destination import Destination, Run
+from api.host.backup.locks import Lock
+from api.host.backup.stores import UNFINISHED
+from api.host.backup.streams import Lookup, SortedRecords, in_threads
+
+_SPARE_INDEX_FILES = 16
+
+
+class Removal(msgspec.Struct):
+    """The runs that were `removed`. The destination has refused to delete the `locked` runs, and `locked_bytes` that no
+    run needs."""
+
+    removed: list[str] = []
+    locked: list[str] = []
+    freed_bytes: int = 0
+    locked_bytes: int = 0
+
+
+def surplus(runs: Iterable[Run], cluster_id: str, keep: int) -> list[str]:
+    """The names of a cluster's runs before its newest `keep`. Its newest run without a loss is never among them."""
+    own = [run for run in runs if run.metadata.cluster_id == cluster_id]
+    whole = [run for run in own if run.is_whole][-1:]
+    return [run.name for run in own[:-keep] if run not in whole]
+
+
+def remove_runs(destination: Destination, names: Collection[str]) -> Removal:
+    """Remove these runs, and what interrupted commands have left. Raises as `Destination` and `Lock`."""
+    with Lock(destination.store, exclusive=True).held() as lock:
+        done = Removal()
+        for name in names:
+            lock.require()
+            (done.removed if destination.store.delete(f"runs/{name}") else done.locked).append(name)
+        _Freeing(destination, lock, done).run()
+        return done
+
+
+class _Pack(NamedTuple):
+    pack_id: bytes
+    size: int
+    live: list[Entry]
+
+    def live_bytes(self) -> int:
+        return sum(entry.end - entry.offset for entry in self.live)
+
+
+class _Freeing:
+    def __init__(self, destination: Destination, lock: Lock, done: Removal) -> None:
+        self._destination = destination
+        self._lock = lock
+        self._done = done
+        self._runs = destination.runs()
+        self._catalog = Catalog(destination, writes=True)
+        self._lacks_chunks = False
+        self._deleted = SortedRecords(destination.scratch)
+
+    def run(self) -> None:
+        destination, store = self._destination, self._destination.store
+        needed = SortedRecords(destination.scratch)
+        for run in self._runs:  # merged one by one, so that the scratch folder has each id at most twice
+            merged = heapq.merge(needed, destination.chunk_ids(run))
+            needed = SortedRecords(destination.scratch, (chunk_id for chunk_id, _ in groupby(merged)))
+        live, _, missing = self._catalog.select(needed)
+        self._lacks_chunks = bool(missing)
+        destination.progress.start("freeing space", None)
+        kept = tuple(f"states/{run.name}." for run in self._runs)
+        for file in chain(store.files("states"), store.files(UNFINISHED)):
+            # A short unfinished file may be a lock that is being written.
+            if not file.name.startswith(kept) and file.size > blobs.OVERHEAD_BYTES:
+                self._count(file.size, is_deleted=self._delete(file.name))
+        # Dead packs go first, because a full destination has no room for new ones.
+        dead = ([pack] for pack in self._sparse(live) if not pack.live)
+        sparse = in_packs((pack for pack in self._sparse(live) if pack.live), _Pack.live_bytes)
+        for groups in (dead, sparse):
+            for pack, is_deleted in chain.from_iterable(in_threads(self._replace, groups)):
+                self._count(pack.size, is_deleted=is_deleted)
+                if is_deleted:
+                    self._deleted.add(pack.pack_id)
+        self._done.freed_bytes = max(0, self._done.freed_bytes - self._catalog.written_bytes)
+        self._compact_index()
+
+    def _sparse(self, live: SortedRecords) -> Iterator[_Pack]:
+        """The packs of which less than half is needed."""
+        lookup = Lookup(live)
+        for pack_id, size, entries in self._catalog.packs():
+            if not entries and self._lacks_chunks:  # it could not be read, and may have these chunks
+                continue
+            pack = _Pack(pack_id, size, decode_entries(lookup.take(pack_id)))
+            if not pack.live or 2 * pack.live_bytes() < size:
+                yield pack
+
+    def _replace(self, packs: list[_Pack]) -> list[tuple[_Pack, bool]]:
+        """Copy the needed chunks of packs to new ones, and delete the packs. One with a damaged chunk stays."""
+        read = [(pack, self._catalog.read(pack.live) if pack.live else []) for pack in packs]
+        whole = [(pack, contents) for pack, contents in read if len(contents) == len(pack.live)]
+        chunks = ((one.chunk_id, one.data) for _, contents in whole for one in contents)
+        for group in in_packs(chunks, lambda chunk: len(chunk[1])):
+            self._catalog.write_pack(group)
+        return [(pack, self._delete(pack_name(pack.pack_id))) for pack, _ in whole]
+
+    def _compact_index(self) -> None:
+        """Write the index anew if it is damaged, mostly stale or in too many files."""
+        catalog, entries, packs = self._catalog, 0, 0
+        for some in self._remaining():
+            entries, packs = entries + len(some), packs + 1
+        files_max = 2 * (entries // INDEX_ENTRIES + packs // INDEX_PACKS) + _SPARE_INDEX_FILES
+        is_due = catalog.damaged or catalog.indexed > 2 * entries or len(catalog.index_files) > files_max
+        # Under object lock the old files would stay, and each removal would add a whole index.
+        if is_due and not self._done.locked and not self._done.locked_bytes:
+            for some in self._remaining():
+                catalog.add_to_index(some)
+            catalog.write_index()
+            for name in catalog.index_files:
+                self._delete(name)
+        catalog.write_index()
+
+    def _remaining(self) -> Iterator[list[Entry]]:
+        deleted = Lookup(self._deleted)
+        return (entries for pack_id, _, entries in self._catalog.packs() if not deleted.take(pack_id))
+
+    def _delete(self, name: str) -> bool:
+        self._lock.require()
+        return self._destination.store.delete(name)
+
+    def _count(self, size: int, *, is_deleted: bool) -> None:
+        self._destination.progress.add(size)
+        if is_deleted:
+            self._done.freed_bytes += size
+        else:
+            self._done.locked_bytes += size

@@ -1,0 +1,75 @@
+"""`python -m api.host.backup.requested FOLDER ls|get REQUEST HOST`: answers one request of the operator port.
+
+The request is JSON, and HOST has made the last run. Standard output has the result, or an error and the exit code 1.
+"""
+
+import sys
+from functools import partial
+from itertools import islice
+from pathlib import Path
+
+import msgspec
+
+from api.client.names import Name
+from api.host.backup.destination import Destination
+from api.host.backup.locks import Lock
+from api.host.backup.objects import open_run
+from api.host.backup.opening import is_remote, open_destination, root_folder, scratch_parent
+from api.host.backup.to_bucket import get_into
+from api.host.backup.verify import report_damage
+from api.operator.admin.schema import BackupGet, BackupListing, BackupLs, Extracted, SavedObject, SavedRunFacts
+from api.runtime.http.timestamps import iso_second
+from cluster.config import FILE_NAME, Config, load
+from cluster.errors import Refused, TrilithError
+from cluster.limits import LIST_LIMIT_MAX
+from cluster.log import quiet
+
+
+def answer(config: Config, request: BackupLs | BackupGet) -> BackupListing | Extracted:
+    if not is_remote(request.destination) and not root_folder(request.destination).is_dir():
+        raise Refused("BadDestination", f"this host has no backup in {request.destination}")
+    name = Name(request.bucket, request.prefix)
+    with open_destination(request.destination, scratch_parent(config), config) as destination:
+        try:
+            if isinstance(request, BackupLs):
+                return _list(destination, request)
+            with (
+                Lock(destination.store, exclusive=False).held(if_writable=True),
+                open_run(destination, request.run) as saved,
+            ):
+                return get_into(config, saved, name, request.into or name.bucket, overwrite=request.overwrite)
+        finally:
+            if destination.damaged:
+                report_damage(destination, config)
+
+
+def _list(destination: Destination, request: BackupLs) -> BackupListing:
+    runs = [
+        SavedRunFacts(one.name, iso_second(one.metadata.state_time_ms), one.is_whole) for one in destination.runs({})
+    ]
+    with open_run(destination, request.run or (runs[-1].name if runs else None)) as saved:
+        if request.bucket:
+            entries = saved.objects(Name(request.bucket, request.prefix), "/", request.after)
+        else:
+            entries = (SavedObject(name) for name in saved.buckets() if name > request.after)
+        page = [*islice(entries, LIST_LIMIT_MAX)]
+        return BackupListing(saved.run.name, runs, page, more=next(entries, None) is not None)
+
+
+def main(folder: str, verb: str, text: str, host: str) -> None:
+    quiet()
+    decode = partial(msgspec.json.decode, text)
+    request = decode(type=BackupLs) if verb == "ls" else decode(type=BackupGet)
+    try:
+        sys.stdout.buffer.write(msgspec.json.encode(answer(load(Path(folder, FILE_NAME)), request)))
+    except (TrilithError, OSError) as error:
+        code, message = (
+            (error.code, error.message) if isinstance(error, TrilithError) else ("BadDestination", str(error))
+        )
+        message += f"; its last run was made on {host}, so use the console of that host" * (code == "BadDestination")
+        sys.stdout.buffer.write(msgspec.json.encode((code, message)))
+        sys.exit(1)
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])

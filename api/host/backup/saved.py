@@ -1,0 +1,89 @@
+"""Reads the chunks, and the objects that reference them, from the rows of a backup file."""
+
+import heapq
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from itertools import groupby, islice
+from pathlib import Path
+
+from api.host.backup.destination import Loss, LostObject
+from api.host.backup.streams import Lookup, SortedRecords
+from api.operator.admin.check.trace import version_of
+from chunkd.protocol.chunk_format import ID_BYTES
+from metaraft.protocol.model import DEFAULT_SPACE, Coded, Scheme
+from metaraft.protocol.queries.chunks import FindChunks, ListedChunk, Reference
+from metaraft.query.chunks import all_references, find_chunks
+from metaraft.rows.lmdb import LmdbReader
+from metaraft.rows.lookups import chunk_schemes, decode_bucket, decode_chunk, decode_stripe, rows_below
+from metaraft.rows.schema import Kind, Reader, parse_scheme, space_key
+from metaraft.snapshot.snapshot_file import open_snapshot
+
+NAMED_MAX = 1000
+"""The most lost objects that are named. With the longest keys they still fit into a manifest."""
+
+
+@contextmanager
+def open_rows(file: Path, on_row: Callable[[], object] = int) -> Iterator[Reader]:
+    """`on_row` is called for each row of a scan, because a scan of a large database takes hours."""
+
+    class Watched(LmdbReader):
+        def scan(self, start: bytes, stop: bytes) -> Iterator[tuple[bytes, bytes]]:
+            for row in super().scan(start, stop):
+                on_row()
+                yield row
+
+    with open_snapshot(file) as txn:
+        yield Watched(txn)
+
+
+def referenced(rows: Reader) -> Iterator[tuple[bytes, int]]:
+    """The id and size of each referenced chunk, in order, and once for all its schemes."""
+
+    def under(scheme: bytes) -> Iterator[tuple[bytes, int]]:
+        is_coded = isinstance(parse_scheme(scheme), Coded)
+        for key, value in rows_below(rows, space_key(DEFAULT_SPACE, Kind.STRIPE if is_coded else Kind.CHUNK) + scheme):
+            row = decode_stripe(value) if is_coded else decode_chunk(value)
+            if row.count:
+                yield key[-ID_BYTES:], row.size
+
+    return (chunk for chunk, _ in groupby(heapq.merge(*map(under, chunk_schemes(rows, DEFAULT_SPACE)))))
+
+
+def bucket_codings(rows: Reader) -> set[Scheme]:
+    """The codings that buckets have."""
+    buckets = (decode_bucket(row) for _, row in rows_below(rows, space_key(DEFAULT_SPACE, Kind.BUCKET)))
+    return {bucket.scheme for bucket in buckets if isinstance(bucket.scheme, Coded)}
+
+
+def rows_of(rows: Reader, chunk_id: bytes) -> list[ListedChunk]:
+    """A referenced chunk under each of its schemes."""
+    found = find_chunks(rows, DEFAULT_SPACE, FindChunks((chunk_id,)), 0).chunks
+    return [chunk for chunk in found if chunk.chunk_id == chunk_id]
+
+
+def loss_of(rows: Reader, missing: SortedRecords, scratch: Path) -> Loss:
+    """The objects that reference the chunks with these ids. A chunk that only deleted objects had is no loss."""
+    if not missing:
+        return Loss()
+    uses = SortedRecords(scratch)  # of a chunk's id and an object's number
+    for number, (_, references) in enumerate(_objects(rows)):
+        for chunk_id in (chunk_id for reference in references for chunk_id in reference.chunk_ids):
+            uses.add(chunk_id + number.to_bytes(8))
+    is_missing, numbers, chunks = Lookup(missing), SortedRecords(scratch), 0
+    for chunk_id, records in groupby(uses, lambda record: record[:ID_BYTES]):
+        if is_missing.take(chunk_id):
+            chunks += 1
+            for record in records:
+                numbers.add(record[ID_BYTES:])
+    first = {int.from_bytes(number) for number in islice(numbers, NAMED_MAX)}
+    named = (lost for number, ((lost, _), _) in enumerate(_objects(rows)) if number in first)
+    return Loss(chunks, sum(1 for _ in numbers), tuple(islice(named, len(first))))
+
+
+def _objects(rows: Reader) -> Iterator[tuple[tuple[LostObject, int], Iterator[Reference]]]:
+    """Each version and upload that has chunks, with its revision and its references."""
+
+    def name(one: Reference) -> tuple[LostObject, int]:
+        return LostObject(one.bucket, one.key, version_of(one), one.upload_id.hex()), one.revision
+
+    return groupby(all_references(rows, DEFAULT_SPACE), name)

@@ -1,0 +1,256 @@
+"""Brings objects of a run back into a running cluster, with the ids and dates of their versions.
+
+* Without `overwrite`, a key that is served keeps its answer. The exception is a former version that an unfinished
+  attempt of the same command has written, so an interrupted command can be repeated.
+* A write always becomes the newest version of its key. So `plan_key` writes only what is newer than all that the key
+  has. With `overwrite`, the saved current version is the one exception.
+* Each write is conditional on the current object, so the write of a client is never replaced unasked.
+"""
+
+import time
+from contextlib import closing, suppress
+from dataclasses import dataclass
+from itertools import batched, takewhile
+from math import inf
+from operator import attrgetter
+from pathlib import Path
+from typing import NamedTuple
+
+from blake3 import blake3
+from msgspec.structs import replace
+
+from api.client.names import Name
+from api.core.data.chunk_rows import QUERIED_MAX
+from api.core.data.coding.placement import not_carried
+from api.core.data.readability import Readability
+from api.core.operations.lifecycle.rules import Rules
+from api.core.operations.lifecycle.stored import decode
+from api.core.operations.permissions.links import LINK_SETTINGS
+from api.host.backup.connection import Connection, connect
+from api.host.backup.fill import fill_chunks, lost_among
+from api.host.backup.objects import SavedRun, Taken
+from api.host.backup.version_writer import VersionWriter
+from api.operator.admin.schema import Extracted
+from api.runtime.http.version_ids import id_of
+from cluster.config import Config
+from cluster.errors import Corrupt, Refused, suppress_refused
+from cluster.outside_proxy import set_proxy
+from metaraft.protocol.classes import taking_disks
+from metaraft.protocol.commands.buckets import CreateBucket, SetVersioning
+from metaraft.protocol.commands.objects import Condition, DeleteObject
+from metaraft.protocol.envelope import ObjectName
+from metaraft.protocol.model import Bucket, Coded, Replicated, Which
+from metaraft.protocol.originals import ORIGINALS_LEVEL, Original
+from metaraft.protocol.queries.buckets import GetBucket
+from metaraft.protocol.queries.lifecycle import GetLifecycle
+from metaraft.protocol.queries.objects import GetObject, ListedVersion, ListVersions
+from metaraft.protocol.results import ObjectDone
+from metaraft.rows.lookups import rows_below
+from metaraft.rows.schema import setting_key
+
+
+class Plan(NamedTuple):
+    """The versions that a key gets, the oldest first. Without any, it may get the saved current version `again`, under
+    a new id and date, or lose the delete `markers` that hide that version."""
+
+    writes: list[ListedVersion]
+    again: bool
+    markers: list[ListedVersion]
+    left_out: int
+
+
+def plan_key(
+    saved: list[ListedVersion], live: list[ListedVersion], *, overwrite: bool, began: float = inf
+) -> Plan | None:
+    """Both lists have the newest version first. The first attempt of this restore `began` at that revision. None means
+    that the key has something else, and stays as it is."""
+    known, there, current = {*map(_identity, saved)}, {*map(_identity, live)}, saved[0]
+    markers = [*takewhile(lambda one: one.delete_marker and _identity(one) not in known, live)]
+    rest = live[len(markers) :]
+    is_on_top = bool(rest) and _identity(rest[0]) == _identity(current)
+    if rest and not (markers or rest[0].delete_marker or is_on_top or overwrite):
+        is_unfinished = rest[0].revision > began and _identity(rest[0]) in known
+        if not is_unfinished:
+            return None
+    writes = missing = [one for one in saved if _identity(one) not in there]
+    if rest:
+        after_ms = -1 if _identity(rest[0]) in known else rest[0].created_ms
+        newer = takewhile(lambda one: _identity(one) not in there and one.created_ms > after_ms, saved)
+        null_ms = max((one.created_ms for one in rest if one.null), default=-1)
+        writes = [one for one in newer if not one.null or one.created_ms > null_ms]
+        if not is_on_top and writes[:1] != [current]:
+            if not overwrite:
+                return None
+            writes = [current] if current in missing else []
+    again = not (writes or is_on_top)
+    is_hidden = not (writes or again or current.delete_marker)
+    return Plan(writes[::-1], again, markers if is_hidden else [], len(missing) - len(writes))
+
+
+def _identity(version: ListedVersion) -> tuple[str, int, str]:
+    return id_of(version), version.created_ms, version.etag
+
+
+def get_into(config: Config, saved: SavedRun, name: Name, into: str, *, overwrite: bool = False) -> Extracted:
+    """Bring back what `name` chooses, and create the bucket `into` if it is missing. Raises as `SavedRun` and the
+    metadata; Refused (LevelTooLow), Unavailable (TooFewDisks)."""
+    source, keys = saved.ask(GetBucket(name.bucket)).bucket, saved.chosen(name)
+    set_proxy(config.outbound)
+    with connect(config) as cluster:
+        cluster.call(cluster.client.require_level, ORIGINALS_LEVEL, "a version with its former id and date")
+        notes = _provide_bucket(cluster, saved, source, into)
+        bucket = cluster.call(cluster.admin.meta.read, GetBucket(into)).bucket
+        command = repr((saved.run.name, name, bucket.bucket_id)).encode()
+        record = config.path(config.run) / f"get-{blake3(command).hexdigest(16)}"
+        began = _first_revision(record, cluster.call(cluster.admin.space).revision)
+        with closing(VersionWriter(cluster, saved, source, bucket)) as writer:
+            done = saved.take_all(keys, _Keys(cluster, saved, writer, name.bucket, bucket, overwrite, began).take)
+        may_expire = bool(bucket.lifecycle and done.restored) and _has_rule(cluster, into, name.key)
+    if not done.failed:
+        with suppress(OSError):
+            record.unlink()
+    if lost := len(writer.lost_locks):
+        notes.append(f"{into} has no object lock, so a retention or legal hold is gone from {lost:,} of the versions")
+    if done.left_out and bucket.versioning == "off":
+        notes.append(f"{into} has no versioning, and takes only current versions")
+    elif done.left_out:
+        notes.append("a former version cannot go below a later one; a new bucket gets all versions in their order")
+    if may_expire:
+        notes.append(f"the lifecycle rules of {into} count from the former dates, and may delete the objects again")
+    return replace(done, notes=notes)
+
+
+def _has_rule(cluster: Connection, bucket: str, prefix: str) -> bool:
+    """Whether an enabled lifecycle rule may act on a key with this prefix."""
+    found = decode(cluster.call(cluster.admin.meta.read, GetLifecycle(bucket)))
+    covered = () if found is None else Rules(found, day_ms=1).version_prefixes
+    return any(one.startswith(prefix) or prefix.startswith(one) for one in covered)
+
+
+def _first_revision(record: Path, present: int) -> int:
+    """The revision at which the first unfinished attempt began. A lost record only makes `plan_key` write less."""
+    with suppress(OSError, ValueError):
+        return int(record.read_text())
+    with suppress(OSError):
+        record.write_text(str(present))
+    return present
+
+
+def _provide_bucket(cluster: Connection, saved: SavedRun, source: Bucket, name: str) -> list[str]:
+    """Create a missing bucket, and describe that. Access rules and object lock return only under the same name."""
+    meta = cluster.admin.meta
+    with suppress_refused("NoSuchBucket"):
+        cluster.call(meta.read, GetBucket(name))
+        return []
+    scheme, disks = source.scheme, cluster.call(cluster.admin.space).disks
+    if not_carried(scheme, disks) if isinstance(scheme, Coded) else scheme.disks > len(taking_disks(disks, 0)):
+        scheme = Replicated(cluster.admin.config.copies)  # this cluster is smaller than the saved one
+    command = CreateBucket(name, source.owner, scheme, source.region, {}, None, source.encryption)
+    command, lacks = replace(command, compression=source.compression), "access rules and object lock"
+    if name == source.name:
+        start = setting_key(source.space, source.bucket_id, "")
+        settings = {key.removeprefix(start).decode(): value for key, value in rows_below(saved.rows, start)}
+        # The links of a bucket end with it, and some may have been withdrawn after the backup.
+        settings = {name: value for name, value in settings.items() if not name.startswith(LINK_SETTINGS)}
+        command = replace(command, settings=settings, lock=source.lock)
+        lacks = "lifecycle rules, replication, notifications, quotas and snapshots"
+    cluster.call(meta.commit, command)
+    if source.versioning != "off":
+        cluster.call(meta.commit, SetVersioning(name, source.versioning))
+    smaller = [f"{name} has this cluster's number of copies, because its former scheme needs more disks"]
+    return [f"the bucket {name} was created, without {lacks}", *smaller * (scheme != source.scheme)]
+
+
+@dataclass(frozen=True)
+class _Keys:
+    cluster: Connection
+    saved: SavedRun
+    writer: VersionWriter
+    source: str
+    bucket: Bucket
+    overwrite: bool
+    began: int
+
+    def take(self, versions: list[ListedVersion]) -> Taken:
+        key, by_revision = versions[0].key, {one.revision: one for one in versions}
+        if self.bucket.versioning == "off":
+            if versions[0].delete_marker:
+                return Taken("deleted", left_out=len(versions))
+            versions = [replace(versions[0], null=True)]
+        live, current = self._live(key), versions[0]
+        there = {*map(_identity, live)}
+        for one in live:
+            self.writer.finish(key, Which.of(id_of(one)))
+        healed = sum(self._heal(by_revision[one.revision], id_of(one)) for one in versions if _identity(one) in there)
+        if (plan := plan_key(versions, live, overwrite=self.overwrite, began=self.began)) is None:
+            return Taken("newer")
+        writes = [(one, Original(id_of(one), one.created_ms, one.etag)) for one in plan.writes]
+        if plan.again and not self._is_current(current, live[0]):
+            writes.append((current, Original("", time.time_ns() // 1_000_000, current.etag)))
+        newest: ListedVersion | ObjectDone | None = live[0] if live else None
+        damage: Corrupt | Refused | None = None
+        for listed, original in writes:
+            version = self.saved.version(self.source, by_revision[listed.revision])
+            try:
+                newest = self.writer.write(key, version, original, _unchanged(newest))
+            except (Corrupt, Refused) as error:  # the later versions must come nevertheless
+                if error.code == "PreconditionFailed":
+                    return Taken("newer")
+                is_left = listed == current and isinstance(newest, ObjectDone) and not newest.delete_marker
+                left = "; an earlier version is the current object" * is_left
+                damage = type(error)(error.code, f"version {id_of(listed)}: {error.message}{left}")
+        if damage is not None:
+            raise damage
+        for marker in plan.markers:
+            # The condition protects an object that has replaced a marker with the id null.
+            with suppress_refused("PreconditionFailed"):
+                self.writer.commit(DeleteObject(self.bucket.name, key, _unchanged(None), Which.of(id_of(marker))))
+        size, left_out = sum(one.size for one, _ in writes), plan.left_out + len(by_revision) - len(versions)
+        if current.delete_marker:
+            return Taken("deleted", len(writes), size, left_out)
+        return Taken("restored" if writes or plan.markers or healed else "present", len(writes), size, left_out)
+
+    def _live(self, key: str) -> list[ListedVersion]:
+        query, found = ListVersions(self.bucket.name, key, limit=8), list[ListedVersion]()
+        while True:
+            page = self.cluster.call(self.cluster.admin.meta.read, query)
+            found += (one for one in page.versions if one.key == key)
+            if page.next_after is None or page.next_after[0] != key:
+                return found
+            query = replace(query, after_key=key, after_revision=page.next_after[1], limit=1000)
+
+    def _is_current(self, listed: ListedVersion, newest: ListedVersion) -> bool:
+        """Whether the key's newest version is a copy of a saved version, as an earlier command has made it."""
+        if (newest.etag, newest.delete_marker) != (listed.etag, listed.delete_marker):
+            return False
+        if listed.delete_marker:
+            return True
+        query = GetObject(self.bucket.name, listed.key, with_holders=False)
+        live = self.cluster.call(self.cluster.admin.meta.read, query).version
+        described = attrgetter("size", "content_type", "headers", "user_metadata", "tags")
+        return described(live) == described(self.saved.version(self.source, listed))
+
+    def _heal(self, listed: ListedVersion, live_id: str) -> bool:
+        """Store the lost chunks of a version that the bucket has, and return whether there were any."""
+        cluster, name = self.cluster, ObjectName(self.bucket.name, listed.key, Which.of(live_id))
+        if not listed.size or not cluster.call(self._is_unreadable, name):
+            return False
+        for _, part in self.saved.parts(self.saved.version(self.source, listed)):
+            for ids in batched((ref.chunk_id for ref in part.chunks), QUERIED_MAX, strict=False):
+                for chunk_id in cluster.call(lost_among, cluster.admin, ids):
+                    fill_chunks(cluster, [self.saved.chunk(chunk_id)])
+        if cluster.call(self._is_unreadable, name):
+            fault = f"the version {live_id} was rewritten after the run, and no disk serves it"
+            raise Corrupt("NoGoodCopy", f"{fault}; delete that version and repeat this, or use another bucket")
+        return True
+
+    async def _is_unreadable(self, name: ObjectName) -> bool:
+        admin = self.cluster.admin
+        readability = Readability(admin.nodes, self.cluster.client, admin.config.limits.inline_bytes)
+        return all(await readability.unreadable([name], admin.meta.deadline()))
+
+
+def _unchanged(newest: ListedVersion | ObjectDone | None) -> Condition:
+    if newest is None or newest.delete_marker:
+        return Condition(if_none_match=("*",))
+    return Condition(if_match=(newest.etag,), if_made_ms=newest.created_ms)

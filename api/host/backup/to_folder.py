@@ -1,0 +1,120 @@
+"""Writes objects of a run as files.
+
+* No key reaches outside the folder: a key that is no plain path is refused, and no link in the folder is followed.
+* A file gets its name only when all its bytes are verified. It has the date of its object.
+"""
+
+import errno
+import os
+import secrets
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+from api.client.names import Name, is_file_name, relative_to
+from api.host.backup.objects import SavedRun, Taken
+from api.operator.admin.schema import Extracted
+from cluster.disk import sync_file
+from cluster.errors import Refused
+from cluster.local.sudo import as_caller, is_output_of_root
+from metaraft.protocol.queries.objects import ListedVersion, ListObjects
+
+_BAD_NAME = (errno.ENOTDIR, errno.EISDIR, errno.ELOOP, errno.ENAMETOOLONG, errno.EINVAL, errno.EILSEQ)
+
+
+def get_files(
+    saved: SavedRun, name: Name, folder: Path, *, overwrite: bool = False, customer_key: bytes | None = None
+) -> Extracted:
+    """Write the current objects that `name` chooses. Raises as `SavedRun`; OSError."""
+    keys, is_roots = saved.chosen(name), is_output_of_root(folder)
+    files = _Files(saved, name, folder, overwrite, customer_key, as_caller if is_roots else nullcontext)
+    with files.rights():
+        folder.mkdir(parents=True, exist_ok=True)
+    return saved.take_all(keys, files.take, 1 if is_roots else 0)  # all threads share the rights
+
+
+@dataclass(frozen=True)
+class _Files:
+    saved: SavedRun
+    name: Name
+    folder: Path
+    overwrite: bool
+    customer_key: bytes | None
+    rights: Callable[[], AbstractContextManager[None]]
+
+    def take(self, versions: list[ListedVersion]) -> Taken:
+        if (listed := versions[0]).delete_marker:
+            return Taken("deleted")
+        path = relative_to(self.name.key, listed.key)
+        *folders, file = path.split("/")
+        is_folder = not file and not listed.size
+        if not all(map(is_file_name, folders if is_folder else (*folders, file))):
+            raise _unsafe("it is no path below a folder")
+        below = ListObjects(self.name.bucket, f"{listed.key}/", limit=1)
+        if listed.key != self.name.key and not is_folder and self.saved.ask(below).objects:
+            raise _unsafe("other keys need it as their folder")
+        try:
+            with self._entered(folders) as parent:
+                return Taken("restored", 1) if is_folder else self._place(listed, parent, file)
+        except OSError as error:
+            if error.errno in _BAD_NAME:
+                raise _unsafe(f"{self.folder / path} is not possible, or leads through a link") from error
+            raise OSError(error.errno, error.strerror, _path_in(error) or str(self.folder / path)) from error
+
+    @contextmanager
+    def _entered(self, folders: list[str]) -> Iterator[int]:
+        with self.rights():
+            parent = os.open(self.folder, os.O_DIRECTORY)
+        try:
+            with self.rights():
+                for name in folders:
+                    with suppress(FileExistsError):
+                        os.mkdir(name, dir_fd=parent)
+                    above, parent = parent, os.open(name, os.O_DIRECTORY | os.O_NOFOLLOW, dir_fd=parent)
+                    os.close(above)
+            yield parent
+        finally:
+            os.close(parent)
+
+    def _has_content(self, listed: ListedVersion, parent: int, file: str) -> bool:
+        """A damaged file keeps its date and its size."""
+        with self.rights():
+            descriptor = os.open(file, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK, dir_fd=parent)
+        with open(descriptor, "rb") as opened:
+            pieces = self.saved.content(self.saved.version(self.name.bucket, listed), self.customer_key)
+            return all(opened.read(len(piece)) == piece for piece in pieces)
+
+    def _place(self, listed: ListedVersion, parent: int, file: str) -> Taken:
+        date_ns = listed.created_ms * 1_000_000
+        there = None
+        with suppress(FileNotFoundError), self.rights():
+            there = os.stat(file, dir_fd=parent, follow_symlinks=False)
+        if there and there.st_mtime_ns >= date_ns and not self.overwrite:
+            if (there.st_mtime_ns, there.st_size) != (date_ns, listed.size):
+                return Taken("newer")
+            if self._has_content(listed, parent, file):
+                return Taken("present")
+        draft = f".trilith-{secrets.token_hex(8)}.partial"
+        with self.rights():
+            descriptor = os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o666, dir_fd=parent)
+        try:
+            with open(descriptor, "wb") as opened:
+                opened.writelines(self.saved.content(self.saved.version(self.name.bucket, listed), self.customer_key))
+                sync_file(opened)
+                with self.rights():
+                    os.utime(descriptor, ns=(date_ns, date_ns))
+                    os.replace(draft, file, src_dir_fd=parent, dst_dir_fd=parent)
+        finally:
+            with suppress(OSError), self.rights():
+                os.unlink(draft, dir_fd=parent)
+        return Taken("restored", 1, listed.size)
+
+
+def _path_in(error: OSError) -> str:
+    """The file of an error, if it is named in full, as the files of the backup are."""
+    return name if os.path.isabs(name := str(error.filename)) else ""
+
+
+def _unsafe(reason: str) -> Refused:
+    return Refused("UnsafeKey", f"{reason}; with this key, and `-` as the FOLDER, the content is printed")

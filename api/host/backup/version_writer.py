@@ -1,0 +1,261 @@
+"""Writes one saved version into a bucket of a running cluster.
+
+* Chunks are stored as the backup has them, under the bucket's present scheme. So SSE-C needs no key.
+* An object key is wrapped anew, because its named key may have been rotated since the run.
+* A plain version is encrypted on its way if the bucket demands that.
+* A version keeps its lock, and does not get the default retention of the bucket.
+"""
+
+import hashlib
+import os
+import time
+from collections import defaultdict
+from contextlib import suppress
+from itertools import batched
+
+import trio
+from msgspec.structs import replace
+
+from api.client.s3_writes import lasting_lock
+from api.core.access.call import Call
+from api.core.access.principal import Principal
+from api.core.data.chunk_rows import QUERIED_MAX
+from api.core.data.pending_chunks import RENEWALS_FULL
+from api.core.encryption.choice import Choice, chosen
+from api.core.encryption.cipher import ObjectKey, PartAttempt, parts_of
+from api.core.kms.object_keys import ObjectKeys
+from api.core.kms.service import KeyService
+from api.host.backup.catalog import Content
+from api.host.backup.connection import Connection
+from api.host.backup.fill import files_of, store_files
+from api.host.backup.objects import SavedRun
+from api.operator.admin.action import Admin
+from api.steward.cluster_keys import FileSealer
+from chunkd.protocol.chunk_format import name_chunk
+from cluster.errors import Corrupt, Refused, TrilithError, suppress_refused
+from metaraft.protocol.command_and_query import Command
+from metaraft.protocol.commands.chunks import Ack, StoredChunk, StoredFragment
+from metaraft.protocol.commands.locks import SetRetention
+from metaraft.protocol.commands.objects import Condition, DeleteObject, PutObject
+from metaraft.protocol.commands.uploads import AbortUpload, CompleteUpload, CreateUpload, PutPart
+from metaraft.protocol.encryption import Encryption
+from metaraft.protocol.locks import Lock, Retention
+from metaraft.protocol.model import (
+    Assembled,
+    Bucket,
+    ChunkRef,
+    Coded,
+    DeleteMarker,
+    Inline,
+    Part,
+    Parts,
+    Scheme,
+    Version,
+    Which,
+    scheme_for,
+)
+from metaraft.protocol.originals import Original, version_id
+from metaraft.protocol.queries.objects import GetObject
+from metaraft.protocol.results import ObjectDone
+from metaraft.state.uploads import NONCE_BYTES
+
+_OPERATOR = Principal("", "root", "backup")
+
+_ENDED = Retention("GOVERNANCE", 0)
+"""A write with this retention does not get the bucket's default. It protects nothing, so it can be removed."""
+
+
+class VersionWriter:
+    """Writes versions of the saved bucket `source` into `bucket`, for any number of threads.
+
+    `lost_locks` has the revisions of the written versions that were protected, if the bucket has no object lock.
+    """
+
+    def __init__(self, cluster: Connection, saved: SavedRun, source: Bucket, bucket: Bucket) -> None:
+        config = cluster.admin.config
+        self.lost_locks: list[int] = []
+        self._cluster = cluster
+        self._saved = saved
+        self._bucket = bucket
+        self._is_home = (source.name, source.owner) == (bucket.name, bucket.owner)
+        self._classes = cluster.call(cluster.admin.space).classes
+        self._keys = KeyService(cluster.client, FileSealer(config.path(config.identity.cluster_key)))
+
+    def close(self) -> None:
+        self._cluster.call(self._keys.aclose)
+
+    def commit[R](self, command: Command[R]) -> R:
+        """Commit a command, unless the name of the bucket has passed to another bucket."""
+
+        async def send() -> R:
+            deadline, buckets = self._cluster.admin.meta.deadline(), {self._bucket.name: self._bucket.bucket_id}
+            return await self._cluster.client.commit(command, deadline=deadline, buckets=buckets)
+
+        return self._cluster.call(send)
+
+    def write(self, key: str, version: Version, original: Original, condition: Condition) -> ObjectDone:
+        """Raises as `SavedRun`, `store_files`, `KeyService` and the commands."""
+        bucket, lock = self._bucket, version.lock or Lock()
+        if bucket.lock is None or isinstance(version.body, DeleteMarker):
+            done = self._write(key, replace(version, lock=None), original, condition)
+            if lasting_lock(lock, 1000 * time.time()) != Lock():
+                self.lost_locks.append(done.revision)
+            return done
+        if bucket.lock.default is None or lock.retention is not None:
+            return self._write(key, version, original, condition)
+        done = self._write(key, replace(version, lock=Lock(_ENDED, lock.hold)), original, condition)
+        self._remove_ended(key, Which.of(version_id(done.revision, done.null, done.stored_id)))
+        return done
+
+    def finish(self, key: str, which: Which) -> None:
+        """Complete the write of a version, if an earlier command was killed before it had removed `_ENDED`."""
+        if self._bucket.lock is not None:
+            with suppress_refused("NoSuchKey", "NoSuchVersion"):
+                query = GetObject(self._bucket.name, key, with_holders=False, which=which)
+                lock = self._cluster.call(self._cluster.admin.meta.read, query).version.lock
+                if lock is not None and lock.retention == _ENDED:
+                    self._remove_ended(key, which)
+
+    def _remove_ended(self, key: str, which: Which) -> None:
+        with suppress_refused("ObjectLocked"):  # a client has set a retention meanwhile
+            self.commit(SetRetention(self._bucket.name, key, None, which))
+
+    def _write(self, key: str, version: Version, original: Original, condition: Condition) -> ObjectDone:
+        bucket, body = self._bucket, version.body
+        owner = version.owner if self._is_home else bucket.owner
+        if isinstance(body, DeleteMarker):
+            return self.commit(DeleteObject(bucket.name, key, condition, owner=owner, original=original))
+        encryption, new_key = self._cluster.call(self._encryption, key, version)
+        defined = self._classes.get(version.storage_class.name) if version.storage_class else None
+        scheme = defined.storage_class.scheme if defined else bucket.scheme
+        command = PutObject(
+            bucket.name,
+            bucket.bucket_id,
+            key,
+            version.size,
+            "" if version.has_given_etag else version.etag,
+            version.content_type,
+            body,
+            headers=version.headers,
+            user_metadata=version.user_metadata,
+            checksums=version.checksums,
+            owner=owner,
+            condition=condition,
+            tags=version.tags,
+            acl=version.acl if self._is_home else None,
+            lock=version.lock,
+            encryption=encryption,
+            storage_class=defined.storage_class.name if defined else "",
+            original=original,
+        )
+        if isinstance(body, Assembled):
+            return self._upload(command, version, scheme, new_key)
+        if isinstance(body, Parts):
+            chunks = _Chunks(self._cluster, scheme_for(scheme, version.size))
+            parts = tuple(self._store(number, part, chunks, new_key) for number, part in self._saved.parts(version))
+            command = replace(command, body=Parts(parts), chunks=chunks.for_commit())
+        elif new_key is not None:
+            attempt = PartAttempt(new_key, 1)
+            data, md5 = attempt.key.apply(0, body.data), hashlib.md5(body.data, usedforsecurity=False).digest()
+            command = replace(command, body=Inline(data, attempt.finish(len(data), data, md5, {})[2]))
+        return self.commit(command)
+
+    async def _encryption(self, key: str, version: Version) -> tuple[Encryption | None, ObjectKey | None]:
+        """The encryption of the new version, and its object key if the content is still to be encrypted."""
+        call, old, body = Call(_OPERATOR, self._cluster.admin.meta.deadline(), ""), version.encryption, version.body
+        if old is None:
+            if (choice := chosen(None, self._bucket)) is None:
+                return None, None
+            keys = ObjectKeys(self._cluster.client, self._keys)
+            new = await keys.new(choice, (self._bucket.name, key), call, ObjectKey())  # the version keeps its ETag
+            sizes = [(number or place, size) for place, (number, size) in enumerate(parts_of(body), 1)]
+            return new.of_object(sizes, {}), new.key
+        if old.mode == "customer":
+            chosen(Choice(old.mode), self._bucket)  # only checks that the bucket allows it
+            return old, None
+        try:
+            secret = await self._keys.unwrap(old, call)
+        except (Refused, Corrupt):
+            secret = await trio.to_thread.run_sync(self._saved.keys.unwrap, old)
+        call = Call(_OPERATOR, self._cluster.admin.meta.deadline(), "")
+        return replace(old, key=await self._keys.wrap(old.mode, old.key.name, old.context, secret, call)), None
+
+    def _upload(self, whole: PutObject, version: Version, scheme: Scheme, new_key: ObjectKey | None) -> ObjectDone:
+        """Do in parts what the command `whole` describes."""
+        bucket, key, encryption = whole.bucket, whole.key, whole.encryption
+        shared = {name: getattr(whole, name) for name in CreateUpload.__struct_fields__ if hasattr(whole, name)}
+        upload_id = self.commit(CreateUpload(nonce=os.urandom(NONCE_BYTES), **shared)).upload.upload_id
+        try:
+            numbers = []
+            for number, saved in self._saved.parts(version):
+                chunks = _Chunks(self._cluster, scheme_for(scheme, saved.size))
+                part = self._store(number, saved, chunks, new_key)
+                self.commit(
+                    PutPart(bucket, whole.bucket_id, key, upload_id, number, part.md5.hex(), part, chunks.for_commit())
+                )
+                numbers.append(number)
+            seals = (encryption.list_tag, encryption.checksums) if encryption else (b"", b"")
+            described = (whole.etag, whole.checksums, whole.condition, *seals, whole.original)
+            return self.commit(CompleteUpload(bucket, key, upload_id, len(numbers), tuple(numbers), *described))
+        except BaseException:
+            with suppress(TrilithError):  # the steward aborts it later
+                self.commit(AbortUpload(bucket, key, upload_id))
+            raise
+
+    def _store(self, number: int, part: Part, chunks: "_Chunks", new_key: ObjectKey | None) -> Part:
+        if new_key is None:
+            for chunk_id in dict.fromkeys(ref.chunk_id for ref in part.chunks):
+                chunks.store(self._saved.chunk(chunk_id))
+            return replace(part, scheme=chunks.scheme)
+        attempt, refs, offset = PartAttempt(new_key, number), [], 0
+        for ref in part.chunks:
+            data = attempt.key.apply(offset, self._saved.plain(ref))
+            chunks.store(content := Content(*name_chunk(data), data))
+            refs.append(ChunkRef(content.chunk_id, 0, len(data), len(data)))
+            offset += len(data)
+        seal = attempt.finish(part.size, refs, part.md5, part.checksums)[2]
+        return Part(part.size, part.md5, tuple(refs), chunks.scheme, part.checksums, seal)
+
+
+class _Chunks:
+    """The chunks of one command. They are renewed until the commit, as the chunks of a client's upload are."""
+
+    def __init__(self, cluster: Connection, scheme: Scheme) -> None:
+        self.scheme = scheme
+        self._cluster = cluster
+        self._files: dict[tuple[bytes, int], list[StoredChunk]] = {}  # by the id and size of their chunk
+        self._renewed_at = time.monotonic()
+
+    def store(self, content: Content) -> None:
+        admin, files = self._cluster.admin, (content.chunk_id, files_of(self.scheme, content))
+        space, timings = self._cluster.call(admin.nodes.space.read), admin.config.timings
+        self._files[content.chunk_id, len(content.data)] = self._cluster.call(
+            store_files, admin, space, self.scheme, files
+        )
+        if time.monotonic() - self._renewed_at > min(timings.renew_s, timings.horizon_full_s / RENEWALS_FULL):
+            self._cluster.call(self._renew, admin)
+            self._renewed_at = time.monotonic()
+
+    def for_commit(self) -> tuple[StoredChunk, ...]:
+        if not isinstance(self.scheme, Coded):
+            return tuple(files[0] for files in self._files.values())
+        return tuple(
+            StoredChunk(*chunk, (), tuple(StoredFragment(one.chunk_id, one.size, one.acks) for one in files))
+            for chunk, files in self._files.items()
+        )
+
+    async def _renew(self, admin: Admin) -> None:
+        """A file that is not renewed keeps its acknowledgement, which the commit refuses if it is too old."""
+        seen, held, renewed = (await admin.space()).revision, defaultdict[bytes, list[bytes]](list), set()
+        for file in (file for files in self._files.values() for file in files):
+            for ack in file.acks:
+                held[ack.disk_id].append(file.chunk_id)
+        for node in admin.nodes.responding():
+            for ids in batched(held[node.disk_id], QUERIED_MAX, strict=False):
+                with suppress(TrilithError):
+                    found = await node.renew(ids, seen, deadline=admin.meta.deadline())
+                    renewed |= {(node.disk_id, one) for one, is_there in zip(ids, found, strict=True) if is_there}
+        for files in self._files.values():
+            for place, file in enumerate(files):
+                acks = (Ack(one.disk_id, seen) if (one.disk_id, file.chunk_id) in renewed else one for one in file.acks)
+                files[place] = replace(file, acks=tuple(acks))

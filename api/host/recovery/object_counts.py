@@ -1,0 +1,173 @@
+"""Counts the objects of a backup file that some disks can and cannot serve, while no daemon runs. Blocking.
+
+Rows and disks are compared one prefix of the chunk ids at a time. Only directories and the indexes of packs are read,
+and a pack itself if it has no index. The ids from packs and the missing chunks go into temporary files, so memory does
+not grow with their number.
+"""
+
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import closing, suppress
+from enum import IntEnum
+from itertools import batched, chain, groupby
+from pathlib import Path
+
+import lmdb
+import msgspec
+
+from api.operator.admin.check.consistency import NAMED_MAX
+from api.operator.admin.check.trace import object_of, version_of
+from chunkd.store import layout
+from chunkd.store.contents import State, replicas_in_pack
+from chunkd.store.pack_reader import pack_ids
+from chunkd.store.seen_revisions import Name
+from cluster.disk import Disk
+from cluster.limits import Limits
+from metaraft.protocol.model import DEFAULT_SPACE, Coded, DeleteMarker, Scheme
+from metaraft.protocol.queries.chunks import Reference
+from metaraft.query.chunks import all_references
+from metaraft.rows.lmdb import LmdbReader, errors, open_environment
+from metaraft.rows.lookups import chunk_schemes, decode_chunk, decode_stripe, decode_version, disks_of, rows_below
+from metaraft.rows.schema import CHUNK_ID_BYTES, Kind, Reader, chunk_key, scheme_bytes, space_key, stripe_key
+from metaraft.snapshot.snapshot_file import open_snapshot
+
+_IDS_AT_ONCE = 100_000
+
+
+class _Where(IntEnum):
+    """Where a chunk can be read, the best place first."""
+
+    HERE = 0
+    BACKUP = 1
+    OTHER_DISKS = 2
+    NOWHERE = 3
+
+
+class Unreadable(msgspec.Struct, frozen=True):
+    """A version or upload that the disks cannot serve. Its content is in `backup`, `other_disks` or `nowhere`."""
+
+    bucket: str
+    key: str
+    version_id: str
+    upload_id: str
+    content: str
+
+
+class Census(msgspec.Struct):
+    """`objects` counts all versions and uploads. `unreadable` counts them by the place of their content and by bucket,
+    and `named` has the first of them. `unknown_files` counts the chunks on the disks that have no row."""
+
+    objects: int
+    unreadable: dict[str, Counter[str]] = {}
+    named: list[Unreadable] = []
+    unknown_files: int = 0
+
+    @property
+    def readable(self) -> int:
+        return self.objects - sum(counts.total() for counts in self.unreadable.values())
+
+
+def take_census(file: Path, disks: Mapping[str, Path], in_backup: Iterable[bytes], work: Path) -> Census:
+    """`disks` has folders by disk id, and `in_backup` the chunk ids of a full backup. `work` is a new folder."""
+    work.mkdir()
+    with (
+        open_snapshot(file) as txn,
+        errors(work),
+        closing(open_environment(work, Limits().map_bytes, create=True)) as env,
+    ):
+        census = Census(_count_objects(rows := LmdbReader(txn)))
+        census.unknown_files = _note_missing(rows, disks, env, work)
+        if not env.stat()["entries"]:
+            return census
+        for chunk_ids in batched(in_backup, _IDS_AT_ONCE, strict=False):
+            with env.begin(write=True) as missing:
+                for chunk_id in chunk_ids:
+                    missing.put(b"b" + chunk_id, b"")
+        with env.begin() as missing:
+            for _, group in groupby(all_references(rows, DEFAULT_SPACE), object_of):
+                first, *_ = parts = [*group]
+                where = max(_where(rows, missing, one.scheme, chunk_id) for one in parts for chunk_id in one.chunk_ids)
+                if where != _Where.HERE:
+                    _note_object(census, first, where.name.lower())
+    return census
+
+
+def _note_object(census: Census, one: Reference, content: str) -> None:
+    counts = census.unreadable.setdefault(content, Counter())
+    counts[one.bucket] += 1
+    if len(census.named) < NAMED_MAX or counts[one.bucket] == 1:
+        census.named.append(Unreadable(one.bucket, one.key, version_of(one), one.upload_id.hex(), content))
+
+
+def _count_objects(rows: Reader) -> int:
+    versions = (
+        row for kind in (Kind.VERSION, Kind.PAST) for _, row in rows_below(rows, space_key(DEFAULT_SPACE, kind))
+    )
+    uploads = sum(1 for _ in rows_below(rows, space_key(DEFAULT_SPACE, Kind.UPLOAD)))
+    return uploads + sum(not isinstance(decode_version(row).body, DeleteMarker) for row in versions)
+
+
+def _note_missing(rows: Reader, disks: Mapping[str, Path], env: lmdb.Environment, work: Path) -> int:
+    """Store the place of each file that the disks lack, under the key of its row. Returns how many files have no
+    row."""
+    others = {one.disk_id for one in disks_of(rows) if one.state != "removed" and one.disk_id.hex() not in disks}
+    layouts, schemes = [*map(layout.Layout, disks.values())], chunk_schemes(rows, DEFAULT_SPACE)
+    by_prefix, unknown = _IdsByPrefix(work, chain.from_iterable(map(_packed_or_trashed, layouts))), 0
+    for first_byte in range(256):
+        rowless = by_prefix.read("live", first_byte)
+        for one in layouts:
+            with suppress(OSError):  # what cannot be listed counts as missing
+                rowless.update(layout.chunk_ids(Disk(), one, DEFAULT_SPACE, first_byte))
+        here = rowless | by_prefix.read("trashed", first_byte)  # an adoption brings the trash back
+        with env.begin(write=True) as missing:
+            for scheme in schemes:
+                for key, row in rows_below(rows, chunk_key(DEFAULT_SPACE, scheme, bytes([first_byte]))):
+                    rowless.discard(chunk_id := key[-CHUNK_ID_BYTES:])
+                    if chunk_id not in here:
+                        is_lost = others.isdisjoint(decode_chunk(row).holders)
+                        missing.put(key, bytes([_Where.NOWHERE if is_lost else _Where.OTHER_DISKS]))
+        unknown += len(rowless)
+    return unknown
+
+
+def _packed_or_trashed(folder: layout.Layout) -> Iterator[tuple[State, Name]]:
+    """The replicas of a disk that are not in the folders of a space. What cannot be read counts as missing."""
+    for name in filter(None, (layout.parse_flat(file.name) for file in folder.trash.glob("*/*"))):
+        yield "trashed", name
+    with suppress(OSError):
+        for pack in pack_ids(Disk(), folder):
+            with suppress(OSError):
+                yield from ((one.state, one.name) for one in replicas_in_pack(Disk(), folder, pack))
+
+
+class _IdsByPrefix:
+    """Sorts chunk ids into one temporary file for each state and first byte."""
+
+    def __init__(self, work: Path, replicas: Iterable[tuple[State, Name]]) -> None:
+        self._work = work
+        for some in batched(replicas, _IDS_AT_ONCE, strict=False):
+            groups = defaultdict[tuple[State, int], bytearray](bytearray)
+            for state, (_, chunk_id) in some:
+                groups[state, chunk_id[0]] += chunk_id
+            for group, ids in groups.items():
+                with self._file(*group).open("ab") as file:
+                    file.write(ids)
+
+    def read(self, state: State, first_byte: int) -> set[bytes]:
+        ids = file.read_bytes() if (file := self._file(state, first_byte)).exists() else b""
+        return {ids[at : at + CHUNK_ID_BYTES] for at in range(0, len(ids), CHUNK_ID_BYTES)}
+
+    def _file(self, state: State, first_byte: int) -> Path:
+        return self._work / f"{state}-{first_byte}"
+
+
+def _where(rows: Reader, missing: "lmdb.Transaction[bytes]", scheme: Scheme, chunk_id: bytes) -> _Where:
+    in_key, files, needed = scheme_bytes(scheme), [chunk_id], 1
+    if isinstance(scheme, Coded):
+        stripe = rows.get(stripe_key(DEFAULT_SPACE, in_key, chunk_id))
+        assert stripe is not None, "a referenced stripe has a row"
+        files, needed = [*decode_stripe(stripe).fragments], scheme.k
+    places = sorted(int.from_bytes(missing.get(chunk_key(DEFAULT_SPACE, in_key, one)) or b"") for one in files)
+    return (
+        _Where.BACKUP if places[needed - 1] and missing.get(b"b" + chunk_id) is not None else _Where(places[needed - 1])
+    )

@@ -1,0 +1,215 @@
+"""Decides what a recovery uses, and which processes the new cluster has. Blocking, and changes nothing."""
+
+import os
+import shlex
+import time
+from collections import deque
+from collections.abc import Iterable
+from contextlib import suppress
+from ipaddress import ip_address
+from pathlib import Path
+from typing import Literal
+
+from api.host.recovery.quorum import Voters
+from api.host.recovery.surviving_files import Remains
+from cluster.config import ApiConfig, Identity
+from cluster.errors import Refused
+from cluster.identity import speaks_tcp
+from cluster.local.address import likely_address
+from cluster.local.api_processes import default_apis
+from cluster.local.create import Shape
+from cluster.local.hints import program
+from cluster.local.hosts import is_this_host
+from cluster.local.restored import ASIDE, find_restored
+from cluster.local.setup import Setup
+from cluster.ports import is_loopback, parse_listen
+from metaraft.mirror.writer import Notes, read_notes
+from metaraft.raft.history import outvoted
+from metaraft.raft.membership import RESIZE_LEVEL, is_batch
+from metaraft.rebuild.logs import LogPosition
+from metaraft.recovery.newest import no_metadata
+from metaraft.recovery.sources import MetadataSource
+
+_TIME = "%Y-%m-%d %H:%M:%S UTC"
+
+
+def choose_sources(found: Remains, wanted: str | None) -> list[MetadataSource]:
+    """The sources with the `wanted` cluster id or path, or else those of the newest cluster. Clusters that were
+    restored from each other share disk ids, and the later one has the higher revisions.
+
+    Raises Refused (NothingFound, OtherCluster, TwoHistories), Corrupt (NoMetadata).
+    """
+    usable = [one for one in found.sources if one.start is not None]
+    if not found.sources:
+        raise Refused(
+            "NothingFound",
+            f"{', '.join(map(str, (found.folder, *found.disks)))}: there is no member and no mirror of the metadata. "
+            "Give each disk of this host by --disk, folders with members by --member-dir, and a backup by --backup",
+        )
+    if damaged := _only_damaged(found, wanted):
+        return damaged
+    if not usable:
+        raise no_metadata(found.sources)
+    newest = max(
+        (one for one in usable if wanted in (None, one.cluster_id, str(one.path))),
+        key=lambda one: one.revision,
+        default=None,
+    )
+    if newest is None:
+        known = ", ".join(sorted({one.cluster_id for one in usable}))
+        raise Refused(
+            "OtherCluster", f"no source has the cluster id or the path {wanted}; there is metadata of {known}"
+        )
+    chosen = [one for one in found.sources if one.cluster_id == newest.cluster_id]
+    disk_ids = {disk_id for one in chosen for disk_id in one.disk_ids}
+    related = {newest.cluster_id, *(one.cluster_id for one in usable if one.disk_ids & disk_ids)}
+    owners = {one.path: one.cluster_id for one in usable}
+    owners |= {disk: one.cluster_id for disk, one in found.disks.items() if one.disk_id not in disk_ids}
+    for path, cluster_id in owners.items():
+        if cluster_id not in related:
+            raise Refused(
+                "OtherCluster",
+                f"{path} belongs to cluster {cluster_id}, and {newest.path} to cluster {newest.cluster_id}; give only "
+                "the folders and the backup of one cluster",
+            )
+    if wanted != str(newest.path):
+        return _of_one_history(chosen)
+    return [newest, *(one for one in chosen if _extends_lost_changes(one, newest))]
+
+
+def _of_one_history(sources: list[MetadataSource]) -> list[MetadataSource]:
+    """Leave out the sources that most others contradict. Terms and times decide nothing, because a fork may have the
+    higher term and the later time."""
+    forks, is_decided = outvoted(sources, MetadataSource.differs)
+    if not is_decided:
+        ends = "; ".join(f"{one.path} ends at {time.strftime(_TIME, time.gmtime(one.time_ms / 1000))}" for one in forks)
+        raise Refused(
+            "TwoHistories",
+            f"the sources have different histories, because a copy of the cluster has run on its own, and no side has "
+            f"the majority: {ends}. Choose one by --from and its path",
+        )
+    for one in forks:
+        one.is_fork = True
+    return [one for one in sources if not one.is_fork]
+
+
+def _extends_lost_changes(other: MetadataSource, wanted: MetadataSource) -> bool:
+    """Whether both mirrors have changes that their members have lost, and `other` has more of the same changes. A
+    follower's mirror may end a moment before the leader's. Members that were set back use the same terms and indexes
+    again, so the entries themselves are compared."""
+    both = other, wanted
+    if other.end <= wanted.end or not all(one.mirror and (read_notes(one.path) or Notes()).is_ahead for one in both):
+        return False
+    last = deque((entry for entry in wanted.entries(LogPosition()) if is_batch(entry.data)), maxlen=1)
+    return bool(last) and last[0] in other.entries(LogPosition())
+
+
+def _only_damaged(found: Remains, wanted: str | None) -> list[MetadataSource]:
+    """The sources of one cluster, if none of their databases opens: the wanted cluster, or else the disks' owner."""
+    owners = [one.cluster_id for one in (*found.disks.values(), found.config, *found.sources) if one and one.cluster_id]
+    for one in found.sources:
+        if owners and not one.cluster_id and one.path in found.members:
+            one.cluster_id = owners[0]
+    wanted = wanted or next(iter(owners), None)
+    own = [one for one in found.sources if one.cluster_id and wanted in (one.cluster_id, str(one.path))]
+    if not own or any(one.start is not None for one in own):
+        return []
+    for disk, format_ in found.disks.items():
+        if format_.cluster_id != owners[0]:
+            raise Refused("OtherCluster", f"{disk} belongs to cluster {format_.cluster_id}, and not to {owners[0]}")
+    return own
+
+
+def server_folders(found: Remains) -> tuple[str, ...]:
+    """The arguments of `trilith server`, for a cluster that has that layout."""
+    volumes = (one.parent if one.name.startswith("chunk-") else one for one in found.disks)
+    return tuple(
+        map(str, dict.fromkeys((found.folder, *(one for one in volumes if not one.is_relative_to(found.folder)))))
+    )
+
+
+def choose_setup(found: Remains, cluster_id: str) -> tuple[bytes, Setup | None]:
+    """The newest setup of this host, or else of any host, packed and unpacked."""
+    setups = [*found.setups(cluster_id)]
+    own = (pair for pair in setups if not pair[1].host or is_this_host(pair[1].host))
+    return next(own, setups[0] if setups else (b"", None))
+
+
+def refuse_quorum(voters: Voters, found: Remains, host: str, *, force: bool) -> None:
+    """Raises Refused (HasQuorum) if the old cluster works, or would work after a start. `host` is this host's old
+    address. `force` is for members that look intact and do not start."""
+    folder = shlex.quote(str(found.folder))
+    anew = ""
+    if restored := find_restored(found.folder):
+        anew = f". To start over from the old cluster, stop this one and add --from {restored.snapshot.cluster_id}"
+    if len(voters.running) >= voters.needed:
+        advice = f"`{program()} status {folder}` shows what to mend"
+        if found.config is None:
+            disks = shlex.join(word for disk in found.disks for word in ("--disk", str(disk)))
+            others = f"Run `trilith host replace {host}` on another host, and add `{disks}` to the line that it prints"
+            advice = others if host else "Stop it first"
+        names = ", ".join(sorted(voters.running))
+        raise Refused(
+            "HasQuorum",
+            f"the cluster needs no recovery, because a majority of its members runs ({names}). {advice}{anew}",
+        )
+    if len(usable := voters.running | voters.intact) >= voters.needed and not force:
+        volumes = server_folders(found) if found.config and found.config.is_server else ()
+        start = f"server {shlex.join(volumes)}" if volumes else f"up {folder} --detach"
+        raise Refused(
+            "HasQuorum",
+            f"a majority of the members looks intact ({', '.join(sorted(usable))}), so nothing has to be lost: "
+            f"start this host with `{program()} {start}`. If they do not start, add --force{anew}",
+        )
+
+
+def old_shape(setup: Setup | None, voters: Voters | None, level: int, address: str | None) -> Shape:
+    """Processes and ports like those that this host had. `address` replaces its former address.
+
+    If other hosts had members, the new cluster starts with one, and gets the others as hosts join.
+    """
+    if setup is None or voters is None:
+        return Shape(chunkds=0, apis=default_apis(), address=address or "", transport="tcp" if address else "unix")
+    old = setup.config
+    host = address or (setup.host if setup.host and is_this_host(setup.host) else "")
+    if setup.host and not host and len({*voters.hosts.values()}) > 1:
+        with suppress(ValueError):  # it is not clear
+            host = str(ip_address(likely_address(setup.host)))
+    apis = [one for one in old.api if one.name in setup.nodes] or [ApiConfig(name="")]
+    members = len(voters.hosts) | 1
+    if len({*voters.hosts.values()}) > 1:
+        members = 1 if level >= RESIZE_LEVEL and host else Shape.members
+
+    def listen(text: str) -> tuple[str, int]:
+        where, port = parse_listen(text)
+        if not is_loopback(where) and not apis[0].insecure_listen:  # opened again once it has its certificate
+            return Shape.listen, port
+        return (where if is_this_host(where) else host or Shape.listen), port
+
+    (objects, port), (admin, admin_port) = listen(apis[0].object_listen), listen(apis[0].operator_listen)
+    return Shape(
+        members=members,
+        chunkds=0,
+        apis=len(apis),
+        transport="tcp" if host or (speaks_tcp(old) and not setup.host) else "unix",
+        listen=objects,
+        port=port,
+        admin_listen=admin,
+        admin_port=admin_port,
+        insecure_listen=apis[0].insecure_listen,
+        address=host,
+    )
+
+
+def member_dirs(found: Remains, given: Iterable[str]) -> tuple[str, ...]:
+    """Where the new members go: into the given folders, or else on the drives that have old members."""
+    mounts = [one for one in found.folder.glob("meta-*") if os.path.ismount(one)]
+    parents = [one.parent for one in found.members if one.parent != found.folder and not os.path.ismount(one)]
+    return tuple(given) or tuple(str(one) for one in dict.fromkeys((*mounts, *parents)) if os.access(one, os.W_OK))
+
+
+def key_file(found: Remains, given: Path | None, name: Literal["cluster_key", "credentials"]) -> Path | None:
+    """The given file, or else the one that the cluster's folder has."""
+    own = found.folder / getattr(found.config.identity if found.config else Identity(), name)
+    aside = found.folder.glob(f"{ASIDE}-*/{own.name}")  # by an interrupted `trilith join`
+    return given or (own if own.exists() else max(aside, key=os.path.getmtime, default=None))

@@ -1,0 +1,68 @@
+"""Finds the members of the old cluster that still run. Blocking.
+
+This needs no keys, which a lost system drive has taken with it: a TLS server shows its certificate before it checks
+that of the client, and the issuer names the cluster.
+"""
+
+import socket
+import ssl
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from functools import partial
+
+from cryptography import x509
+
+from api.host.recovery.surviving_files import Remains
+from cluster.config import Address, Config, UnixAddress
+from cluster.identity import AUTHORITY_NAME
+from cluster.ports import host_of, is_taken
+from metaraft.protocol.addresses import dial_address, remembered, with_members
+from metaraft.storage.member_folder import initial_membership
+
+_CONNECT_S = 5.0
+"""Timeout of a connection to a member (chosen)."""
+
+
+@dataclass(frozen=True)
+class Voters:
+    """The names of the members that vote, with their `hosts`. `needed` of them are a majority. Those that are `intact`
+    are on this host, and `trilith up` can start them. Another cluster answers at the addresses of the `foreign`
+    ones."""
+
+    hosts: dict[str, str]
+    needed: int
+    running: set[str]
+    intact: set[str]
+    foreign: set[str]
+
+
+def find_voters(found: Remains, config: Config) -> Voters:
+    """The voters of the cluster that had this configuration."""
+    sources = [one for one in found.sources if one.cluster_id == config.cluster_id]
+    known = (initial_membership(config), remembered(config), *(one.members for one in sources))
+    members = max(known, key=lambda one: one.index)
+    nodes = [node for node in with_members(config, members).member if node.slot in members.voters]
+    places = {node.name: dial_address(config, node, members) for node in nodes}
+    with ThreadPoolExecutor() as threads:
+        own = dict(zip(places, threads.map(partial(_is_own, config.cluster_id), places.values()), strict=True))
+    intact: set[str] = set()
+    if (present := found.config) is not None and present.cluster_id == config.cluster_id:
+        good = {one.path for one in sources if one.owner and not one.damage and members.votes(*one.owner[1:])}
+        intact = {node.name for node in present.member if present.path(node.directory) in good}
+    hosts = {name: host_of(place) for name, place in places.items()}
+    running, foreign = ({name for name in own if own[name] is answer} for answer in (True, False))
+    return Voters(hosts, members.majority, running, intact, foreign)
+
+
+def _is_own(cluster_id: str, place: Address) -> bool | None:
+    """Whether the node at an address belongs to the cluster; None if no node answers."""
+    if isinstance(place, UnixAddress):
+        return is_taken(place) or None
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE  # nothing is sent
+    try:
+        with socket.create_connection((place.host, place.port), _CONNECT_S) as plain, context.wrap_socket(plain) as tls:
+            issuer = x509.load_der_x509_certificate(tls.getpeercert(binary_form=True) or b"").issuer.rfc4514_string()
+    except (OSError, ValueError):
+        return None
+    return cluster_id in issuer or AUTHORITY_NAME not in issuer  # the operator may have brought a CA

@@ -1,0 +1,50 @@
+"""Checks what a host or a disk brings back to a recovered cluster, before anything is changed. Blocking."""
+
+from collections.abc import Sequence
+
+from api.core.data.layout import grouped
+from api.host.recovery.surviving_files import Remains
+from api.runtime.http.timestamps import iso_time
+from chunkd.store.layout import FolderFormat
+from cluster.errors import Refused
+from cluster.local.restored import Restored, Snapshot
+from cluster.text import plural
+from metaraft.rebuild.logs import LogPosition
+from metaraft.recovery.sources import Changes, MetadataSource
+from metaraft.storage.database import ORIGIN_INDEX
+
+
+def is_old_disk(disk: FolderFormat, restored: Restored | None) -> bool:
+    """Whether a disk belonged to the cluster that was restored. Another recovery of it may have adopted the disk."""
+    return restored is not None and bool(disk.cluster_id == restored.snapshot.cluster_id or restored.find(disk.disk_id))
+
+
+def refuse_newer(found: Remains, cluster_id: str, restored: Snapshot, advice: str) -> None:
+    """Raises Refused (NewerState) if the sources have changes that the cluster with this id was restored without."""
+    for owner, sources in grouped(found.sources, lambda one: one.cluster_id).items():
+        newest = max(sources, key=lambda one: one.end)
+        if owner == restored.cluster_id:
+            changes = _changes(sources, LogPosition(restored.term, restored.index), restored.revision)
+            times = f"up to {iso_time(newest.time_ms)}, and the recovery up to {iso_time(restored.state_time_ms)}"
+            way_out = f"It is complete {times}. {advice}"
+        elif owner != cluster_id and any(one.revision > restored.revision for one in sources):
+            changes = _changes(sources, LogPosition(0, ORIGIN_INDEX), restored.revision)
+            way_out = (
+                "They were made in another recovery, and two recoveries cannot be merged. Start that cluster, copy "
+                "what you need from it, and stop it. Then add --discard-newer"
+            )
+        else:
+            continue
+        if changes:
+            lack = f"{newest.path} has {changes} that the recovered cluster lacks"
+            raise Refused("NewerState", f"{lack}, so nothing was changed. {way_out}")
+
+
+def _changes(sources: Sequence[MetadataSource], after: LogPosition, revision: int) -> str:
+    """Words for the changes that follow a position; empty if there are none."""
+    counted = [(one.changes_after(after), one.end) for one in sources if one.end > after]
+    known = max((end for changes, end in counted if changes.is_complete), default=after)
+    if any(one.start and one.start > known and one.revision > revision for one in sources):
+        return "changes"  # only a database has them
+    number, names, _ = max((changes for changes, _ in counted), default=Changes(0, [], is_complete=True))
+    return f"{plural(number, 'change')} ({', '.join(names)}{', ...' * (number > len(names))})" if number else ""

@@ -1,0 +1,51 @@
+"""Runs a command that opens its own connections to the metadata members and the chunk daemons."""
+
+from collections.abc import Awaitable, Callable
+from contextlib import AbstractAsyncContextManager
+
+import trio
+
+from api.client.terminal import meter
+from api.core.data.nodes import Nodes
+from api.operator.admin.action import Admin, connected
+from cluster import log
+from cluster.config import Config
+from cluster.errors import TrilithError
+from cluster.identity import operator_identity
+from metaraft.members import operator
+from metaraft.protocol.client import MetaClient
+
+
+def operate[T](config: Config, act: Callable[[MetaClient, Nodes], Awaitable[T]]) -> T:
+    """Run `act` with connections to members and chunk daemons. Raises what `act` raises; Refused (BadKeys)."""
+    return _run_within(connected(config), lambda connections: act(*connections))
+
+
+def administer[T](config: Config, act: Callable[[Admin], Awaitable[T]], *, quiet: bool = False) -> T:
+    """As `operate`, for an action of `api.operator.admin`. A progress bar counts the scanned chunks, unless `quiet` is
+    set."""
+    with meter(quiet=quiet, in_bytes=False) as progress:
+        return operate(config, lambda meta, nodes: act(Admin(config, meta, nodes, progress)))
+
+
+def operate_members[T](config: Config, act: Callable[[operator.Operator], Awaitable[T]]) -> T:
+    """Run `act` with connections to the members alone. Raises what `act` raises; Refused (BadKeys)."""
+    return _run_within(operator.connected(config, operator_identity(config)), act)
+
+
+def _run_within[C, T](opened: AbstractAsyncContextManager[C], act: Callable[[C], Awaitable[T]]) -> T:
+    log.quiet()
+
+    async def run() -> T | TrilithError | OSError:
+        found: T | TrilithError | OSError
+        async with opened as connections:
+            try:
+                found = await act(connections)
+            except (TrilithError, OSError) as error:  # raised later, because the nursery would wrap it in a group
+                found = error
+        return found
+
+    done = trio.run(run)
+    if isinstance(done, TrilithError | OSError):
+        raise done
+    return done

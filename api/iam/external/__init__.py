@@ -1,1 +1,0 @@
-"""The rights of the users of the LDAP directory and of issuers (`api.access.external`)."""

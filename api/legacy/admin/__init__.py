@@ -1,0 +1,1 @@
+"""Stubs for the modules of `api.admin`; see `api.legacy`."""

@@ -1,0 +1,1 @@
+"""Moves data between Trilith and other stores: import, export, and the takeover of MinIO's drives."""

@@ -1,0 +1,239 @@
+"""Decides what the users, groups, policies and keys of this cluster become in MinIO. Pure, except `read_identities`.
+
+Nobody gets more rights than here. What cannot be equal or narrower is left out, and named in `Plan.lost`.
+
+* An inline policy becomes a policy with the name of its holder in front.
+* What limits a user from outside the user's own policies becomes the policy `user-NAME-limits`: the Deny statements of
+  bucket policies, the buckets of other accounts, and a disabled group.
+* A user of MinIO is also an access key. A user without a usable key of the same name gets a secret that nobody has.
+"""
+
+import hmac
+import json
+import time
+from collections.abc import Collection, Iterator, Mapping
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from api.core.access.external import is_stand_in
+from api.core.access.permissions import DISABLED, DISABLED_GROUP, POLICY_NAME
+from api.core.access.policies.minio import OF_ROOT, Json, has_deny, listed
+from api.migration.exporting.policies import ARN, DENY_ALL, Translation, denials_for, document_of, for_identity
+from api.migration.exporting.takeover_losses import TakeoverLosses
+from api.migration.minio.users.export import Export, ExportedGroup, ExportedKey, ExportedUser
+from api.operator.declarations.export import export
+from api.operator.declarations.permissions import document_of_rights
+from api.operator.declarations.schema import Declaration, GroupTable, KeyTable, UserTable
+from api.operator.declarations.site import Site
+from api.operator.minio.admin.access_keys import name_and_description
+from api.operator.minio.admin.policies import for_clients
+from api.protocols.iam.entities.aws_policies import DOCUMENTS, OF_MINIO
+from api.runtime.http.timestamps import parse_iso_ms
+from metaraft.protocol.iam.model import DIALECT
+from metaraft.protocol.named_keys import DEFAULT_KEY, EVERYBODY
+from metaraft.protocol.queries.named_keys import ListNamedKeys
+
+_BUILT_IN = "arn:aws:iam::aws:policy/"
+_ANY_ACCOUNT = "000000000000"
+
+
+class Identities(NamedTuple):
+    """What only a host of the cluster can read. `restricted_keys` names the keys that not everybody may use."""
+
+    declaration: Declaration
+    restricted_keys: frozenset[str]
+    losses: TakeoverLosses
+
+
+async def read_identities(site: Site) -> Identities:
+    """Raises Refused (LevelTooLow), Unavailable."""
+    restricted, after, more = set[str](), "", True
+    while more:
+        page = await site.read(ListNamedKeys(after))
+        restricted |= {one.name for one in page.keys if one.key and EVERYBODY not in one.key.users}
+        after, more = page.keys[-1].name if page.keys else "", page.more
+    declaration = (await export(site, with_secrets=True)).declaration
+    return Identities(declaration, frozenset(restricted - {DEFAULT_KEY}), TakeoverLosses.of(site.config))
+
+
+@dataclass(frozen=True, slots=True)
+class Plan:
+    """The state that MinIO is to have, and a line for each thing that this state lacks. `denying` names the
+    policies in MinIO's dialect that have a Deny."""
+
+    wanted: Export
+    lost: list[str]
+    denying: list[str]
+
+
+def plan_identities(declaration: Declaration, root_user: str, seed: str) -> Plan:
+    """`root_user` is the name of MinIO's root user. `seed` is a secret, from which the unknown secrets are derived."""
+    return _Planner(declaration, root_user, seed).run()
+
+
+class _Planner:
+    def __init__(self, declaration: Declaration, root_user: str, seed: str) -> None:
+        self._declared, self._root_user, self._seed = declaration, root_user, seed
+        self._versioned = [name for name, bucket in declaration.bucket.items() if bucket.versioning]
+        self._policies: dict[str, Translation] = {}
+        self._lost: list[str] = []
+
+    def run(self) -> Plan:
+        declared = self._declared
+        self._lost += (f"role {name}: MinIO has no roles" for name in declared.role)
+        for name, policy in declared.policy.items():
+            if "/" not in name:
+                self._add_policy(name, for_identity(str(policy.document), self._versioned))
+        groups = {name: group for name, group in declared.group.items() if self._is_exported("group", name, group)}
+        group_policies = {name: self._policies_of("group", name, group) for name, group in groups.items()}
+        users = {name: user for name, user in declared.user.items() if self._is_exported("user", name, user)}
+        of_root = [name for name, user in users.items() if user.path == OF_ROOT]
+        users = {name: user for name, user in users.items() if user.path != OF_ROOT}
+        wanted = Export(
+            user_policies={name: self._user_policies(name, user, group_policies) for name, user in users.items()},
+            group_policies=group_policies,
+            users={name: self._user(name, user) for name, user in users.items()},
+            groups={
+                name: ExportedGroup(
+                    tuple(sorted(member for member, user in users.items() if name in (user.groups or ()))),
+                    "disabled" if DISABLED_GROUP in (group.inline or {}) else "enabled",
+                )
+                for name, group in groups.items()
+            },
+            keys=dict(self._keys(users, of_root)),
+            policies={name: document_of(one.statements) for name, one in self._policies.items() if one.statements},
+        )
+        documents = {name: json.loads(str(policy.document)) for name, policy in declared.policy.items()}
+        denying = [name for name, document in documents.items() if DIALECT in document and has_deny(document)]
+        return Plan(wanted, [*dict.fromkeys(self._lost)], denying)
+
+    def _is_exported(self, kind: str, name: str, table: GroupTable) -> bool:
+        why = ""
+        if is_stand_in(name):
+            why = "it stands for a user or group of LDAP or OpenID Connect"
+        elif "/" in name or (isinstance(table, UserTable) and table.account not in (None, "", name)):
+            why = "it is inside the account of another user, and MinIO has one account"
+        elif isinstance(table, UserTable) and table.boundary:
+            why = "MinIO has no permissions boundaries"
+        elif table.path == OF_ROOT and (table.inline or table.rights or table.policies != ["ClusterAdministrator"]):
+            why = "it stands for a key of the root user, but has other policies"
+        elif kind == "user" and name == self._root_user:
+            why = "the root user of the target has this name"
+        self._lost += [f"{kind} {name}: {why}"] if why else []
+        return not why
+
+    # ---- policies
+
+    def _add_policy(self, name: str, translation: Translation) -> tuple[str, ...]:
+        """Returns the names to attach, which are none for a policy without statements."""
+        self._lost += (f"in policy {name}: {what}" for what in translation.lost)
+        self._policies[name] = translation
+        return (name,) if translation.statements else ()
+
+    def _add_generated(self, name: str, translation: Translation) -> tuple[str, ...]:
+        while name in self._policies:
+            name += "_"
+        return self._add_policy(name, translation)
+
+    def _attached(self, given: str) -> tuple[str, ...]:
+        if given in self._declared.policy:
+            return (given,) if self._policies[given].statements else ()
+        name = given.removeprefix(_BUILT_IN)
+        text = DOCUMENTS[name][1]
+        if name in OF_MINIO:
+            translation = Translation(json.loads(for_clients(text))["Statement"])
+        else:
+            translation = for_identity(text, self._versioned)
+        return self._add_policy(name if name == given else f"built-in-{name}", translation)
+
+    def _policies_of(self, kind: str, name: str, table: GroupTable) -> tuple[str, ...]:
+        inline = {own: str(text) for own, text in (table.inline or {}).items() if own not in (DISABLED, DISABLED_GROUP)}
+        inline |= {POLICY_NAME: document_of_rights(table.rights)} if table.rights else {}
+        names = [one for given in table.policies or () for one in self._attached(given)]
+        for own, text in inline.items():
+            names += self._add_generated(f"{kind}-{name}-{own}", for_identity(text, self._versioned))
+        return tuple(names)
+
+    def _user_policies(self, name: str, user: UserTable, of_groups: Mapping[str, tuple[str, ...]]) -> tuple[str, ...]:
+        names = self._policies_of("user", name, user)
+        if user.account == name:
+            self._lost.append(f"user {name}: the right to create buckets and users, because MinIO has one account")
+            own = self._resources({name})
+            statements = [{"Effect": "Allow", "Action": ["s3:*"], "Resource": own}] if own else []
+            names += self._add_generated(f"user-{name}-buckets", Translation(statements))
+        held = [
+            self._policies[one]
+            for one in (*names, *(one for each in user.groups or () for one in of_groups.get(each, ())))
+        ]
+        if any(one.denies_versions for one in held) and any(
+            _may_delete_versions(one) for one in held if not one.denies_versions
+        ):
+            self._lost.append(f"user {name}: deleting versions where one of its policies allows only deleting objects")
+        return names + self._add_generated(f"user-{name}-limits", self._limits(name, user))
+
+    def _limits(self, name: str, user: UserTable) -> Translation:
+        declared, limits = self._declared, Translation()
+        groups = [declared.group[group] for group in user.groups or ()]
+        if any(DISABLED_GROUP in (group.inline or {}) for group in groups):  # older releases only skip such a group
+            return Translation([*DENY_ALL])
+        if any(map(is_stand_in, user.groups or ())):
+            return Translation([*DENY_ALL], ["all rights, because the user is in a group that is left out"])
+        others = {bucket.owner for bucket in declared.bucket.values() if bucket.owner}
+        if others and user.account != name:
+            limits.statements.append({"Effect": "Deny", "Action": ["s3:*"], "Resource": self._resources(others)})
+        for bucket, table in declared.bucket.items():
+            if table.policy:
+                text = str(table.policy).replace("${account}", _ANY_ACCOUNT)
+                found = denials_for(name, text, bucket, self._versioned)
+                limits.statements += found.statements
+                limits.lost += (f"from the bucket {bucket}, {what}" for what in found.lost)
+        return limits
+
+    def _resources(self, owners: Collection[str]) -> list[str]:
+        buckets = (name for name, bucket in self._declared.bucket.items() if bucket.owner in owners)
+        return [resource for name in buckets for resource in (ARN + name, f"{ARN}{name}/*")]
+
+    # ---- secrets
+
+    def _user(self, name: str, user: UserTable) -> ExportedUser:
+        is_disabled, key = DISABLED in (user.inline or {}), self._declared.key.get(name)
+        secret = hmac.new(self._seed.encode(), f"user {name}".encode(), "sha256").hexdigest()[:40]
+        if key is not None and key.user == name and key.secret and not _has_expired(key):
+            if key.policy or key.rights or key.expires not in (None, "none"):
+                self._lost.append(
+                    f"key {name}: a key with the name of its user has neither a policy nor an end in MinIO"
+                )
+            elif is_disabled or key.active is not False:
+                secret = str(key.secret)
+        return ExportedUser(secret, "disabled" if is_disabled else "enabled")
+
+    def _keys(self, users: Collection[str], of_root: Collection[str]) -> Iterator[tuple[str, ExportedKey]]:
+        for name, key in self._declared.key.items():
+            if (name == key.user and name in users) or key.user not in (*users, *of_root) or _has_expired(key):
+                continue
+            policy: Json | None = None
+            if text := (document_of_rights(key.rights) if key.rights else str(key.policy or "")):
+                found = for_identity(text, self._versioned)
+                self._lost += (f"in the policy of key {name}: {what}" for what in found.lost)
+                policy = document_of(found.statements or DENY_ALL[:1])
+            if not key.secret or name in users:
+                why = "a user has the same name" if key.secret else "its secret cannot be decrypted"
+                self._lost.append(f"key {name}: {why}")
+                continue
+            label, description = name_and_description(key.description or "")
+            parent, status = (
+                self._root_user if key.user in of_root else str(key.user),
+                "off" if key.active is False else "on",
+            )
+            expiration = None if key.expires == "none" else key.expires
+            yield name, ExportedKey(parent, str(key.secret), policy, None, status, label, description, expiration)
+
+
+def _has_expired(key: KeyTable) -> bool:
+    expires_ms = parse_iso_ms(key.expires or "")
+    return expires_ms is not None and expires_ms <= time.time() * 1000
+
+
+def _may_delete_versions(policy: Translation) -> bool:
+    allowing = (one for one in policy.statements if not has_deny({"Statement": [one]}))
+    return any(one in ("s3:*", "s3:DeleteObjectVersion") for each in allowing for one in listed(each.get("Action")))

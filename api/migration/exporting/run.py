@@ -1,0 +1,396 @@
+"""Plans and runs an export. Nothing here prints.
+
+An export first withdraws: users, keys and public access, then the buckets that this cluster lacks. In each bucket it
+then removes versions, sends versions, compares both stores again, and sets the settings. The users come last. Each step
+finds its work by comparing the stores, so a repeated export continues an interrupted one.
+"""
+
+import contextlib
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, field
+from functools import cache, partial
+
+from api.client.endpoint import Access
+from api.client.s3 import path_of
+from api.client.s3_writes import why_no_originals
+from api.migration.exporting.difference import KeyDifference, differ, has_identity, minio_id
+from api.migration.exporting.encryption import Encryption
+from api.migration.exporting.identities import Identities, plan_identities
+from api.migration.exporting.keys import KeySender
+from api.migration.exporting.settings import TargetSettings
+from api.migration.exporting.stores import ClusterClient, Kind, TargetClient, seen_from_here
+from api.migration.exporting.takeover_losses import TakeoverLosses
+from api.migration.exporting.users import Users
+from api.migration.importing.alignment import mark_of_copy, mark_of_losses
+from api.migration.importing.behaviour import drops_leading_slashes
+from api.migration.importing.buckets import NEW_IDS, ends_import, side_by_side
+from api.migration.importing.inventory import UNLISTED, Inventory
+from api.migration.importing.listing import NULL, Versions, head, is_minio, list_buckets
+from api.migration.importing.record import Record
+from api.migration.importing.report import Count, Names, Report, Total, progress
+from api.migration.importing.run import JOBS_DEFAULT, Sizes
+from api.migration.importing.settings import Versioning, set_versioning, versioning
+from api.migration.importing.source import BucketEndpoint
+from api.migration.importing.source_settings import SETTINGS, has_object_acls
+from api.migration.importing.workers import Workers
+from api.protocols.s3.auth.signer import DEFAULT_REGION
+from api.protocols.s3.protocol import xml
+from cluster.errors import Refused, TrilithError
+from cluster.text import plural
+
+_ONLY_ON_A_HOST = (
+    "users, groups, policies and keys: no port reveals secrets, so run the export on a host of the cluster; until then "
+    "the target has its own"
+)
+_ONLY_WITH_ALL = "users, groups, policies and keys are exported only if you name no bucket; the target keeps its own"
+_ONLY_TO_MINIO = "users and keys are exported only to MinIO; for another Trilith, see `trilith export --help`"
+_WITHHELD = "a version is encrypted with a client's key (SSE-C), so only that client can copy it"
+_WEAKER_DENY = "it goes back as it was given, and MinIO applies a Deny neither to attributes nor to lists of versions"
+_IDLE_DENY = "the Deny in its policy does not apply to the users of MinIO, unless they are exported too"
+_OWN_IDS = "the target gives versions its own ids and dates"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Options:
+    """`buckets` limits the export, which then leaves the users alone. `deletes` removes what this cluster does not
+    have. `allows_plain` is explained in `Encryption`. `identities` reads the users, and is None away from the hosts of
+    the cluster."""
+
+    buckets: Sequence[str] = ()
+    deletes: bool = False
+    allows_plain: bool = False
+    jobs: int = JOBS_DEFAULT
+    region: str = DEFAULT_REGION
+    identities: Callable[[], Identities] | None = None
+
+
+@dataclass(slots=True)
+class BucketPlan(Sizes):
+    """`objects` and `bytes` are still to send. `surplus` counts the versions that only the target has, and
+    `retagged` the equal versions whose listings show other tags."""
+
+    equal: int = 0
+    retagged: int = 0
+    surplus: int = 0
+
+
+@dataclass(slots=True)
+class Plan:
+    """What an export would do. `surplus_versions` has the versions that only the target has, and `surplus` all else
+    that only the target has. `changed` has the users, groups, policies and keys to create, `left_out` what the target
+    cannot have, and `failed` what cannot be compared or sent."""
+
+    buckets: list[BucketPlan] = field(default_factory=list)
+    surplus_versions: Names = field(default_factory=Names)
+    surplus: Names = field(default_factory=Names)
+    changed: list[str] = field(default_factory=list)
+    left_out: list[str] = field(default_factory=list)
+    failed: Names = field(default_factory=Names)
+
+
+class Export(contextlib.ExitStack):
+    """An export with its clients and its record. Its methods raise Refused (NoSuchBucket, NotRoot), and the errors for
+    which `ends_import` is true."""
+
+    def __init__(self, cluster: Access, target: Access, options: Options) -> None:
+        """Raises Refused (SameStore, ImportRunning) and the errors of both stores."""
+        super().__init__()
+        if cluster.endpoint == target.endpoint:
+            raise Refused("SameStore", f"{target.endpoint} is this cluster itself")
+        places: dict[str, BucketEndpoint] = {}
+        self._options, self._seed, self.report = options, cluster.secret_key, Report()
+        self._connect_source = partial(ClusterClient, cluster)
+        self._connect_target = partial(TargetClient, target, options.region, places)
+        self.users: Users | None = None
+        with contextlib.ExitStack() as stack:
+            self._source = stack.enter_context(self._connect_source())
+            self._target = stack.enter_context(self._connect_target())
+            self._at_target = () if options.buckets else tuple(list_buckets(self._target))
+            self._is_minio = any(is_minio(self._target, name) for name in ("", *options.buckets[:1]))
+            self._record = stack.enter_context(Record(f"{cluster.endpoint} for an export", target.endpoint))
+            self.push(stack.pop_all())
+
+    @property
+    def is_equal(self) -> bool:
+        """Whether the target has all that this cluster has, and nothing else, after `run`."""
+        return self.report.is_complete and not self.report.not_copied and not self.report.count.surplus
+
+    def plan(self) -> Plan:
+        """Compare both stores, and change nothing."""
+        plan = Plan()
+        self._read_cluster()
+        if (users := self._users(plan.left_out, [])) is not None:
+            plan.changed = [f"{kind} {name}" for kind, name in users.changes()]
+            plan.left_out += users.lost
+            for kind, name in users.surplus():
+                plan.surplus.add(f"{kind} {name}", "not in this cluster")
+        for name in self._surplus_buckets():
+            with self._failing(name, plan.failed), Inventory(self._target, name) as there:
+                plan.surplus.add(f"bucket {name}", f"with {plural(sum(len(one) for _, one in there), 'version')}")
+        for name in self._names:
+            with self._failing(name, plan.failed):
+                self._plan_bucket(name, plan)
+        self._source.close()  # a question may follow
+        self._target.close()
+        return plan
+
+    def run(self, show: Callable[[str], None] | None = None, every_s: float = 60.0) -> None:
+        """Export, and fill `report`. `show` gets a line of progress every `every_s` seconds."""
+        report = self.report
+        self._read_cluster()
+        self._workers = Workers(self._options.jobs, self._connect_source, self._connect_target)
+        with contextlib.ExitStack() as stack:
+            stack.callback(self._workers.close)
+            if show is not None:
+                stack.enter_context(progress(report, Total(), show, every_s))
+            self.users = self._users(report.settings, report.differences)
+            if self.users is not None:
+                self.users.withdraw()
+            for name in self._names:
+                with self._failing(name, report.failed):
+                    if versioning(self._target, name) is not None:
+                        self._settings(name).withdraw()
+            for name in self._surplus_buckets():
+                with self._failing(name, report.failed):
+                    self._remove_bucket(name)
+            for name in (name for name in self._names if name not in report.failed.first):
+                with self._failing(name, report.failed):
+                    self._export_bucket(name)
+            if self.users is not None:
+                self.users.add()
+                report.settings += self.users.lost
+
+    def _read_cluster(self) -> None:
+        """Reading the users can change this process to the owner of the cluster, so the record is open already."""
+        self._identities = self._options.identities() if self._options.identities else None
+        for name in self._options.buckets:
+            if versioning(self._source, name) is None:
+                raise Refused("NoSuchBucket", f"this cluster has no bucket {name!r}")
+        of_all_accounts = self._identities.declaration.bucket if self._identities else ()
+        self._names = self._options.buckets or sorted({*list_buckets(self._source), *of_all_accounts})
+
+    def _surplus_buckets(self) -> list[str]:
+        """A bucket that the key of this cluster does not list may still exist."""
+        found = []
+        for name in (name for name in self._at_target if name not in self._names):
+            try:
+                found += [name] if versioning(self._source, name) is None else []
+            except Refused as error:
+                found += [name] if error.code == "InvalidBucketName" else []
+        return found
+
+    def _users(self, left_out: list[str], notes: list[str]) -> Users | None:
+        if not self._is_minio or self._options.buckets:
+            notes.append(_ONLY_WITH_ALL if self._is_minio else _ONLY_TO_MINIO)
+        elif self._identities is None:
+            left_out.append(_ONLY_ON_A_HOST)
+        else:
+            plan = plan_identities(self._identities.declaration, self._target.access_key, self._seed)
+            notes += (f"policy {name}: {_WEAKER_DENY}" for name in plan.denying)
+            return Users(self._target, plan, deletes=self._options.deletes)
+        return None
+
+    @contextlib.contextmanager
+    def _failing(self, name: str, failed: Names) -> Iterator[None]:
+        """Enter the error of one bucket in `failed`."""
+        try:
+            yield
+        except TrilithError as error:
+            if ends_import(error):
+                raise
+            self._source.close()  # a response may be unread
+            self._target.close()
+            failed.add(name, f"{error.code}: {error.message}")
+
+    def _settings(self, name: str) -> TargetSettings:
+        return TargetSettings(
+            self._source, self._target, self._record, name, is_minio=self._is_minio, deletes=self._options.deletes
+        )
+
+    def _kind(self, name: str) -> Kind:
+        return "minio" if self._is_minio else "plain" if why_no_originals(self._target, name) else "trilith"
+
+    def _differences(self, here: Inventory, kind: Kind | None) -> Iterator[tuple[str, KeyDifference, dict[str, str]]]:
+        """Each key of both stores with its record. Without a `kind`, the target has no such bucket yet."""
+        name = here.bucket
+        if here.is_partial or here.hides_versions:
+            raise Refused("AccessDenied", "the key of this cluster may not list the versions of the bucket")
+        with contextlib.ExitStack() as stack:
+            there = stack.enter_context(Inventory(self._target, name)) if kind else None
+            if there is not None and there.is_partial:
+                notes = (note.replace("the source", "the target") for note in there.notes)
+                self.report.settings += [note for note in notes if note not in self.report.settings]
+            copies = self._record.scan(name)
+            for key, source, target in side_by_side(iter(here), iter(there or ())):
+                found = target
+                if kind == "minio" and there is not None and there.versioned and _is_unlisted(key, target, there):
+                    found = self._ask_for(name, key, source)
+                known = copies(key) if found else {}
+                yield key, differ(source, found, known, kind or "plain", versioned=here.versioned), known
+
+    def _ask_for(self, name: str, key: str, source: Versions) -> Versions:
+        """The copies of these versions and the current version, for a key that MinIO does not list."""
+        found = [head(self._target, name, key, id_) for id_ in (*(minio_id(one.version_id) for one in source), None)]
+        return tuple({one.version_id: one for one in found if one is not None}.values())
+
+    def _plan_bucket(self, name: str, plan: Plan) -> None:
+        sizes, settings = BucketPlan(name), self._settings(name)
+        exists = versioning(self._target, name) is not None
+        plan.left_out += (f"{name}: {seen_from_here(line)}" for line in settings.left_out)
+        for setting in settings.surplus() if exists else ():
+            plan.surplus.add(f"{SETTINGS[setting].title} of {name}", "not in this cluster")
+        if exists and settings.has_lock and self._options.deletes:
+            plan.surplus.add(f"holds and governance retentions in {name}", "if this cluster has weaker ones")
+        with Inventory(self._source, name) as here:
+            for key, found, _ in self._differences(here, self._kind(name) if exists else None):
+                sizes.equal += len(found.pairs)
+                tags = ((version.tags, copy.tags) for version, copy in found.pairs)
+                sizes.retagged += sum(None not in pair and pair[0] != pair[1] for pair in tags)
+                sizes.surplus += len(found.surplus) + found.is_conflict
+                for version in found.missing:
+                    sizes.add(version.size)
+                for copy in found.surplus:
+                    plan.surplus_versions.add(f"{name}/{key} version {copy.version_id}", f"of {copy.modified}")
+                if found.is_conflict:
+                    plan.surplus_versions.add(f"{name}/{key}", "it is newer than the object in this cluster")
+                if found.withheld:
+                    plan.failed.add(f"{name}/{key}", _WITHHELD)
+        plan.buckets.append(sizes)
+
+    def _sender(self, name: str, kind: Kind, *, versioned: bool, has_lock: bool, has_acls: bool) -> KeySender:
+        known = self._identities if kind == "minio" else None
+        return KeySender(
+            name,
+            kind,
+            self._record,
+            self.report,
+            Encryption(name, known.restricted_keys if known else (), allows_plain=self._options.allows_plain),
+            versioned=versioned,
+            has_lock=has_lock,
+            has_acls=has_acls,
+            deletes=self._options.deletes,
+            losses=known.losses if known else TakeoverLosses(),
+        )
+
+    @contextlib.contextmanager
+    def _jobs(self) -> Iterator[None]:
+        """Wait for the jobs that the block submits."""
+        try:
+            yield
+            self._workers.wait()
+        except TrilithError:
+            self._workers.reset()
+            raise
+
+    def _remove_bucket(self, name: str) -> None:
+        if not self._options.deletes:
+            self.report.settings.append(f"{name}: only the target has this bucket; --delete removes it")
+            return
+        with contextlib.suppress(Refused):  # a bucket that keeps locked versions must not stay public
+            self._target.call("DELETE", path_of(name), query={"policy": ""}).body()
+        with Inventory(self._target, name) as there, self._jobs():
+            sender = self._sender(name, self._kind(name), versioned=there.versioned, has_lock=False, has_acls=False)
+            for _, versions in there:
+                self._workers.submit(partial(sender.remove, versions))
+        self._target.call("DELETE", path_of(name)).body()
+        self._record.forget(name)
+
+    def _create_bucket(self, name: str, *, has_lock: bool) -> None:
+        """MinIO accepts object lock only in a new bucket."""
+        self._record.forget(name)
+        region = [xml.element("LocationConstraint", self._options.region)]
+        body = b"" if self._options.region == DEFAULT_REGION else xml.document("CreateBucketConfiguration", region)
+        headers = {"x-amz-bucket-object-lock-enabled": "true"} if has_lock else {}
+        self._target.send("PUT", path_of(name), body, {}, headers).body()
+
+    def _export_bucket(self, name: str) -> None:
+        settings, report = self._settings(name), self.report
+        if versioning(self._target, name) is None:
+            self._create_bucket(name, has_lock=settings.has_lock)
+        kind = self._kind(name)
+        if kind == "minio" and self.users is None and settings.denies_users:
+            report.settings.append(f"{name}: {_IDLE_DENY}")
+        if kind == "plain" and _OWN_IDS not in report.differences:
+            report.differences.append(_OWN_IDS)
+        with Inventory(self._source, name) as here:
+            state = here.state
+            if not state and versioning(self._target, name):
+                report.settings.append(f"{name}: versioning: the target has it, and can only suspend it")
+                state = "Suspended"
+            self._switch_versioning(name, state)
+            has_lock, has_acls = settings.enable_target_lock(), has_object_acls(self._source, name)
+            sender = self._sender(name, kind, versioned=here.versioned, has_lock=has_lock, has_acls=has_acls)
+            if self._options.deletes or (kind == "minio" and here.versioned):
+                self._remove_surplus(here, sender)
+            self._send_missing(here, sender, settings)
+            self._switch_versioning(name, state)
+        foreign_key = self._count(name, kind)
+        lines = [*settings.copy(name, lambda: foreign_key), *settings.finish_pass()]
+        report.settings += map(seen_from_here, lines)
+
+    def _switch_versioning(self, name: str, state: Versioning) -> None:
+        if state and versioning(self._target, name) != state:
+            set_versioning(self._target, name, state)
+
+    def _remove_surplus(self, here: Inventory, sender: KeySender) -> None:
+        """Newer releases of MinIO delete a marker with the id `null` only while versioning is suspended. So such a
+        marker goes here, also if a version is to take its place."""
+        suspend = cache(partial(self._switch_versioning, here.bucket, "Suspended"))
+        with self._jobs():
+            for _, found, _ in self._differences(here, sender.kind):
+                copies = found.surplus if self._options.deletes else ()
+                if sender.kind == "minio":
+                    copies += tuple(one for one in found.replaced.values() if one.marker and one.version_id == NULL)
+                    if any(one.marker and one.version_id == NULL for one in copies):
+                        suspend()
+                if copies:
+                    self._workers.submit(partial(sender.remove, copies))
+
+    def _send_missing(self, here: Inventory, sender: KeySender, settings: TargetSettings) -> None:
+        name, report = here.bucket, self.report
+        drops_slashes = cache(partial(drops_leading_slashes, self._target, name))
+
+        @cache
+        def prepare() -> None:
+            if here.versioned:  # this also ends MinIO's exclusion of prefixes from versioning
+                set_versioning(self._target, name, "Enabled")
+            settings.pause_default_retention()
+
+        with self._jobs():
+            for key, found, _ in self._differences(here, sender.kind):
+                report.equal += len(found.pairs)
+                report.equal_bytes += sum(version.size for version, _ in found.pairs)
+                for version, copy in found.pairs:
+                    tags = version.tags is None or version.tags != copy.tags
+                    if not version.marker and (tags or sender.has_lock):
+                        self._workers.submit(partial(sender.update, version, copy, tags=tags))
+                if found.withheld:
+                    report.add_failed(f"{name}/{key}", _WITHHELD)
+                if found.is_conflict and not self._options.deletes:
+                    report.add_conflict(f"{name}/{key}", "the target has a newer object; --delete replaces it")
+                elif found.missing and key.startswith("/") and drops_slashes():
+                    report.add_failed(f"{name}/{key}", "the target has no keys with a leading slash")
+                elif found.missing:
+                    prepare()
+                    self._workers.submit(partial(sender.send, key, found))
+
+    def _count(self, name: str, kind: Kind) -> str | None:
+        """List both stores again, and count. Returns a key whose content only the target has, if there is one."""
+        report, foreign_key = self.report, None
+        with Inventory(self._source, name) as here:
+            for key, found, known in self._differences(here, kind):
+                present = len(found.pairs)
+                report.count.add(Count(present + len(found.missing) + len(found.withheld), present, len(found.surplus)))
+                for version, copy in found.pairs:
+                    lost = known.get(mark_of_losses(mark_of_copy(copy.version_id, copy.etag)), "").splitlines()
+                    lost += [NEW_IDS] if kind != "plain" and not has_identity(version, copy) else []
+                    report.count.add(Count(altered=bool(lost), lost=dict.fromkeys(lost, 1)))
+                if found.missing and f"{name}/{key}" not in report.conflicts.first:
+                    report.add_failed(f"{name}/{key}", "it differs at the final count; has a client changed it?")
+                if any(not one.marker for one in (*found.surplus, *found.replaced.values())):
+                    foreign_key = foreign_key or key
+        return foreign_key
+
+
+def _is_unlisted(key: str, listed: Versions, inventory: Inventory) -> bool:
+    return listed[0].version_id == UNLISTED if listed else inventory.is_hidden(key)

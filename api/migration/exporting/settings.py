@@ -1,0 +1,221 @@
+"""Gives a bucket of the target the settings that it has in this cluster. Unlike an import, an export replaces the
+values that it finds."""
+
+import contextlib
+import json
+from collections import Counter
+from collections.abc import Callable, Iterator
+from typing import override
+
+from api.client.s3 import S3Client, path_of, root_of
+from api.client.s3_writes import put_document, why_no_originals
+from api.core.access.policies.minio import listed
+from api.migration.exporting.encryption import key_name
+from api.migration.exporting.policies import denies_users, document_of, for_anonymous, meaning_of
+from api.migration.exporting.stores import TargetClient
+from api.migration.importing.behaviour import OPEN_CORS
+from api.migration.importing.record import Record
+from api.migration.importing.settings import Settings, value_of, versioning
+from api.migration.importing.source_settings import (
+    BLOCK,
+    LOCK,
+    OWNERSHIP,
+    SETTINGS,
+    SourceSettings,
+    is_set,
+    read_quota,
+    read_settings,
+)
+from api.protocols.s3.formats.locks import write_configuration
+from api.protocols.s3.protocol import xml
+from cluster.errors import Refused
+from metaraft.protocol.locks import BucketLock
+
+_OF_MINIO = ("tagging", "lifecycle", "encryption", LOCK, "notification", "policy")
+"""The settings that MinIO has."""
+
+_REMOVABLE = ("tagging", "cors", "lifecycle", "encryption", "notification", "website", "policy")
+
+_LIMITS_OF_RULES = ("Prefix", "Key", "ObjectSizeGreaterThan", "ObjectSizeLessThan", "NewerNoncurrentVersions")
+"""A lifecycle rule that lacks one of these elements deletes more."""
+
+
+class TargetSettings(Settings):
+    """Exports the settings of one bucket. With `deletes`, it removes the settings that this cluster does not have."""
+
+    def __init__(
+        self, source: S3Client, target: TargetClient, record: Record, bucket: str, *, is_minio: bool, deletes: bool
+    ) -> None:
+        """Read the settings in this cluster. Raises the errors of this cluster."""
+        super().__init__(source, target, record)
+        self._admin, self._bucket, self._is_minio, self._deletes = target, bucket, is_minio, deletes
+        self._wanted = read_settings(source, bucket)
+        self.has_lock = LOCK in self._wanted.documents
+        """Whether the bucket has object lock in this cluster."""
+        if self._wanted.unreadable.keys() & {SETTINGS[name].title for name in (BLOCK, "requestPayment")}:
+            self._wanted.documents.pop("policy", None)  # one of these settings may keep a public policy idle
+        policy = self._wanted.documents.get("policy", b"").decode()
+        self.denies_users = bool(policy) and denies_users(policy, bucket)
+        """Whether the policy of the bucket has a Deny that also applies to users."""
+        if is_minio:
+            self._adapt_to_minio()
+        self.left_out = self._wanted.left_out
+        """A line for each thing that the target cannot have."""
+
+    def surplus(self) -> list[str]:
+        """The settings that only the target has, by their query parameters."""
+        names = (name for name in _REMOVABLE if name in _OF_MINIO or not self._is_minio)
+        return [name for name in names if self._lacks(name) and self._present(self._bucket, name)]
+
+    def withdraw(self) -> None:
+        """Remove the public access of the target's bucket, unless it is the same here. The Deny statements of its
+        policy stay until the policy is replaced. Also remove rules and quotas that could work against the copies."""
+        bucket, path = self._bucket, path_of(self._bucket)
+        with contextlib.suppress(ValueError, LookupError, TypeError):  # the bucket has no policy
+            policy = json.loads(self._document(bucket, "policy"))
+            denials = [one for one in listed(policy["Statement"]) if one["Effect"] == "Deny"]
+            if not self._is_set("policy") and denials != listed(policy["Statement"]):
+                if denials:
+                    put_document(
+                        self._target, path, {"policy": ""}, json.dumps(policy | {"Statement": denials}).encode()
+                    )
+                else:
+                    self._remove("policy")
+        if not self._is_minio and self._wanted.acl is not None and not self._wanted.acl.grants:
+            with contextlib.suppress(Refused):  # not every store has ACLs; `copy` names a public one that stays
+                if b"/groups/global/" in self._document(bucket, "acl"):
+                    self._target.call("PUT", path, query={"acl": ""}, headers={"x-amz-acl": "private"}).body()
+        if (
+            "lifecycle" in self._wanted.documents
+            and self._present(bucket, "lifecycle")
+            and not self._is_set("lifecycle")
+        ):
+            self._remove("lifecycle")
+        for name in self.surplus() if self._deletes else ():
+            self._remove(name)
+        if self._wanted.quota_bytes or self._deletes:
+            self._copy_quota(bucket, self._wanted.quota_bytes)
+
+    def enable_target_lock(self) -> bool:
+        """Enable object lock at the target if this cluster has it, and return whether both stores have it then."""
+        if self.has_lock and not self._present(self._bucket, LOCK):
+            with contextlib.suppress(Refused):  # `copy` names the reason
+                self.pause_default_retention(always=True)
+        return self.has_lock and bool(self._present(self._bucket, LOCK))
+
+    def pause_default_retention(self, *, always: bool = False) -> None:
+        """Keep the target's default retention from applying to copies. `copy` sets the default of this cluster."""
+        if always or (self.has_lock and self.retains_by_default(self._bucket)):
+            put_document(self._target, path_of(self._bucket), {LOCK: ""}, write_configuration(BucketLock()))
+
+    def _adapt_to_minio(self) -> None:
+        documents, left_out = self._wanted.documents, self._wanted.left_out
+        is_blocked = "RestrictPublicBuckets" in value_of(BLOCK, documents.get(BLOCK, b""))
+        is_blocked |= b">Requester<" in documents.get("requestPayment", b"")
+        for name in [name for name in documents if name not in _OF_MINIO]:
+            document = documents.pop(name)
+            is_idle = name in (BLOCK, OWNERSHIP) or value_of(name, document) == SETTINGS[name].default
+            if not is_idle and value_of(name, document) != value_of(name, OPEN_CORS):
+                left_out.append(f"{SETTINGS[name].title}: MinIO does not have this setting")
+        if self._wanted.acl is not None and self._wanted.acl.grants:
+            left_out.append("its access control list: MinIO does not have this setting")
+        self._wanted.acl = None
+        if "policy" in documents:
+            is_versioned, text = bool(versioning(self._source, self._bucket)), documents.pop("policy").decode()
+            found = for_anonymous(text, self._bucket, is_versioned=is_versioned, is_blocked=is_blocked)
+            left_out += (f"in the policy: {what}" for what in found.lost)
+            if found.statements:
+                documents["policy"] = json.dumps(document_of(found.statements)).encode()
+        for arn in _texts(documents.get("encryption", b""), "KMSMasterKeyID"):
+            documents["encryption"] = documents["encryption"].replace(arn.encode(), key_name(arn).encode())
+
+    def _lacks(self, name: str) -> bool:
+        return name not in self._wanted.documents and SETTINGS[name].title not in self._wanted.unreadable
+
+    def _remove(self, name: str) -> None:
+        path = path_of(self._bucket)
+        if name == "notification":
+            put_document(self._target, path, {name: ""}, xml.document("NotificationConfiguration", []))
+        else:
+            self._target.call("DELETE", path, query={name: ""}).body()
+        self._record.set_setting(self._bucket, name, None)
+
+    def _is_set(self, name: str) -> bool:
+        """Whether the target has the value that this cluster has."""
+        wanted, present = self._wanted.documents.get(name, b""), self._document(self._bucket, name)
+        with contextlib.suppress(ValueError):
+            if name == "policy" and meaning_of(json.loads(wanted)) == meaning_of(json.loads(present)):
+                return True
+        return self._is_current(self._bucket, name, value_of(name, wanted), value_of(name, present))
+
+    @override
+    def _read(self, bucket: str) -> SourceSettings:
+        return self._wanted
+
+    @override
+    def _document(self, bucket: str, name: str) -> bytes:
+        """Some stores answer with an empty document, or with a listing, if a setting is not set."""
+        document = super()._document(bucket, name)
+        return document if is_set(document) else b""
+
+    @override
+    def _is_replaceable(self, bucket: str, name: str, present: str) -> bool:
+        return True
+
+    @override
+    def _set(self, bucket: str, name: str, document: bytes, foreign_key: Callable[[], str | None]) -> str:
+        """Read the setting back, because a store may drop the elements that it does not know."""
+        if value_of(name, document) == SETTINGS[name].default and not self._present(bucket, name):
+            return ""
+        if name == "policy" and self._is_set(name):
+            return ""
+        if (why := super()._set(bucket, name, document, foreign_key)) or name == "policy":
+            return why
+        dropped = sorted(_leaves(document) - _leaves(self._document(bucket, name)))
+        if name == "lifecycle" and (limits := [one for one in dropped if one in _LIMITS_OF_RULES]):
+            self._remove(name)
+            return f"they would delete more, because the target ignores {', '.join(limits)}"
+        return f"the target ignores {', '.join(dropped)}" if dropped else ""
+
+    @override
+    def _withdraw(self, bucket: str, name: str) -> str:
+        """`withdraw` has removed what may be removed."""
+        is_known = name in _OF_MINIO or (name in _REMOVABLE and not self._is_minio)
+        if not is_known or not self._present(bucket, name):
+            return ""
+        return "only the target has this setting" + ("; --delete removes it" if name in _REMOVABLE else "")
+
+    @override
+    def _outlasting(self, bucket: str, name: str) -> str:
+        return self._withdraw(bucket, name)
+
+    @override
+    def _copy_quota(self, bucket: str, bytes_max: int) -> str:
+        if not self._is_minio and why_no_originals(self._target, bucket):
+            return "S3 has no quotas" if bytes_max else ""
+        try:
+            if (present := read_quota(self._target, bucket)) != bytes_max and (bytes_max or self._deletes):
+                quota = {"quota": bytes_max, "size": bytes_max, "quotatype": "hard"}
+                self._admin.admin("PUT set-bucket-quota", json.dumps(quota).encode(), bucket=bucket)
+            elif present != bytes_max:
+                return f"the target has a quota of {present:,} bytes; --delete removes it"
+        except Refused as error:
+            return error.message
+        return ""
+
+
+def _nodes(document: bytes) -> Iterator[xml.Node]:
+    with contextlib.suppress(Refused):
+        waiting = [xml.parse(document, root_of(document))]
+        while waiting:
+            yield (node := waiting.pop())
+            waiting += node.children
+
+
+def _texts(document: bytes, name: str) -> list[str]:
+    return [node.text for node in _nodes(document) if node.name == name]
+
+
+def _leaves(document: bytes) -> Counter[str]:
+    """How often each element has a value."""
+    return Counter(node.name for node in _nodes(document) if node.text.strip() not in ("", "false", "NONE"))

@@ -1,0 +1,132 @@
+"""Sends one version to another store. The import's `Transfer` moves and verifies the bytes."""
+
+from collections.abc import Callable
+from dataclasses import KW_ONLY, dataclass
+from email.message import Message
+from typing import override
+from urllib.parse import unquote
+
+from api.client.http import Response, status_of
+from api.client.s3_writes import complete_upload, part_element
+from api.core.encryption.headers import SSE
+from api.migration.exporting.encryption import Encryption
+from api.migration.exporting.stores import Kind, seen_from_here
+from api.migration.importing.alignment import mark_of_copy
+from api.migration.importing.checksums import SHOW_CHECKSUM
+from api.migration.importing.listing import NULL
+from api.migration.importing.metadata import describe
+from api.migration.importing.transfer import Copied, Transfer
+from api.protocols.s3.formats.locks import HOLD, MODE
+from api.protocols.s3.protocol import xml
+from api.protocols.s3.protocol.checksums import HEADERS
+from api.runtime.http.storage_classes import STORAGE_CLASS
+from api.steward.replication.comparison import plain_text
+from cluster.errors import Corrupt, Refused
+
+_TAG_COUNT = "x-amz-tagging-count"
+
+
+@dataclass
+class Sending(Transfer):
+    """Sends one version, and reads the headers of its copy back, because a store may drop some without an error.
+
+    `condition` has the headers that give the copy its identity. `copy_id` is the id of the copy, or empty if the target
+    chooses that id.
+    """
+
+    _: KW_ONLY
+    kind: Kind
+    encryption: Encryption
+    copy_id: str
+
+    @override
+    def run(self) -> Copied:
+        """Raises as `Transfer.run` and `Encryption.choose`, and Corrupt (BadCopy) if the target shows no such copy."""
+        self._sent: dict[str, str] = {}
+        self._lost: list[str] = []
+        try:
+            copied = super().run()
+        except Refused as error:
+            is_of_target = (error.detail or {}).get("store") == "target" and status_of(error) in ("400", "501")
+            if not (is_of_target and self._checksum):
+                raise
+            self._drops_checksum = True  # not every store has every kind of checksum
+            copied = super().run()
+        if self.version.marker:
+            return Copied(mark_of_copy(self.copy_id, "")) if self.copy_id else copied
+        version_id = self.copy_id or copied.mark.partition(" ")[0]
+        which = {"versionId": version_id} if self.versioned else {}
+        shown = self.stores.target.headers("HEAD", self._path, query=which, headers=SHOW_CHECKSUM)
+        if shown.get("content-length") != str(self.version.size) or (SSE in self._sent and SSE not in shown):
+            raise Corrupt("BadCopy", "the target shows another size or encryption than it has accepted")
+        etag = shown.get("etag", "").strip('"')
+        lost = [*self._lost, *self._dropped(shown), *(["the ETags of objects"] if etag != self.version.etag else [])]
+        return Copied(mark_of_copy(shown.get("x-amz-version-id", version_id or NULL), etag), lost)
+
+    def _dropped(self, shown: Message) -> list[str]:
+        sent = {name.removeprefix("quoted:"): unquote(value) for name, value in self._sent.items() if ":" in name}
+        sent |= {name: self._sent[name] for name in (MODE, STORAGE_CLASS) if name in self._sent}
+        sent |= {HOLD: "ON"} if self._sent.get(HOLD) == "ON" else {}
+        names = [name for name, value in sent.items() if plain_text(value) != plain_text(shown.get(name, ""))]
+        names += ["x-amz-tagging"] if "x-amz-tagging" in self._sent and shown.get(_TAG_COUNT, "0") == "0" else []
+        if self._checksum and self._had_checksum:
+            names += (name for name in self._checksum.header if name not in shown)
+        return [f"the header {name}, which the target has not kept" for name in names]
+
+    @override
+    def _description(self, response: Response) -> tuple[dict[str, str], list[str]]:
+        """Unlike an import, an export does not drop the encryption because of a refused request."""
+        headers, lost = describe(
+            response, self.stores.extra, self._path, self._which, has_acls=self.has_acls, has_lock=self.has_lock
+        )
+        encryption, lacking = self.encryption.choose(self.stores.target, headers)
+        headers = {name: value for name, value in headers.items() if not name.startswith(SSE)} | encryption
+        if self.has_lock and response.headers.get(HOLD) == "OFF":
+            headers[HOLD] = "OFF"
+        if self._stays_standard and STORAGE_CLASS in headers:
+            del headers[STORAGE_CLASS]
+            lacking.append("storage classes that the target does not have")
+        if self._checksum is None and self._had_checksum:
+            lacking.append("checksums that the target does not accept")
+        self._sent, self._lost = headers, [*map(seen_from_here, lost), *lacking]
+        return headers | self._final, []
+
+    @override
+    def _read_checksum(self, headers: Message, *, in_parts: bool) -> None:
+        super()._read_checksum(headers, in_parts=in_parts)
+        # This cluster adds a CRC64NVME to an object that was uploaded without a checksum. So only another algorithm
+        # shows that the client has sent a checksum, which the target is then expected to keep.
+        self._had_checksum = self._has_checksum and HEADERS["CRC64NVME"] not in headers
+        if in_parts and self.kind != "trilith" and not self._had_checksum:
+            self._checksum = None
+
+    def _part_checksum(self, number: str) -> dict[str, str]:
+        """The header with the checksum of a part. Only Trilith computes that checksum itself."""
+        if self._checksum is None or self.kind == "trilith":
+            return {}
+        name, query = HEADERS[self._checksum.algorithm], self._which | {"partNumber": number}
+        shown = self.stores.extra.headers("HEAD", self._path, query=query, headers=SHOW_CHECKSUM)
+        return {name: shown[name]} if name in shown else {}
+
+    @override
+    def _send(
+        self,
+        query: dict[str, str],
+        headers: dict[str, str],
+        first: Response,
+        again: Callable[[], Response],
+        expected: str | None,
+    ) -> Response:
+        checksum = self._part_checksum(query["partNumber"]) if query else {}
+        return super()._send(query, headers | checksum, first, again, expected)
+
+    @override
+    def _complete(self, upload: str, etags: list[str], etag: str) -> Response:
+        """The target may give the copy another ETag than its parts suggest. `run` reads that ETag."""
+        name = f"Checksum{self._checksum.algorithm}" if self._checksum else ""
+        parts = []
+        for number, part in enumerate(etags, 1):
+            checksums = (xml.element(name, value) for value in self._part_checksum(str(number)).values())
+            parts.append(part_element(number, part, "".join(checksums)))
+        whole = self._checksum.header if self._checksum and not self._checksum.is_composite else {}
+        return complete_upload(self.stores.target, self._path, upload, parts, self._final | whole)[0]

@@ -1,0 +1,132 @@
+"""Compares the versions of a key at the source with those in this cluster. Pure.
+
+After an import, a key has the source's versions in the source's order. An import never replaces or deletes a version
+that came from elsewhere. It owns only the versions that are recorded as its copies (`copied`).
+
+The record may be missing, for example on another host. A version then counts as a copy if it has the id, date, size and
+ETag of a version at the source. Copies by earlier releases have new ids and dates, and are recognized by their size,
+ETag and position. A version that this cluster cannot read never counts as a copy.
+"""
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+from api.migration.importing.listing import Version, Versions
+
+_MARGIN_S = 900
+"""An unversioned object is copied again if its copy has no record and is less than this much newer than the source. The
+source may have changed after the copy in a way that a listing does not show. The margin also covers clock skew."""
+
+
+def mark_of_source(version: Version) -> str:
+    """A string that identifies a version at the source. It changes with every change to the version, except for
+    tags."""
+    etag = version.etag if version.listed_etag is None else version.listed_etag
+    return f"{version.version_id} {etag} {version.modified}"
+
+
+def version_id_in(mark: str) -> str:
+    """The version id in a mark."""
+    return mark.partition(" ")[0]
+
+
+def mark_of_copy(version_id: str, etag: str) -> str:
+    """A string that identifies a version in this cluster."""
+    return f"{version_id} {etag}"
+
+
+def mark_of_losses(copy: str) -> str:
+    """The name under which the record has what the copy with this mark lacks, one feature in each line."""
+    return f" lost {copy}"
+
+
+@dataclass(frozen=True, slots=True)
+class Difference:
+    """What to do for a key: first store `missing`, then delete `stale`.
+
+    `stale` has earlier copies of versions that the source no longer has, or has at another position.
+    `foreign` has the versions that came from elsewhere.
+    `conflict` means that the missing versions would replace or hide a foreign version, so nothing may be
+    stored. `found` has the copies without a record, as pairs of the copy's mark and the source's mark.
+    """
+
+    missing: Versions = ()
+    stale: Versions = ()
+    foreign: Versions = ()
+    found: tuple[tuple[str, str], ...] = ()
+    conflict: bool = False
+
+
+def compare(source: Versions, target: Versions, copied: Mapping[str, str], *, versioned: bool) -> Difference:
+    """Compare the versions of one key. `copied` maps the marks of copies to the marks of their sources. `versioned`
+    means that the source's bucket has or had versioning."""
+    if not target:
+        return Difference(source)
+    matched = 0
+    by_id = {version.version_id: version for version in source}
+    originals = {each: one for each in target if (one := by_id.get(each.version_id)) and _is_exact_copy(one, each)}
+    exactly_copied = set(originals.values())
+    stale: list[Version] = []
+    foreign: list[Version] = []
+    found: list[tuple[str, str]] = []
+    is_last_foreign = follows_loss = False
+    for version in target:
+        mark = mark_of_copy(version.version_id, version.etag)
+        known = copied.get(mark)
+        if known is None and version in originals:
+            known = mark_of_source(originals[version])
+            found.append((mark, known))
+        wanted = source[matched] if matched < len(source) else None
+        is_last_foreign = False
+        counts, follows_loss = not version.unreadable, follows_loss or version.unreadable
+        if counts and wanted is not None and known == mark_of_source(wanted) and wanted.size == version.size:
+            matched += 1
+        elif (
+            counts
+            and wanted is not None
+            and known is None
+            and wanted not in exactly_copied
+            and _is_copy(wanted, version, versioned=versioned)
+        ):
+            found.append((mark, mark_of_source(wanted)))
+            matched += 1
+        elif known is not None:
+            stale.append(version)
+        else:
+            foreign.append(version)
+            expected = source[matched:] if follows_loss else source[matched : matched + 1]
+            is_last_foreign = not any(_has_same_content(one, version) for one in expected)
+    missing = source[matched:]
+    return Difference(missing, tuple(stale), tuple(foreign), tuple(found), is_last_foreign and bool(missing))
+
+
+def equal_pairs(source: Versions, target: Versions, difference: Difference) -> list[tuple[Version, Version]]:
+    """Pair each version of the source that has a copy with that copy."""
+    others = {*difference.stale, *difference.foreign}
+    copies = [version for version in target if version not in others]
+    return list(zip(source[: len(copies)], copies, strict=True))
+
+
+def has_id_and_date(source: Version, copy: Version) -> bool:
+    """Whether a copy has the id and the date of its original."""
+    return source.version_id == copy.version_id and (
+        source.modified == copy.modified or source.modified_ms == copy.modified_ms
+    )
+
+
+def _is_exact_copy(source: Version, target: Version) -> bool:
+    return _has_same_content(source, target) and has_id_and_date(source, target)
+
+
+def _has_same_content(source: Version | None, target: Version) -> bool:
+    return source is not None and (source.marker, source.size, source.etag) == (
+        target.marker,
+        target.size,
+        target.etag,
+    )
+
+
+def _is_copy(source: Version, target: Version, *, versioned: bool) -> bool:
+    if not _has_same_content(source, target):
+        return False
+    return versioned or source.modified_s <= target.modified_s - _MARGIN_S

@@ -1,0 +1,401 @@
+"""Copies whole buckets: compares the source's inventory with this cluster's listing, copies what differs, and counts.
+
+Memory use does not grow with the number of keys. The versions of one key are copied in order, and different keys are
+copied in parallel. A bucket that fails is named in the report, and the next bucket is copied.
+"""
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import KW_ONLY, dataclass
+from functools import cache, partial
+from itertools import takewhile
+from typing import NamedTuple
+
+from api.client.s3 import S3Client, path_of
+from api.client.s3_writes import why_no_originals
+from api.migration.importing.alignment import (
+    Difference,
+    compare,
+    equal_pairs,
+    has_id_and_date,
+    mark_of_copy,
+    mark_of_losses,
+)
+from api.migration.importing.attempts import FATAL
+from api.migration.importing.batches import Batches
+from api.migration.importing.behaviour import drops_leading_slashes
+from api.migration.importing.changes import Changed
+from api.migration.importing.inventory import Addition, Inventory
+from api.migration.importing.key_copy import KeyCopier
+from api.migration.importing.listing import Versions, keys, list_copies, versions_of
+from api.migration.importing.metadata import hidden_parts
+from api.migration.importing.record import Record
+from api.migration.importing.report import NAMES_MAX, Count, Report
+from api.migration.importing.settings import Settings, versioning
+from api.migration.importing.source import is_from_source
+from api.migration.importing.source_settings import has_object_acls
+from api.migration.importing.tally import Tally
+from api.migration.importing.workers import Workers
+from cluster.errors import Corrupt, Refused, TrilithError
+
+WITHOUT_ORIGINALS = "copies get new ids and dates, and send events"
+NEW_IDS = "the ids or dates of versions, which their copies do not have"
+
+_SMALL_BYTES_MAX = 128 * 1024
+_SINGLE_KEYS_MIN = 1000
+"""A pass compares this many changed keys one by one, or a tenth of the bucket. For more, a listing is faster."""
+
+
+class Compared(NamedTuple):
+    """A key with its versions in both stores."""
+
+    key: str
+    source: Versions
+    target: Versions
+    difference: Difference
+    counted: Count
+
+
+class Mover(ABC):
+    """Removes keys from the source while an import runs, so that the copies can use their space. The target must have
+    no objects from elsewhere, and has the keys that earlier runs have removed from the source."""
+
+    @abstractmethod
+    def fits(self, versions: int, size: int) -> bool:
+        """Whether the target has room for a batch of this number of `versions`, with `size` bytes of content in all.
+        The import calls `release` before it begins the next batch."""
+
+    @abstractmethod
+    def release(self, bucket: str, keys: Sequence[Compared]) -> None:
+        """Remove these keys, of which a new listing of the target shows all versions. An error ends the import."""
+
+
+def compared(
+    inventory: Inventory,
+    target: Iterator[tuple[str, Versions]],
+    record: Record,
+    some: Iterable[tuple[str, Versions]] | None = None,
+) -> Iterator[Compared]:
+    """Each key of the source, or `some` of them, and each key of this cluster's listing `target`, in order."""
+    copies = record.scan(inventory.bucket) if inventory.only is None else partial(record.copies, inventory.bucket)
+    for key, there, here in side_by_side(iter(inventory if some is None else some), target):
+        known = copies(key) if here else {}
+        difference = compare(there, here, known, versioned=inventory.versioned)
+        yield Compared(
+            key, there, here, difference, _count_of(there, here, difference, known, versioned=inventory.versioned)
+        )
+
+
+def ends_import(error: TrilithError) -> bool:
+    """Whether the other buckets would get this error too: the keys are refused, a store is unavailable, or the
+    mover has failed."""
+    if isinstance(error, (Refused, Corrupt)):
+        return error.code in FATAL or (error.detail or {}).get("store") == "mover"
+    return error.code == "CannotConnect" or not is_from_source(error)
+
+
+def side_by_side(
+    source: Iterator[tuple[str, Versions]], target: Iterator[tuple[str, Versions]]
+) -> Iterator[tuple[str, Versions, Versions]]:
+    """Each key of two listings in order, with its versions in both."""
+    ours, theirs = next(source, None), next(target, None)
+    while ours is not None or theirs is not None:
+        if theirs is None or (ours is not None and ours[0] < theirs[0]):
+            assert ours is not None
+            yield ours[0], ours[1], ()
+            ours = next(source, None)
+        elif ours is None or theirs[0] < ours[0]:
+            yield theirs[0], (), theirs[1]
+            theirs = next(target, None)
+        else:
+            yield ours[0], ours[1], theirs[1]
+            ours, theirs = next(source, None), next(target, None)
+
+
+class _Findings(NamedTuple):
+    """The counts and notes that the passes so far have collected for one bucket."""
+
+    total: Count
+    notes: list[str]
+
+
+@dataclass
+class Import:
+    """Imports buckets.
+
+    With `deletes`, a copy is deleted when the source has deleted its original. Each pass compares the locks of earlier
+    copies, and their tags if the source lists them. With `tags`, it also asks for the tags that are not listed. Tags
+    and locks that differ are updated with `tags` or `deletes`, and reported otherwise. `opaque_etags` is passed to
+    `Transfer`. Passes over single keys need a `tally`.
+    """
+
+    source: S3Client
+    target: S3Client
+    workers: Workers
+    record: Record
+    report: Report
+    _: KW_ONLY
+    tally: Tally | None = None
+    deletes: bool = False
+    tags: bool = False
+    opaque_etags: bool = False
+    mover: Mover | None = None
+
+    def __post_init__(self) -> None:
+        self._settings = Settings(self.source, self.target, self.record)
+        self._known: dict[str, _Findings] = {}
+        self._unsettled: set[str] = set()  # the keys in the mover's batch that the report names
+        self.finished = 0
+        """The number of passes that have run to their end."""
+
+    def run(self, names: Iterable[str], changed: Changed | None = None) -> None:
+        """One pass through the buckets. Raises the errors for which `ends_import` is true.
+
+        `changed` has all changes at the source since the last pass began. Without it, all keys are compared.
+        """
+        known, self._known = self._known, {}
+        self.workers.reset()
+        self.report.begin_pass()
+        for name in names:
+            try:
+                only = self._due(name, known.get(name), None if changed is None else changed.get(name, {}))
+                with Inventory(self.source, name, only) as inventory:
+                    try:
+                        inventory.read_keys(self.source, self.workers)
+                        self._copy(inventory, _Findings(Count(), []) if only is None else known[name])
+                    except TrilithError:
+                        self.workers.reset()  # the jobs use the inventory
+                        raise
+            except TrilithError as error:
+                if ends_import(error):
+                    raise
+                self.source.close()  # a response may be unread
+                self.report.add_failed(name, f"{error.code}: {error.message}")
+        self.report.settings += self._settings.finish_pass()
+        self.report.differences = [*self._settings.differences]
+        self.finished += 1
+
+    def _due(
+        self, name: str, known: _Findings | None, changed: Mapping[str, str] | None
+    ) -> dict[str, Addition | None] | None:
+        """The keys that this pass must compare, None for all."""
+        if self.tally is None or known is None or changed is None or versioning(self.target, name) is None:
+            return None
+        return self.tally.take_due(name, changed, max(_SINGLE_KEYS_MIN, known.total.source // 10))
+
+    def _copy(self, inventory: Inventory, findings: _Findings) -> None:
+        name, state = inventory.bucket, inventory.state
+        present = versioning(self.target, name)
+        if present is None:
+            self.record.forget(name)
+            self.target.call("PUT", path_of(name)).body()
+        self.report.failed.extend(inventory.damaged)
+        kept = self._settings.versioning_to_keep(name, state, present or "")
+        switch = partial(self._settings.switch_versioning, name, is_copy=kept == state)
+        if kept != (present or ""):
+            switch(kept)
+        if state and kept != state:
+            self.report.settings.append(f"{name}: versioning: it is {state} at the source, and stays {kept} here")
+        has_lock = kept == "Enabled" and self._settings.enable_lock(name)
+        if obstacle := why_no_originals(self.target, name):
+            self.report.settings.append(f"{name}: {WITHOUT_ORIGINALS}: {obstacle}")
+        is_enabled = False
+
+        @cache
+        def copier() -> KeyCopier:
+            return KeyCopier(
+                inventory,
+                self.record,
+                self.report,
+                deletes=self.deletes,
+                updates=self.tags or self.deletes,
+                has_acls=has_object_acls(self.source, name),
+                opaque_etags=self.opaque_etags,
+                has_lock=has_lock,
+                retains_by_default=has_lock and self._settings.retains_by_default(name),
+                keeps_originals=not obstacle,
+                versioned_here=bool(kept),
+                unsettle=partial(self._unsettle, name),
+            )
+
+        def before_change(difference: Difference) -> None:
+            # A copy with a new id needs versioning.
+            # Enable versioning as late as possible: Ctrl-C in a pass without changes must leave it suspended.
+            nonlocal is_enabled
+            if state and kept == "Suspended" and not is_enabled and not copier().keeps_ids(difference):
+                switch("Enabled")
+                is_enabled = True
+
+        self._copy_objects(inventory, findings, copier, before_change, has_lock=has_lock)
+        if is_enabled:
+            switch("Suspended")
+        self.report.hides_versions |= inventory.hides_versions
+        self.report.is_partial |= inventory.is_partial
+        self.report.settings += inventory.notes + findings.notes
+        self.report.settings += self._settings.copy(name, partial(self._foreign_key, inventory))
+        if not inventory.notes and not inventory.damaged.count:
+            self._known[name] = findings
+
+    def _copy_objects(
+        self,
+        inventory: Inventory,
+        findings: _Findings,
+        copier: Callable[[], KeyCopier],
+        before_change: Callable[[Difference], None],
+        *,
+        has_lock: bool,
+    ) -> None:
+        """Copy the keys that differ, and add the bucket's count to `findings` and to the report."""
+        name, report, total = inventory.bucket, self.report, findings.total
+        equal_before, others_before = report.equal, report.copied + report.unequal
+        is_spared = inventory.is_empty and self.deletes
+        if self.tally is not None:
+            total.add(self.tally.take(name, inventory.only), -1)
+        drops_slashes = cache(partial(drops_leading_slashes, self.target, name))
+        count, is_changed, asks_rights = Count(), False, not findings.notes
+        batches = Batches(lambda versions: self.workers.submit_large(partial(copier().copy_batch, versions)))
+        for each in self._in_moved_batches(inventory, self._compared(inventory, tags=True), batches):
+            key, there, here, difference, _ = each
+            if asks_rights and (sample := next((one for one in there if not one.marker), None)) is not None:
+                findings.notes.extend(hidden_parts(self.source, name, sample, has_lock=has_lock))
+                asks_rights = False
+            count.add(each.counted)
+            if difference.found:
+                self.record.add(name, key, difference.found)
+            report.equal += each.counted.present
+            report.equal_bytes += sum(version.size for version in there[: each.counted.present])
+            self._compare_details(inventory, each, copier, has_lock=has_lock)
+            if difference.missing and key.startswith("/") and drops_slashes():
+                report.add_failed(f"{name}/{key}", "with s3.like_minio, this cluster has no keys with a leading slash")
+                self._unsettle(name, key)
+            elif difference.missing or (difference.stale and not is_spared):
+                before_change(difference)
+                is_changed = True
+                if not here and not copier().retains_by_default and batches.offer(there):
+                    continue
+                is_large = any(version.size > _SMALL_BYTES_MAX for version in difference.missing)
+                submit = self.workers.submit_large if is_large else self.workers.submit
+                submit(partial(copier().copy, key, there, here))
+            elif difference.stale:
+                self._unsettle(name, key)
+        batches.flush()
+        self.workers.wait()
+        altered = total.altered + count.altered
+        total.add(self._count(inventory) if is_changed else count)
+        report.equal = equal_before + max(0, total.present - altered - (report.copied + report.unequal - others_before))
+        if is_spared and count.surplus:
+            report.settings.append(f"{name}: it is empty at the source, so nothing is deleted in this cluster")
+        report.count.add(total)
+
+    def _in_moved_batches(
+        self, inventory: Inventory, found: Iterator[Compared], batches: Batches
+    ) -> Iterator[Compared]:
+        """The keys to copy. With a mover, this waits for the copies of each batch of keys, and has them released."""
+        if self.mover is None:
+            yield from found
+            return
+        waiting, versions, size, after = list[tuple[str, Versions]](), 0, 0, ""
+        for each in (each for each in found if each.source):
+            more = len(each.source), sum(version.size for version in each.source)
+            if waiting and not self.mover.fits(versions + more[0], size + more[1]):
+                self._release(self.mover, inventory, waiting, after, batches)
+                waiting, versions, size, after = [], 0, 0, waiting[-1][0]
+            waiting.append((each.key, each.source))
+            versions, size = versions + more[0], size + more[1]
+            yield each
+        if waiting:
+            self._release(self.mover, inventory, waiting, after, batches)
+
+    def _release(
+        self, mover: Mover, inventory: Inventory, batch: list[tuple[str, Versions]], after: str, batches: Batches
+    ) -> None:
+        """Give the mover those keys of a batch that are whole in this cluster. The batch follows the key `after`."""
+        batches.flush()
+        self.workers.wait()
+        here = takewhile(lambda one: one[0] <= batch[-1][0], keys(self.target, inventory.bucket, after=after))
+        found = (each for each in compared(inventory, here, self.record, batch) if each.source)
+        whole = [each for each in found if not each.difference.missing and each.key not in self._unsettled]
+        self._unsettled.clear()
+        try:
+            mover.release(inventory.bucket, whole)
+        except (Refused, Corrupt) as error:
+            error.detail = {**(error.detail or {}), "store": "mover"}
+            raise
+
+    def _compare_details(
+        self, inventory: Inventory, key: Compared, copier: Callable[[], KeyCopier], *, has_lock: bool
+    ) -> None:
+        """Start a job for each earlier copy whose tags or lock may differ from its original."""
+        for version, copy in equal_pairs(key.source, key.target, key.difference) if key.target else ():
+            if version.marker:
+                continue
+            if version.tags is not None and copy.tags is not None:
+                tags = version.tags != copy.tags
+            elif not (tags := self.tags or inventory.is_minio):
+                self.report.uncompared += 1
+            if (lock := has_lock and version.locked is not False) or tags:
+                self.workers.submit(partial(copier().compare_details, version, copy, tags=tags, lock=lock))
+
+    def _compared(self, inventory: Inventory, *, tags: bool = False) -> Iterator[Compared]:
+        """Compare the inventory with a new listing of this cluster, and keep the counts in the tally."""
+        name = inventory.bucket
+        if inventory.only is None:
+            here = keys(self.target, name, tags=tags)
+        else:
+            listing = partial(list_copies, tags=tags)
+            listed = self.workers.map(
+                lambda stores, key: versions_of(stores.target, name, key, listing), inventory.only
+            )
+            here = ((key, versions) for key, versions in listed if versions)
+        for each in compared(inventory, here, self.record):
+            if self.tally is not None:
+                self.tally.put(name, each.key, each.counted, each.source)
+            yield each
+
+    def _unsettle(self, name: str, key: str) -> None:
+        if self.mover is not None:
+            self._unsettled.add(key)
+        if self.tally is not None:
+            self.tally.unsettle(name, key)
+
+    def _count(self, inventory: Inventory) -> Count:
+        """List the bucket in this cluster again, and name each key that lacks a version of the source."""
+        count, report = Count(), self.report
+        if self.tally is not None:
+            self.tally.take(inventory.bucket, inventory.only)
+        for each in self._compared(inventory):
+            count.add(each.counted)
+            if each.difference.missing:
+                self._unsettle(inventory.bucket, each.key)
+                name = f"{inventory.bucket}/{each.key}"
+                if max(report.failed.count, report.conflicts.count) < NAMES_MAX and name not in report.conflicts.first:
+                    report.add_failed(name, "it is missing in this cluster at the final count")
+        return count
+
+    def _foreign_key(self, inventory: Inventory) -> str | None:
+        """The first key in this cluster with a version that is neither a recorded copy nor present at the source."""
+        if self.mover is not None:
+            return None
+        copies = self.record.scan(inventory.bucket)
+        for key, there, here in side_by_side(iter(inventory), keys(self.target, inventory.bucket)):
+            known = copies(key)
+            etags = {each.etag for each in here if mark_of_copy(each.version_id, each.etag) not in known} - {""}
+            if not etags <= {each.etag for each in there}:
+                return key
+        return None
+
+
+def _count_of(
+    source: Versions, target: Versions, difference: Difference, copies: Mapping[str, str], *, versioned: bool
+) -> Count:
+    """The count of one key. Without versioning at the source, only the current version in this cluster counts."""
+    missing, others = difference.missing, (*difference.stale, *difference.foreign)
+    surplus = len(others) if versioned else int(bool(others) and not missing and target[-1] in others)
+    count = Count(len(source), len(source) - len(missing), surplus)
+    for version, copy in equal_pairs(source, target, difference) if target else ():
+        lost = copies.get(mark_of_losses(mark_of_copy(copy.version_id, copy.etag)), "").splitlines()
+        if not has_id_and_date(version, copy):
+            lost.append(NEW_IDS)
+        if lost:
+            count.add(Count(altered=1, lost=dict.fromkeys(lost, 1)))
+    return count

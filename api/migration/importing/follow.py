@@ -1,0 +1,92 @@
+"""`import s3 --follow`: runs one pass after another, and says after each how the stores compare."""
+
+import contextlib
+import time
+from collections.abc import Callable, Sequence
+from datetime import datetime
+
+from api.client.http import status_of
+from api.client.progress import shown
+from api.migration.importing.buckets import Import
+from api.migration.importing.changes import Changed, Changes
+from api.migration.importing.listing import list_buckets
+from api.migration.importing.source import SourceStore
+from cluster.errors import TrilithError, Unavailable
+
+_FOLLOW_S = 1.0
+"""Pause between two passes."""
+_LINE_S = 5.0
+"""Each pass gets a line for this long after a change. Later lines have this distance."""
+_AWAY_S = 10.0
+"""Pause before the next pass if a store is unavailable."""
+_FINDINGS_MAX = 20
+
+
+def follow_source(passes: Import, source: SourceStore, buckets: Sequence[str], say: Callable[[str], None]) -> None:
+    """Run passes over `buckets`, by default all, until Ctrl-C. Raises the refusals for which `ends_import` is true."""
+    report, printed_s, changed_s = passes.report, -_LINE_S, -_LINE_S
+    seen: set[str] = set()
+    said: list[str] = []
+    with contextlib.closing(_Listener(source, say)) as listener:
+        while True:
+            started_s, before = time.monotonic(), (report.copied, report.deleted, report.retagged)
+            try:
+                with report.restoring() if passes.finished else contextlib.nullcontext():
+                    changed, as_of_s = listener.take()
+                    names = buckets or tuple(list_buckets(passes.source))
+                    passes.run(names, changed)
+            except Unavailable as error:
+                listener.close()  # the changes of this pass are lost
+                say(f"trying again in {_AWAY_S:.0f} s: {shown(error.message)}")
+                time.sleep(_AWAY_S)
+                continue
+            seen.update(names)
+            gone = sorted(seen.difference(names))
+            report.settings += [f"{name}: it was deleted at the source, and stays in this cluster" for name in gone]
+            ended_s = time.monotonic()
+            if before != (report.copied, report.deleted, report.retagged):
+                changed_s = ended_s
+            if ended_s - changed_s < _LINE_S or ended_s - printed_s >= _LINE_S:
+                as_of = datetime.fromtimestamp(as_of_s).astimezone()
+                facts = f"{report.copied - before[0]:,} copied, {report.deleted - before[1]:,} deleted"
+                state = report.verdict(kept_buckets=len(gone))
+                say(f"{state} as of {as_of:%H:%M:%S} ({facts}, {ended_s - started_s:.1f} s)")
+                failures = [f"{name}: {why}" for name, why in (report.failed.first | report.conflicts.first).items()]
+                findings = (sorted(failures) + report.not_copied)[:_FINDINGS_MAX]
+                for finding in findings:
+                    if finding not in said:
+                        say(f"  {shown(finding)}")
+                printed_s, said = ended_s, findings
+            time.sleep(_FOLLOW_S)
+
+
+class _Listener:
+    """Listens to the changes of a source that announces them, and begins again after a gap."""
+
+    def __init__(self, source: SourceStore, say: Callable[[str], None]) -> None:
+        self._source = source
+        self._say = say
+        self._changes: Changes | None = None
+        self._is_refused = False
+
+    def take(self) -> tuple[Changed | None, float]:
+        """What the next pass must compare (None: everything), and the Unix time as of which its result then holds."""
+        if self._changes is not None:
+            taken = self._changes.take()
+            if not self._changes.gap:
+                return taken
+            self._say(f"listing all buckets again, because events may be missing: {self._changes.gap}")
+            self.close()
+        if not self._is_refused:
+            try:
+                self._changes = Changes(self._source.connect)
+            except TrilithError as error:
+                self._is_refused = not isinstance(error, Unavailable)
+                if status_of(error) == "403":
+                    self._say("each pass lists all buckets; from MinIO, an administrator's key gets events instead")
+        return None, time.time()
+
+    def close(self) -> None:
+        if self._changes is not None:
+            self._changes.close()
+            self._changes = None

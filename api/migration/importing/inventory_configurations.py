@@ -1,0 +1,60 @@
+"""Copies the configurations of S3 Inventory, without their schedules.
+
+A report would add objects to a bucket that the import still compares with its source. It would also be written with the
+rights of the import, to a place that somebody else has chosen. So a person turns each schedule on.
+"""
+
+from collections.abc import Iterator
+
+import msgspec
+from msgspec.structs import replace
+
+from api.client.inventory import inventories, inventory_path
+from api.client.s3 import S3Client, reason_of
+from api.core.operations.inventory.configuration import InventoryConfiguration, InventoryDestination
+from api.migration.importing.record import CopiedSetting, Record
+from api.protocols.s3.formats.inventory import LIST_ROOT, ROOT, parse_configuration
+from api.protocols.s3.protocol import xml
+from cluster.errors import Refused
+
+
+def copy_inventories(target: S3Client, record: Record, bucket: str, document: bytes) -> Iterator[str]:
+    """Copy the inventories in the source's list, and yield a line for each that does not yet work as it does there."""
+    try:
+        listed = xml.parse(document, LIST_ROOT)
+    except Refused as error:
+        yield f"{bucket}: inventory reports: {error.message}"
+        return
+    for element in listed.all(ROOT):
+        try:
+            why = _copy(target, record, bucket, element)
+        except Refused as error:
+            why = reason_of(error)
+        if why:
+            yield f"{bucket}: the inventory {element.value('Id')}: {why}"
+    if listed.value("IsTruncated") == "true":
+        yield f"{bucket}: the inventories after the first {len(listed.all(ROOT))}"
+
+
+def _copy(target: S3Client, record: Record, bucket: str, element: xml.Node) -> str:
+    """Store an inventory unless somebody has set or removed it in this cluster. Returns what is left to do."""
+    given = parse_configuration(element)
+    # The id of an account belongs to the other store.
+    wanted = replace(given, is_enabled=False, destination=InventoryDestination(replace(given.target, account_id="")))
+    name = f"inventory {given.id}"
+    copied = record.setting(bucket, name)
+    with target.rest() as client:
+        present = {one.configuration.id: one.configuration for one in inventories(client, bucket)}.get(given.id)
+        if present == replace(wanted, is_enabled=given.is_enabled):
+            return ""
+        if present != wanted:
+            if _text(present) != (_text(None) if copied is None else copied.copy):
+                return "it was set or removed in this cluster, and stays so"
+            client.send_json("PUT", inventory_path(bucket, given.id), wanted).body()
+            record.set_setting(bucket, name, CopiedSetting(_text(wanted), _text(wanted)))
+    command = f"trilith inventory set {bucket} {given.id} --frequency {given.schedule.frequency.lower()}"
+    return f"its schedule; after the last import, `{command}` turns it on" if given.is_enabled else ""
+
+
+def _text(configuration: InventoryConfiguration | None) -> str:
+    return msgspec.json.encode(configuration).decode()

@@ -1,0 +1,266 @@
+"""The report of an import (counters, and the names of objects that were not copied), and its progress line.
+
+The progress line shows the rate and the remaining time. To estimate that time, another
+thread lists the source and counts all objects. No time is shown until that thread has finished.
+"""
+
+import contextlib
+import threading
+import time
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, field
+
+from api.client.s3 import S3Client
+from api.migration.importing.listing import list_objects, list_versions
+from cluster.errors import Refused, TrilithError
+from cluster.tasks import repeating
+from cluster.text import counted, human_bytes, human_seconds
+
+NAMES_MAX = 1000
+"""The most object names that a report lists. The count includes the rest."""
+
+_RATE_S = 30.0
+"""The rate is averaged over about this many seconds."""
+
+
+def with_advice(message: str) -> str:
+    """The message of an error, with more advice if it suggests `trilith kms add`. By default only root may use a new
+    named key, so other users could not read the objects."""
+    more = "; with `--for '*'` all users may use it, as in MinIO" if "trilith kms add" in message else ""
+    return message + more
+
+
+@dataclass(slots=True)
+class Names:
+    """Objects with a reason each."""
+
+    count: int = 0
+    first: dict[str, str] = field(default_factory=dict)
+
+    def add(self, name: str, reason: str) -> None:
+        """Add an object. A repeated name counts once if it is among the first `NAMES_MAX` names."""
+        if name not in self.first:
+            self.count += 1
+            if len(self.first) < NAMES_MAX:
+                self.first[name] = reason
+
+    def extend(self, other: "Names") -> None:
+        for name, reason in other.first.items():
+            self.add(name, reason)
+        self.count += other.count - len(other.first)
+
+
+@dataclass(slots=True)
+class Count:
+    """The final count of objects: at the source, present here as copies, and present only here. `altered` copies lack
+    something of their originals, and `lost` counts them by what they lack."""
+
+    source: int = 0
+    present: int = 0
+    surplus: int = 0
+    altered: int = 0
+    lost: dict[str, int] = field(default_factory=dict)
+
+    def add(self, other: "Count", times: int = 1) -> None:
+        """Add the count of a bucket or a key."""
+        self.source += times * other.source
+        self.present += times * other.present
+        self.surplus += times * other.surplus
+        self.altered += times * other.altered
+        for what, count in other.lost.items():
+            self.lost[what] = self.lost.get(what, 0) + times * count
+
+
+_OF_A_PASS = (
+    "equal",
+    "equal_bytes",
+    "unequal",
+    "uncompared",
+    "outdated",
+    "failed",
+    "conflicts",
+    "settings",
+    "count",
+    "hides_versions",
+    "is_partial",
+)
+
+
+class Report:
+    """The counters of an import. Versions and delete markers are counted as objects. Thread-safe."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self.begin_pass()
+        self.copied = 0
+        self.copied_bytes = 0
+        self.transferred_bytes = 0
+        self.read_twice = 0
+        self.retagged = 0
+        self.deleted = 0
+        self.differences: list[str] = []
+
+    def begin_pass(self) -> None:
+        """Reset the findings that each pass collects anew."""
+        self.equal = 0
+        self.equal_bytes = 0
+        self.unequal = 0
+        self.uncompared = 0
+        self.outdated = 0
+        self.failed = Names()
+        self.conflicts = Names()
+        self.settings: list[str] = []
+        self.count = Count()
+        self.hides_versions = self.is_partial = False
+
+    @contextlib.contextmanager
+    def restoring(self) -> Iterator[None]:
+        """If the pass in this block does not finish, restore the complete findings of the previous pass."""
+        before = {name: getattr(self, name) for name in _OF_A_PASS}
+        try:
+            yield
+        except BaseException:
+            vars(self).update(before)
+            raise
+
+    def transferred(self, size: int) -> None:
+        """A piece of an object was sent."""
+        with self._lock:
+            self.transferred_bytes += size
+
+    def add_copied(self, size: int, *, read_twice: bool) -> None:
+        """An object was copied. `read_twice` means that the copy was verified only by reading the source again."""
+        with self._lock:
+            self.copied += 1
+            self.copied_bytes += size
+            self.read_twice += read_twice
+
+    def add_retagged(self) -> None:
+        """An earlier copy got the current tags of its source."""
+        with self._lock:
+            self.retagged += 1
+
+    def add_unequal(self) -> None:
+        """An earlier copy keeps other tags or another lock than its source has."""
+        with self._lock:
+            self.unequal += 1
+
+    def add_deleted(self) -> None:
+        """An earlier copy was deleted."""
+        with self._lock:
+            self.deleted += 1
+
+    def add_outdated(self) -> None:
+        """An earlier copy stays, although the source has deleted its original."""
+        with self._lock:
+            self.outdated += 1
+
+    def add_failed(self, name: str, reason: str) -> None:
+        """An object or a bucket could not be copied."""
+        with self._lock:
+            self.failed.add(name, reason)
+
+    def add_conflict(self, name: str, reason: str) -> None:
+        """An object was not copied, because this cluster has another object with the same key."""
+        with self._lock:
+            self.conflicts.add(name, reason)
+
+    @property
+    def not_copied(self) -> list[str]:
+        """A line for each setting, and for each feature of objects, that was not copied."""
+        return self.settings + [
+            f"{what} ({counted(count, 'object')})" for what, count in sorted(self.count.lost.items()) if count
+        ]
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether all objects were copied."""
+        return not self.failed.count and not self.conflicts.count and self.count.present == self.count.source
+
+    def verdict(self, *, kept_buckets: int) -> str:
+        """How this cluster compares with the source after a pass. It says "equal" only if no difference is known.
+        `kept_buckets` counts the buckets that the source has deleted."""
+        if not self.is_complete:
+            missing = max(self.failed.count + self.conflicts.count, self.count.source - self.count.present)
+            return f"{counted(missing, 'object or bucket', 'objects or buckets')} not copied"
+        if self.hides_versions:
+            return "all listed objects copied, but the source may have more versions,"
+        if self.count.surplus:
+            return f"all objects copied, and {self.count.surplus:,} more are in this cluster,"
+        if kept_buckets:
+            buckets = counted(kept_buckets, "more bucket is", "more buckets are")
+            return f"all objects copied, and {buckets} in this cluster,"
+        if differing := len(self.not_copied):
+            settings = counted(differing, "setting or feature differs", "settings or features differ")
+            return f"all objects copied, but {settings},"
+        if self.uncompared:
+            return "equal to the source except for changed tags, which only --tags compares,"
+        return "equal to the source"
+
+
+@dataclass(slots=True)
+class Total:
+    """Objects and bytes at the source."""
+
+    objects: int = 0
+    bytes: int = 0
+    is_known: bool = False
+
+    def count(self, client: S3Client, buckets: Sequence[str]) -> None:
+        """Count the objects and bytes in the buckets. An error silently ends the count, because the import reports
+        it."""
+        with contextlib.suppress(TrilithError, OSError), client:
+            for bucket in buckets:
+                for listing in (list_versions, list_objects):
+                    with contextlib.suppress(Refused):  # not every store and key can list versions
+                        for version in listing(client, bucket):
+                            self.objects += 1
+                            self.bytes += version.size
+                        break
+            self.is_known = True
+
+
+class Rate:
+    """Objects and bytes per second, from samples of counters."""
+
+    def __init__(self) -> None:
+        self._samples: list[tuple[float, int, int]] = []
+
+    def add(self, now: float, objects: int, size: int) -> tuple[float, float]:
+        """Add a sample, and return the rates since the oldest sample that is kept."""
+        self._samples.append((now, objects, size))
+        while len(self._samples) > 2 and now - self._samples[1][0] >= _RATE_S:
+            del self._samples[0]
+        start, first_objects, first_size = self._samples[0]
+        elapsed_s = max(now - start, 0.001)
+        return (objects - first_objects) / elapsed_s, (size - first_size) / elapsed_s
+
+
+def line(report: Report, total: Total, rates: tuple[float, float]) -> str:
+    """One line of progress."""
+    done, done_bytes = report.equal + report.copied, report.equal_bytes + report.copied_bytes
+    objects_per_s, bytes_per_s = rates
+    of_all = f" of {total.objects:,}" if total.is_known and done <= total.objects else ""
+    text = (
+        f"{done:,}{of_all} objects, {human_bytes(done_bytes)}; {objects_per_s:.0f}/s, {human_bytes(int(bytes_per_s))}/s"
+    )
+    if report.failed.count or report.conflicts.count:
+        text += f"; {report.failed.count + report.conflicts.count} not copied"
+    left, left_bytes = total.objects - done, total.bytes - done_bytes
+    if not total.is_known or left <= 0 or not objects_per_s:
+        return text
+    seconds = max(left / objects_per_s, left_bytes / bytes_per_s if bytes_per_s else 0)
+    return f"{text}; {human_seconds(seconds)} left"
+
+
+@contextlib.contextmanager
+def progress(report: Report, total: Total, show: Callable[[str], None], every_s: float) -> Iterator[None]:
+    """Pass a line of progress to `show` at regular times while the block runs."""
+    rate = Rate()
+
+    def show_line() -> None:
+        show(line(report, total, rate.add(time.monotonic(), report.equal + report.copied, report.transferred_bytes)))
+
+    rate.add(time.monotonic(), 0, 0)
+    with repeating(show_line, every_s):
+        yield

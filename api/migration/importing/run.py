@@ -1,0 +1,304 @@
+"""Plans and runs an import from any source. Nothing here prints.
+
+A plan also says whether the copies fit into this cluster, and into the quotas of its buckets.
+"""
+
+import contextlib
+import threading
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+
+import msgspec
+
+from api.client.endpoint import Access
+from api.client.http import decode
+from api.client.paths import bucket_path
+from api.client.s3 import S3Client
+from api.client.s3_writes import why_no_originals
+from api.migration.importing.buckets import WITHOUT_ORIGINALS, Import, Mover, compared, ends_import
+from api.migration.importing.inventory import Inventory
+from api.migration.importing.listing import keys, list_buckets
+from api.migration.importing.record import Record
+from api.migration.importing.report import Names, Report, Total, progress
+from api.migration.importing.settings import Settings, unsupported, versioning
+from api.migration.importing.source import SourceStore
+from api.migration.importing.source_settings import read_settings
+from api.migration.importing.tally import Tally
+from api.migration.importing.workers import Workers
+from api.operator.schema import RoomFacts
+from api.protocols.rest.schema import BucketEntry, QuotaList
+from cluster.errors import Corrupt, Refused, TrilithError, suppress_refused
+from cluster.text import human_bytes
+from metaraft.protocol.model import CODED_BYTES_MIN
+from metaraft.protocol.originals import ORIGINALS_LEVEL
+
+JOBS_DEFAULT = 8
+JOBS_MAX = 64
+
+_UNKNOWN_ROOM = (
+    "this cluster does not show its free space and feature level to this key, so the plan cannot say whether the "
+    "copies fit and keep their ids; see `trilith status`"
+)
+
+_ROW_BYTES = 500
+"""About what a version takes in the metadata, besides its content."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Options:
+    """How to import.
+
+    `jobs` objects are copied at the same time, or `small_jobs` small objects, which then share the syncs of the
+    metadata. `Import` explains `tags` and `opaque_etags`. `follows` deletes what the source deletes, and allows
+    passes over single keys. `record` is a folder for the record, instead of the user's state folder. `progress` gets a
+    line every `progress_s` seconds.
+    """
+
+    jobs: int = JOBS_DEFAULT
+    small_jobs: int = 0
+    follows: bool = False
+    tags: bool = False
+    opaque_etags: bool = False
+    record: Path | None = None
+    progress: Callable[[str], None] | None = None
+    progress_s: float = 60.0
+    mover: Mover | None = None
+
+
+_DEFAULTS = Options()
+
+
+@dataclass(slots=True)
+class Sizes:
+    """The versions that one bucket lacks. `small_bytes` is the size of the versions that are too small to be coded,
+    and so are stored as replicas in every bucket."""
+
+    name: str
+    objects: int = 0
+    bytes: int = 0
+    small_bytes: int = 0
+
+    def add(self, size: int) -> None:
+        self.objects += 1
+        self.bytes += size
+        self.small_bytes += size if size < CODED_BYTES_MIN else 0
+
+
+@dataclass(slots=True)
+class BucketPlan(Sizes):
+    """What an import of one bucket would do. `objects` and `bytes` are still to copy. `altered` counts the
+    copies that lack something of their originals."""
+
+    equal: int = 0
+    altered: int = 0
+    equal_bytes: int = 0
+    conflicts: int = 0
+    not_supported: list[str] = field(default_factory=list)
+    differences: list[str] = field(default_factory=list)
+    damaged: Names = field(default_factory=Names)
+    error: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Plan:
+    """What an import would do. `lack_of_space` is a sentence if the copies do not fit."""
+
+    buckets: list[BucketPlan]
+    lack_of_space: str = ""
+
+    @property
+    def objects(self) -> int:
+        """The versions and delete markers to copy."""
+        return sum(each.objects for each in self.buckets)
+
+    @property
+    def bytes(self) -> int:
+        """The size of the versions to copy."""
+        return sum(each.bytes for each in self.buckets)
+
+    @property
+    def is_possible(self) -> bool:
+        """Whether the plan has found nothing that would make the import fail."""
+        return not self.lack_of_space and not any(each.error or each.damaged.count for each in self.buckets)
+
+
+def plan_import(
+    source: SourceStore, access: Access | None, buckets: Sequence[str] = (), options: Options = _DEFAULTS
+) -> Plan:
+    """Plan the import of `buckets`, by default of all. Without `access`, plan for a cluster that does not exist yet.
+
+    Raises the errors for which `ends_import` is true.
+    """
+    with source.connect() as reader:
+        names = _names(reader, buckets)
+        if access is None:
+            return Plan([_plan_bucket(reader, name, None) for name in names])
+        with S3Client(access) as writer, Record(source.name, access.endpoint, options.record) as record:
+            planned, room = [_plan_bucket(reader, name, (writer, record)) for name in names], read_room(access)
+            for plan in (each for each in planned if each.objects and not each.error):
+                if room is None or room.free_bytes is None:
+                    plan.differences.append(_UNKNOWN_ROOM)
+                if obstacle := _why_no_originals(writer, plan.name, room):
+                    plan.not_supported.append(f"{plan.name}: {WITHOUT_ORIGINALS}: {obstacle}")
+            return Plan(planned, lack_of_space(writer, room, [*planned]))
+
+
+def run_import(
+    source: SourceStore,
+    access: Access,
+    buckets: Sequence[str] = (),
+    options: Options = _DEFAULTS,
+    report: Report | None = None,
+    plan: Plan | None = None,
+) -> Report:
+    """Copy `buckets`, by default all, in one pass. A repeated call continues an interrupted one.
+
+    Another thread may read `report` meanwhile. A `plan` saves the listing that counts the source for the progress.
+    Raises the errors for which `ends_import` is true.
+    """
+    with opened_import(source, access, buckets, options, report or Report(), plan) as passes:
+        passes.run(buckets or tuple(list_buckets(passes.source)))
+    return passes.report
+
+
+@contextlib.contextmanager
+def opened_import(
+    source: SourceStore,
+    access: Access,
+    buckets: Sequence[str],
+    options: Options,
+    report: Report,
+    plan: Plan | None = None,
+) -> Iterator[Import]:
+    """An import with its record, threads and progress, ready to run passes."""
+    with contextlib.ExitStack() as stack:
+        reader, writer = stack.enter_context(source.connect()), stack.enter_context(S3Client(access))
+        record = stack.enter_context(Record(source.name, access.endpoint, options.record))
+        names = _names(reader, buckets)
+        workers = Workers(max(options.jobs, options.small_jobs), source.connect, lambda: S3Client(access), options.jobs)
+        stack.callback(workers.close)
+        if options.progress is not None:
+            stack.enter_context(progress(report, _total(source, names, plan), options.progress, options.progress_s))
+        yield Import(
+            reader,
+            writer,
+            workers,
+            record,
+            report,
+            tally=stack.enter_context(Tally()) if options.follows else None,
+            deletes=options.follows,
+            tags=options.tags,
+            opaque_etags=options.opaque_etags,
+            mover=options.mover,
+        )
+
+
+def _total(source: SourceStore, names: Sequence[str], plan: Plan | None) -> Total:
+    if plan is not None:
+        objects = plan.objects + sum(each.equal + each.altered for each in plan.buckets)
+        return Total(objects, plan.bytes + sum(each.equal_bytes for each in plan.buckets), is_known=True)
+    total = Total()
+    threading.Thread(target=total.count, args=(source.connect(), names), daemon=True).start()
+    return total
+
+
+def _names(client: S3Client, buckets: Sequence[str]) -> Sequence[str]:
+    if len(buckets) == 1:
+        _require_bucket(client, buckets[0])
+    return buckets or tuple(list_buckets(client))
+
+
+def _require_bucket(client: S3Client, name: str) -> None:
+    """Raises Refused (NoSuchBucket). The import itself reports all other errors."""
+    try:
+        state = versioning(client, name)
+    except TrilithError:
+        return
+    if state is None:
+        raise Refused("NoSuchBucket", f"the source has no bucket {name!r}")
+
+
+def _why_no_originals(target: S3Client, name: str, room: RoomFacts | None) -> str:
+    if versioning(target, name) is not None:
+        return why_no_originals(target, name)
+    if room is not None and room.level < ORIGINALS_LEVEL:
+        return f"this cluster has the feature level {room.level}, and needs {ORIGINALS_LEVEL}"
+    return ""
+
+
+def _plan_bucket(source: S3Client, name: str, cluster: tuple[S3Client, Record] | None) -> BucketPlan:
+    plan = BucketPlan(name)
+    try:
+        with Inventory(source, name) as inventory:
+            plan.damaged, plan.not_supported = inventory.damaged, [*inventory.notes]
+            if cluster is None or versioning(cluster[0], name) is None:
+                for _, there in inventory:
+                    for version in there:
+                        plan.add(version.size)
+            else:
+                for _, there, _, difference, count in compared(inventory, keys(cluster[0], name), cluster[1]):
+                    equal = there[: len(there) - len(difference.missing)]
+                    plan.conflicts += difference.conflict
+                    for version in difference.missing:
+                        plan.add(version.size)
+                    plan.equal += count.present - count.altered
+                    plan.altered += count.altered
+                    plan.equal_bytes += sum(version.size for version in equal)
+        if cluster is None:
+            plan.not_supported += unsupported(name, found := read_settings(source, name))
+            plan.differences = found.differences
+        else:
+            settings = Settings(source, *cluster)
+            plan.not_supported += settings.unsupported(name)
+            plan.differences = [*settings.differences]
+    except TrilithError as error:
+        if ends_import(error):
+            raise
+        plan.error = f"{error.code}: {error.message}"
+    return plan
+
+
+class _Info(msgspec.Struct):
+    trilith: RoomFacts | None = None
+
+
+def read_room(access: Access) -> RoomFacts | None:
+    """None if the key may not read the status, or if the cluster runs an earlier release."""
+    try:
+        with S3Client(access, region="") as target:  # the empty region selects the admin API
+            return decode(target.call("GET", "/minio/admin/v3/info"), _Info).trilith
+    except (Refused, Corrupt):
+        return None
+
+
+def lack_of_space(target: S3Client, room: RoomFacts | None, buckets: list[Sizes]) -> str:
+    """A sentence if the versions do not fit, else an empty string."""
+    needed = 0
+    with target.rest() as client:
+        for sizes in (each for each in buckets if each.objects):
+            copies, coded = (0, "") if room is None else (room.copies, room.coded)
+            with suppress_refused("NoSuchBucket", "InvalidBucketName", "AccessDenied"):
+                bucket = decode(client.call("GET", bucket_path(sizes.name)), BucketEntry)
+                copies, coded = bucket.copies or copies, bucket.coded or ""
+                for quota in decode(client.call("GET", f"{bucket_path(sizes.name)}/quota"), QuotaList).quotas:
+                    limits = (
+                        (quota.bytes + sizes.bytes, quota.bytes_max),
+                        (quota.objects + sizes.objects, quota.objects_max),
+                    )
+                    if any(limit is not None and used > limit for used, limit in limits):
+                        return f"the copies in {sizes.name} exceed the quota of the {quota.kind} {quota.name}"
+            needed += disk_bytes(sizes, copies, coded)
+    if room is None or room.free_bytes is None or needed <= room.free_bytes:
+        return ""
+    return (
+        f"the copies do not fit: without compression they take {human_bytes(needed)} on the disks, "
+        f"which have room for {human_bytes(room.free_bytes)}"
+    )
+
+
+def disk_bytes(sizes: Sizes, copies: int, coded: str) -> int:
+    """The space that the versions need on all disks, either as `copies` replicas or with a coding like `4+2`."""
+    data, parity = map(int, coded.split("+")) if coded else (1, copies - 1)
+    replicated = sizes.small_bytes + sizes.objects * _ROW_BYTES
+    return replicated * (1 + parity) + (sizes.bytes - sizes.small_bytes) * (data + parity) // data

@@ -1,0 +1,232 @@
+"""The settings that a bucket can have at the source, and how to read them.
+
+A new setting needs one row in `SETTINGS`. It is named in reports, and is copied once this cluster serves its PUT.
+"""
+
+import contextlib
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+import msgspec
+
+from api.client.http import status_of
+from api.client.s3 import S3Client, path_of, root_of
+from api.core.access.policies.minio_imports import imported_policy
+from api.migration.importing import lifecycle, notifications
+from api.migration.importing.behaviour import allows_every_origin
+from api.migration.importing.direct import DirectClient
+from api.migration.importing.listing import is_minio
+from api.protocols.s3.formats.headers import KEEPS_PAST
+from api.protocols.s3.protocol import xml
+from cluster.errors import UNDECODABLE, Refused, TrilithError, Unavailable
+
+
+class Setting(NamedTuple):
+    """`default` is the value in a new bucket of a cluster with default settings. `withdrawn` means that the copy is
+    deleted when the source no longer has the setting."""
+
+    title: str
+    default: str = ""
+    withdrawn: bool = False
+
+
+BLOCK = "publicAccessBlock"
+OWNERSHIP = "ownershipControls"
+LOCK = "object-lock"
+
+SETTINGS = {
+    # These two are never withdrawn, because that would open the bucket.
+    OWNERSHIP: Setting("object ownership", "Rule(ObjectOwnership(BucketOwnerEnforced))"),
+    BLOCK: Setting("the public access block", "BlockPublicAcls IgnorePublicAcls"),
+    "tagging": Setting("tags", withdrawn=True),
+    "cors": Setting("CORS rules", withdrawn=True),
+    "requestPayment": Setting("the payer of requests", "Payer(BucketOwner)"),
+    "lifecycle": Setting("lifecycle rules", withdrawn=True),
+    "encryption": Setting("default encryption"),
+    LOCK: Setting("object lock"),
+    "notification": Setting("notifications"),
+    "replication": Setting("replication"),
+    "website": Setting("the website", withdrawn=True),
+    "logging": Setting("access logs"),
+    "accelerate": Setting("transfer acceleration"),
+    "inventory": Setting("inventory reports"),
+    "analytics": Setting("storage class analysis"),
+    "metrics": Setting("request metrics"),
+    "intelligent-tiering": Setting("intelligent tiering"),
+    "policy": Setting("the policy", withdrawn=True),
+}
+"""By query parameter, in the order in which they are copied. The policy is last, because it may forbid the others."""
+
+WITH_ACLS = {OWNERSHIP: "Rule(ObjectOwnership(ObjectWriter))", BLOCK: ""}
+"""The defaults that differ in a cluster with `new_buckets = "acls"`."""
+
+GROUPS = "http://acs.amazonaws.com/groups/"
+
+
+def name_replication(document: bytes) -> tuple[bytes, list[str]]:
+    """Return an empty document, and a line for each destination. Replication cannot be copied, because no store reveals
+    a destination's address and key through S3."""
+    try:
+        rules = xml.parse(document, "ReplicationConfiguration").all("Rule")
+    except Refused as error:
+        return b"", [f"replication: {error.message}"]
+    arns = {one.value("Bucket") or "": None for rule in rules for one in rule.all("Destination")}
+    return b"", [
+        f"replication to {arn}; set it up with `trilith target add` and `trilith replication add`" for arn in arns
+    ]
+
+
+_COPYABLE = {
+    "lifecycle": lifecycle.copyable,
+    "notification": notifications.copyable,
+    "replication": name_replication,
+}
+"""Settings of which this cluster may accept only a part."""
+
+_ABSENT = ("404", "405", "501")
+"""The statuses for a setting that is not set, or that the source does not have."""
+
+type Grant = tuple[str, str]
+"""A group's URI or a user's id, and the permission."""
+
+
+class Acl(NamedTuple):
+    """An access control list. `grants` leaves out the owner's full control."""
+
+    owner: str
+    grants: list[Grant]
+
+
+@dataclass(slots=True)
+class SourceSettings:
+    """The settings of one bucket at the source.
+
+    `documents` has those that are set, by query parameter. `acl` is None if the source shows none. `unreadable` maps
+    the title of each setting that could not be read to the error's code. `left_out` names the parts of the rules
+    that `documents` lacks, and `differences` says where a setting has another effect here than at the source.
+    `is_open` means that every origin is allowed without a CORS rule.
+    """
+
+    documents: dict[str, bytes] = field(default_factory=dict)
+    acl: Acl | None = None
+    quota_bytes: int = 0
+    is_open: bool = False
+    unreadable: dict[str, str] = field(default_factory=dict)
+    left_out: list[str] = field(default_factory=list)
+    differences: list[str] = field(default_factory=list)
+
+
+def read_settings(client: S3Client, bucket: str) -> SourceSettings:
+    """Read all settings. Raises Unavailable only if the source does not respond."""
+    found = SourceSettings()
+    for name, setting in SETTINGS.items():
+        with _reading(setting.title, found.unreadable):
+            document = client.call("GET", path_of(bucket), query={name: ""}).body()
+            if name in _COPYABLE and is_set(document):
+                document, left_out = _COPYABLE[name](document)
+                found.left_out += left_out
+            if name == "policy" and (client.is_minio if isinstance(client, DirectClient) else is_minio(client, bucket)):
+                document, lines = imported_policy(document, bucket)
+                found.differences += [f"{bucket}: the policy: {'; '.join(lines)}"] if lines else []
+            if is_set(document):
+                found.documents[name] = document
+    if "cors" not in found.documents:
+        with _reading(SETTINGS["cors"].title, found.unreadable):
+            found.is_open = allows_every_origin(client, bucket)
+    with contextlib.suppress(TrilithError):  # the inventory reports a versioning that cannot be read
+        found.left_out += _unversioned(client.document(path_of(bucket), {"versioning": ""}))
+    with _reading("its access control list", found.unreadable):
+        found.acl = read_acl(client, path_of(bucket), {})
+    with contextlib.suppress(TrilithError):
+        if KEEPS_PAST in client.headers("HEAD", path_of(bucket)):
+            found.left_out.append("its snapshots and its history; to keep one state, clone it at the source")
+    with _reading("the quota", found.unreadable):
+        found.quota_bytes = read_quota(client, bucket)
+    return found
+
+
+def _unversioned(versioning: xml.Node) -> list[str]:
+    """A line for the keys that MinIO excludes from versioning."""
+    keys = [f"the prefix {one.value('Prefix')!r}" for one in versioning.all("ExcludedPrefixes")]
+    keys += ["folders"] if versioning.value("ExcludeFolders") == "true" else []
+    remedy = "they keep their versions here, unless `trilith lifecycle` removes those"
+    return [f"the exclusion of {' and '.join(keys)} from versioning; {remedy}"] if keys else []
+
+
+class _Quota(msgspec.Struct):
+    """MinIO's answer. Older releases have only `quota`."""
+
+    size: int = 0
+    quota: int = 0
+
+
+def read_quota(client: S3Client, bucket: str) -> int:
+    """A bucket's quota in bytes, from MinIO's admin API. It is 0 if there is none, or if the source is another store.
+
+    A proxy may replace the Server header, so every store but Amazon S3 gets the request. Raises MinIO's errors.
+    """
+    server = client.server
+    if server == "AmazonS3":
+        return 0
+    try:
+        answer = client.call("GET", "/minio/admin/v3/get-bucket-quota", query={"bucket": bucket}).body()
+        found = msgspec.json.decode(answer, type=_Quota)
+    except TrilithError:
+        if server.startswith("MinIO"):
+            raise
+        return 0
+    except UNDECODABLE:
+        return 0
+    return found.size or found.quota
+
+
+def read_acl(client: S3Client, path: str, query: dict[str, str]) -> Acl:
+    """The access control list of a bucket or an object. Raises the errors of the store."""
+    document = client.document(path, query | {"acl": ""})
+    owner = next((each.value("ID") or "" for each in document.all("Owner")), "")
+    grants = [
+        (grantee.value("URI") or grantee.value("ID") or grantee.value("EmailAddress") or "", permission)
+        for grants in document.all("AccessControlList")
+        for grant in grants.children
+        for grantee in grant.all("Grantee")
+        if (permission := grant.value("Permission"))
+    ]
+    # Garage names no owner, and shows the rights of the key that asks.
+    return Acl(owner, [grant for grant in grants if grant[0] not in (owner, client.access_key)])
+
+
+def has_object_acls(client: S3Client, bucket: str) -> bool:
+    """Whether objects can have ACLs that take effect. MinIO and Garage have none, and name no owner of a bucket."""
+    with _reading("", {}):
+        if b"BucketOwnerEnforced" in client.call("GET", path_of(bucket), query={OWNERSHIP: ""}).body():
+            return False
+    with _reading("", {}):
+        return bool(read_acl(client, path_of(bucket), {}).owner)
+    return False
+
+
+@contextlib.contextmanager
+def _reading(title: str, unreadable: dict[str, str]) -> Iterator[None]:
+    """Enter an error response in `unreadable`, unless it means that there is no such setting."""
+    try:
+        yield
+    except TrilithError as error:
+        if error.code == "CannotRead" or (isinstance(error, Unavailable) and not status_of(error)):
+            raise
+        if status_of(error) not in _ABSENT or error.code == "NoSuchBucket":
+            unreadable[title] = error.code
+
+
+def is_set(document: bytes) -> bool:
+    """Whether a response has a value. SeaweedFS answers with a listing if it does not know a setting."""
+    try:
+        root = xml.parse(document, root_of(document))
+    except Refused:
+        return bool(document.strip())  # a policy is JSON
+    return root.name != "ListBucketResult" and _has_value(root)
+
+
+def _has_value(node: xml.Node) -> bool:
+    is_flag = node.name == "EventBridgeConfiguration"  # the only element that means something when it is empty
+    return node.name != "IsTruncated" and (is_flag or bool(node.text.strip()) or any(map(_has_value, node.children)))

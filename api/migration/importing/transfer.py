@@ -1,0 +1,512 @@
+"""Copies one version of an object, in the parts that it has at the source.
+
+An object that was stored in one request is sent with the source's ETag as Content-MD5, so this cluster stores exactly
+these bytes or nothing. The ETag of a multipart object is the MD5 of the parts' MD5s, and is compared before the upload
+is completed. The checksum that a client has stored is verified and kept in the same way. A cluster that accepts no
+`Original` refuses parts under 5 MiB, so they are joined, and a second read compares the copy with the source's ETag.
+
+Some ETags cannot be computed: those of encrypted objects, and of objects whose parts cannot be read one by one. Such an
+object is read a second time, and both reads must give the same bytes. That detects damage in transit, but not damage on
+the source's disks.
+
+A copy under SSE-KMS has no MD5 as its ETag. So each of its parts is read twice, and sent with Content-MD5.
+"""
+
+import contextlib
+import hashlib
+import re
+from collections.abc import Callable, Container, Iterator, Mapping
+from dataclasses import KW_ONLY, dataclass, field
+from email.message import Message
+from functools import partial
+
+from api.client.http import Response
+from api.client.parts import PART_BYTES_MIN, etag_of_parts
+from api.client.s3 import S3Client, path_of
+from api.client.s3_writes import (
+    LARGE_PART_BYTES,
+    SINGLE_BYTES_MAX,
+    begin_upload,
+    complete_upload,
+    lock_in,
+    md5_header,
+    part_element,
+    put_document,
+    stored_parts,
+)
+from api.migration.importing.alignment import mark_of_copy, mark_of_losses, mark_of_source, version_id_in
+from api.migration.importing.checksums import SHOW_CHECKSUM, SourceChecksum, checksum_in, has_checksum
+from api.migration.importing.direct import VERIFIED
+from api.migration.importing.listing import NULL, Version, head
+from api.migration.importing.metadata import ENCRYPTION, describe
+from api.migration.importing.record import Record
+from api.protocols.s3.formats.locks import HOLD, MODE, lock_headers
+from api.protocols.s3.formats.originals import QUIET, original_header
+from api.runtime.http.storage_classes import STORAGE_CLASS
+from cluster.errors import Corrupt, Refused, suppress_refused
+from cluster.limits import MIB
+from metaraft.protocol.locks import Lock, Retention
+from metaraft.protocol.originals import Original
+
+_MD5 = re.compile(r"[0-9a-f]{32}")
+_IN_PARTS = re.compile(r"[0-9a-f]{32}-([0-9]{1,5})")
+_PART_BYTES = (5 * MIB, 8 * MIB, 10 * MIB, 15 * MIB, 16 * MIB, 32 * MIB, 50 * MIB, 64 * MIB, 100 * MIB, 128 * MIB)
+"""Part sizes that clients commonly use. They are tried when the source does not report an object's parts."""
+
+_NO_SUCH_PART = frozenset({"InvalidArgument", "InvalidPart", "InvalidPartNumber", "InvalidRange", "NotImplemented"})
+"""Errors for a part that is empty, for parts whose numbers have gaps, and of stores that serve no parts."""
+
+_ENDED = Retention("GOVERNANCE", 1000)
+"""A write with this retention does not get the bucket's default. It has ended, so it can be removed afterwards."""
+
+
+@dataclass(frozen=True, slots=True)
+class Stores:
+    """The clients of one thread. `extra` is a second client of the source, used while `source` is reading a body."""
+
+    source: S3Client
+    extra: S3Client
+    target: S3Client
+
+
+@dataclass(slots=True)
+class Copied:
+    """The result of a transfer.
+
+    `mark` identifies the copy. `lost` lists the object's features that could not be copied. `read_twice` means that
+    the copy was verified only by reading the source again.
+    """
+
+    mark: str
+    lost: list[str] = field(default_factory=list)
+    read_twice: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class _Part:
+    """A range of the object, as a query or a header of a GET."""
+
+    query: dict[str, str]
+    headers: dict[str, str]
+
+
+_WHOLE = _Part({}, {})
+
+
+class _SmallPart(Exception):
+    """A part other than the last is smaller than this cluster allows."""
+
+
+class _WrongChecksum(Exception):
+    """The bytes may not match the source's checksum, but the ETag can verify them."""
+
+
+@dataclass
+class Transfer:
+    """Copies one version.
+
+    `versioned` means that the source's bucket has or had versioning. `condition` has the conditional headers for the
+    write that makes the copy visible. `on_bytes` is called with the size of each piece. `opaque_etags` means that the
+    source's ETags may not be MD5s, even if they look like MD5s. With `has_acls`, the object's ACL is read, so that
+    the report can name it. With `has_lock`, the copy gets the object's retention and legal hold. `original` has the id,
+    date and ETag for the copy. `retains_by_default` means that the bucket here has a default retention.
+    """
+
+    stores: Stores
+    record: Record
+    bucket: str
+    version: Version
+    _: KW_ONLY
+    versioned: bool
+    condition: Mapping[str, str]
+    on_bytes: Callable[[int], None]
+    original: Original | None = None
+    opaque_etags: bool = False
+    has_acls: bool = False
+    has_lock: bool = False
+    retains_by_default: bool = False
+
+    def __post_init__(self) -> None:
+        self._path = path_of(self.bucket, self.version.key)
+        self._which = {"versionId": self.version.version_id} if self.versioned else {}
+        self._stays_plain = self._stays_standard = self._drops_checksum = False
+        self._final = {**self.condition, **(original_header(self.original) if self.original else {})}
+        self._checksum: SourceChecksum | None = None
+        self._has_checksum = self._has_ended_retention = False
+
+    def run(self) -> Copied:
+        """Copy the version. Raises Corrupt (ChecksumMismatch) and the errors of both stores. `PreconditionFailed` or
+        `NoSuchKey` means that the version differs from its listing."""
+        try:
+            while True:
+                try:
+                    return self._without_ended_retention(self._run())
+                except _WrongChecksum:
+                    self._drops_checksum = True
+                except Refused as error:
+                    is_of_target = (error.detail or {}).get("method") in ("PUT", "POST")
+                    if error.code == "NotImplemented" and is_of_target and not self._stays_plain:
+                        self._stays_plain = True  # this cluster is at a feature level without encryption
+                    elif error.code == "InvalidStorageClass" and not self._stays_standard:
+                        self._stays_standard = True
+                    elif error.code == "BadDigest":
+                        raise self._mismatch("its bytes do not match their MD5 or their checksum") from error
+                    else:
+                        raise
+                self.stores.source.close()
+        except BaseException:
+            self.stores.source.close()  # a response may be unread
+            raise
+
+    def _without_ended_retention(self, copied: Copied) -> Copied:
+        """After a kill or a refusal the copy keeps that retention, which protects nothing."""
+        if self._has_ended_retention:
+            query = {"retention": "", "versionId": version_id_in(copied.mark)}
+            with suppress_refused("AccessDenied", "ObjectLocked", "NoSuchVersion"):
+                put_document(self.stores.target, self._path, query, b"<Retention/>", {QUIET: "true"})
+        return copied
+
+    def _run(self) -> Copied:
+        if self.version.marker:
+            response = self.stores.target.call("DELETE", self._path, headers=self._final)
+            response.body()
+            return Copied(_mark(response, ""))
+        if _IN_PARTS.fullmatch(self.version.etag) or self.version.size > SINGLE_BYTES_MAX:
+            return self._in_parts()
+        return self._whole()
+
+    def _get(self, part: _Part | None = None) -> Response:
+        query, headers = ({}, SHOW_CHECKSUM) if part is None else (part.query, part.headers)
+        etag = self.version.etag
+        # SeaweedFS compares If-Match with the current version, even if the request names another.
+        # MinIO compares it with a sealed ETag for an encrypted folder.
+        condition = {"If-Match": f'"{etag}"'} if etag and not self._which and not self._path.endswith("/") else {}
+        response = self.stores.source.call("GET", self._path, query=self._which | query, headers=condition | headers)
+        shown = _etag(response)
+        is_of_part = "x-amz-mp-parts-count" in response.headers and not _IN_PARTS.fullmatch(shown)
+        is_other_size = part is None and _length(response) not in (-1, self.version.size)
+        if is_other_size or (shown not in ("", etag) and not is_of_part):
+            raise Refused("PreconditionFailed", f"GET {self._path} has another ETag or size than was listed")
+        return response
+
+    # ---- stored by one request
+
+    def _whole(self) -> Copied:
+        first, etag = self._get(), self.version.etag
+        self._read_checksum(first.headers, in_parts=False)
+        is_md5 = bool(_MD5.fullmatch(etag)) and "kms" not in first.headers.get(ENCRYPTION, "") and not self.opaque_etags
+        is_verified = is_md5 or self._checksum is not None or first.headers.get(VERIFIED) == "true"
+        expected = etag
+        if not is_md5:
+            expected = _read(first)
+            first = self._get()
+        headers, lost = self._description(first)
+        headers |= self._final | (self._checksum.header if self._checksum else {})
+        try:
+            response = self._send({}, headers, first, self._get, expected)
+        except Refused as error:
+            if error.code != "BadDigest":
+                raise
+            if self._checksum and (is_md5 or VERIFIED in first.headers):
+                raise _WrongChecksum from error
+            if is_md5 and VERIFIED in first.headers:
+                self.opaque_etags, self._drops_checksum = True, False
+                return self._whole()
+            raise
+        lost += changes(self.version, headers, response.headers, _etag(response))
+        return Copied(_mark(response, _etag(response)), lost, read_twice=not is_verified and expected != etag)
+
+    def _read_checksum(self, headers: Message, *, in_parts: bool) -> None:
+        self._has_checksum = has_checksum(headers)
+        is_kept = self._has_checksum and not self._drops_checksum
+        self._checksum = checksum_in(headers, in_parts=in_parts) if is_kept else None
+
+    def _send(
+        self,
+        query: dict[str, str],
+        headers: dict[str, str],
+        first: Response,
+        again: Callable[[], Response],
+        expected: str | None,
+    ) -> Response:
+        """PUT the body of `first`, or of `again` in further attempts. Raises Refused (BadDigest) unless the body has
+        the `expected` MD5."""
+        readings: list[_Reading] = []
+
+        def body() -> _Reading:
+            if readings:
+                self.stores.source.close()  # the previous response may be unread
+            readings.append(_Reading((again() if readings and size else first).pieces(), self.on_bytes))
+            return readings[-1]
+
+        if expected is not None:
+            headers = headers | md5_header(bytes.fromhex(expected))
+        size = _length(first)
+        if size < 0:
+            raise self._mismatch("the source does not state its length")
+        if not size:
+            first.body()  # http.client must read the empty body before the next request
+        response = self.stores.target.call("PUT", self._path, query=query, headers=headers, body=body, size=size)
+        response.body()
+        return response
+
+    def _description(self, response: Response) -> tuple[dict[str, str], list[str]]:
+        headers, lost = describe(
+            response, self.stores.extra, self._path, self._which, has_acls=self.has_acls, has_lock=self.has_lock
+        )
+        if self.original is not None:
+            headers |= original_header(self.original)
+            if self.has_lock:  # such a write may also have a retention that has ended
+                hold = {"ON": True, "OFF": False}.get(response.headers.get(HOLD, "").upper())
+                retention = lock_in(response.headers).retention
+                self._has_ended_retention = retention is None and self.retains_by_default
+                headers.update(lock_headers(Lock(_ENDED if self._has_ended_retention else retention, hold)))
+        if self._stays_plain:
+            headers = {name: value for name, value in headers.items() if not name.startswith(ENCRYPTION)}
+            lost.append("server-side encryption of objects")
+        if self._stays_standard and STORAGE_CLASS in headers:
+            del headers[STORAGE_CLASS]
+            lost.append("storage classes that this cluster does not have")
+        if self._has_checksum and self._checksum is None:
+            lost.append("checksums that this cluster cannot compute from the bytes")
+        if self.retains_by_default and MODE not in headers:
+            lost.append("the lack of a retention, because the bucket's default retention applies to later copies")
+        if lost and self.original and self.original.version_id:  # after a kill, the copy would count as equal
+            mark = mark_of_losses(mark_of_copy(self.original.version_id, self.version.etag))
+            self.record.add(self.bucket, self.version.key, [(mark, "\n".join(lost))])
+        return headers, lost
+
+    def _hides_md5(self, headers: Mapping[str, str]) -> bool:
+        """Whether a copy with these headers gets SSE-KMS, if only by the default of its bucket."""
+        if ENCRYPTION in headers:
+            return headers[ENCRYPTION] == "aws:kms"
+        try:
+            default = self.stores.target.call("GET", path_of(self.bucket), query={"encryption": ""}).body()
+        except Refused:
+            return False
+        return b">aws:kms<" in default
+
+    def _mismatch(self, why: str) -> Corrupt:
+        return Corrupt("ChecksumMismatch", f"{self.bucket}/{self.version.key} was not copied: {why}")
+
+    # ---- stored in parts
+
+    def _in_parts(self) -> Copied:
+        """Copy the parts as they are. If that fails, copy ranges and verify them by the parts, or else by ranges."""
+        source = mark_of_source(self.version)
+        if self.version.listed_etag is not None:
+            source += f" {self.version.etag}"  # parts of an earlier object with the same listing are not reused
+        self._read_checksum(
+            self.stores.source.headers("HEAD", self._path, query=self._which, headers=SHOW_CHECKSUM), in_parts=True
+        )
+        # An earlier release or run may have begun an upload without the checksum, or without `_ENDED`.
+        suffixes = [self._checksum.algorithm] if self._checksum else []
+        for suffix in suffixes + ["default"] * self.retains_by_default:
+            for earlier in (source, f"{source} in ranges"):
+                self._abort(earlier)
+            source += f" {suffix}"
+        in_ranges = source + " in ranges"  # so that a later run never resumes this upload with numbered parts
+        ranges = self._ranges()
+        if not _IN_PARTS.fullmatch(self.version.etag):  # too large for one request here, but not at the source
+            return self._upload(ranges, self._get(ranges[0]), in_ranges, [_WHOLE])
+        with suppress_refused(*_NO_SUCH_PART):
+            first = self._get(_by_number(1))
+            if count := int(first.headers.get("x-amz-mp-parts-count") or 0):
+                numbered = [_by_number(number) for number in range(1, count + 1)]
+                with contextlib.suppress(_SmallPart):
+                    return self._upload(numbered, first, source, numbered)
+                self._abort(source)
+                return self._upload(ranges, self._get(ranges[0]), in_ranges, numbered)
+        self._abort(source)
+        return self._upload(ranges, self._get(ranges[0]), in_ranges, ranges)
+
+    def _upload(self, parts: list[_Part], first: Response, source: str, originals: list[_Part]) -> Copied:
+        """Store the parts. `first` is the open response for the first part. The upload is recorded under the mark
+        `source`. `originals` are the parts at the source, as far as they are known."""
+        headers, lost = self._description(first)
+        upload, stored = self._open_upload(headers | (self._checksum.upload_headers if self._checksum else {}), source)
+        if 1 in stored:
+            self.stores.source.close()  # `first` is not read
+        etags, md5s, hides_md5 = [], [], self._hides_md5(headers)
+        for number, part in enumerate(parts, 1):
+            if number in stored:
+                etags.append(stored[number])
+                md5s.append(_read(self._get(part)) if hides_md5 else stored[number])
+                continue
+            opened = first if number == 1 else self._get(part)
+            if self.original is None and part.query and number < len(parts) and 0 <= _length(opened) < PART_BYTES_MIN:
+                raise _SmallPart
+            query, again = {"partNumber": str(number), "uploadId": upload}, partial(self._get, part)
+            md5 = _read(opened) if hides_md5 else None
+            etags.append(_etag(self._send(query, {}, again() if md5 else opened, again, md5)))
+            md5s.append(md5 or etags[-1])
+        etag, is_md5 = etag_of_parts(etags), self._has_md5_of(originals, first)
+        is_equal = etag_of_parts(md5s) == self.version.etag
+        if not is_equal and not (hides_md5 and VERIFIED in first.headers):
+            try:
+                self._verify(parts, md5s, originals, upload, is_md5=is_md5)
+            except Corrupt:
+                self._abort(source)
+                raise
+        is_verified = is_equal or is_md5 or first.headers.get(VERIFIED) == "true"
+        if not is_equal and not parts[0].query and _IN_PARTS.fullmatch(self.version.etag):
+            lost.append("the sizes of parts")
+        etag = (self.original and self.original.etag) or etag
+        try:
+            response = self._complete(upload, etags, etag)
+        except Refused as error:
+            if error.code in ("BadDigest", "VersionIdTaken"):
+                self._abort(source)
+            # A composite checksum depends on the sizes of the parts.
+            if (
+                error.code == "BadDigest"
+                and self._checksum
+                and (is_verified or (self._checksum.is_composite and not parts[0].query))
+            ):
+                raise _WrongChecksum from error
+            raise
+        lost += changes(self.version, headers, response.headers, etag)
+        self.record.set_upload(self.bucket, self.version.key, source, None)
+        mark = _mark(response, etag)
+        if "x-amz-version-id" not in response.headers:  # the header is missing after a slow completion
+            copy = head(self.stores.target, self.bucket, self.version.key)
+            mark = mark if copy is None or copy.etag != etag else mark_of_copy(copy.version_id, etag)
+        return Copied(mark, lost, read_twice=not is_verified and self._checksum is None)
+
+    def _has_md5_of(self, parts: list[_Part], first: Response) -> bool:
+        """Whether the source's ETag was computed from exactly these parts. Compression does not matter, because MinIO
+        computes the ETag before it compresses."""
+        if self.opaque_etags or ENCRYPTION in first.headers or VERIFIED in first.headers:
+            return False
+        if (found := _IN_PARTS.fullmatch(self.version.etag)) is None:
+            return bool(_MD5.fullmatch(self.version.etag))
+        return parts == [_by_number(number) for number in range(1, int(found[1]) + 1)]
+
+    def _ranges(self) -> list[_Part]:
+        """Parts of equal size, as most clients make them."""
+        size, found = self.version.size, _IN_PARTS.fullmatch(self.version.etag)
+        step = LARGE_PART_BYTES
+        if found is not None and (count := max(1, int(found[1]))):
+            exact = -(-size // count // MIB) * MIB or MIB
+            step = next((each for each in _PART_BYTES if -(-size // each) == count), max(exact, PART_BYTES_MIN))
+        starts = range(0, max(size, 1), step)
+        return [
+            _Part({}, {"Range": f"bytes={start}-{min(start + step, size) - 1}"} if size else {}) for start in starts
+        ]
+
+    def _open_upload(self, headers: dict[str, str], source: str) -> tuple[str, dict[int, str]]:
+        """Resume this version's interrupted upload, or begin a new one. Returns the upload id and the ETags of the
+        parts that are already stored."""
+        target, key = self.stores.target, self.version.key
+        upload = self.record.upload(self.bucket, key, source)
+        if upload is not None:
+            with suppress_refused("NoSuchUpload"):
+                return upload, {number: etag for number, etag, _ in stored_parts(target, self._path, upload)}
+        found = begin_upload(target, self._path, headers)
+        self.record.set_upload(self.bucket, key, source, found)
+        return found, {}
+
+    def _verify(
+        self, parts: list[_Part], etags: list[str], originals: list[_Part], upload: str, *, is_md5: bool
+    ) -> None:
+        """Verify an upload that has another ETag than the source, by a second read. Raises Corrupt
+        (ChecksumMismatch)."""
+        if is_md5 and parts == originals:
+            raise self._mismatch(f"its parts have the ETag {etag_of_parts(etags)} instead of {self.version.etag}")
+        sizes = [size for _, _, size in stored_parts(self.stores.target, self._path, upload)]
+        if sum(sizes) != self.version.size:
+            raise self._mismatch(f"its parts have {sum(sizes)} bytes instead of {self.version.size}")
+        of_originals: list[str] = []
+
+        def pieces() -> Iterator[bytes]:
+            for part in originals:
+                found = hashlib.md5(usedforsecurity=False)
+                for piece in self._get(part).pieces():
+                    found.update(piece)
+                    yield piece
+                of_originals.append(found.hexdigest())
+
+        reading = _Reading(pieces(), lambda _: None)
+        for number, (size, etag) in enumerate(zip(sizes, etags, strict=True), 1):
+            if reading.md5_of_next(size) != etag:
+                raise self._mismatch(f"two readings of part {number} differ")
+        if reading.read(1) or (is_md5 and self.version.etag not in (etag_of_parts(of_originals), *of_originals)):
+            raise self._mismatch(f"its parts do not have the ETag {self.version.etag}")
+
+    def _abort(self, source: str) -> None:
+        """Close the open response of the source, and abort the upload with this mark, if there is one."""
+        self.stores.source.close()
+        if (upload := self.record.upload(self.bucket, self.version.key, source)) is not None:
+            self.record.set_upload(self.bucket, self.version.key, source, None)
+            self.stores.target.call("DELETE", self._path, query={"uploadId": upload}).body()
+
+    def _complete(self, upload: str, etags: list[str], etag: str) -> Response:
+        parts = [part_element(number, part) for number, part in enumerate(etags, 1)]
+        response, stored = complete_upload(
+            self.stores.target,
+            self._path,
+            upload,
+            parts,
+            self._final | (self._checksum.header if self._checksum else {}),
+        )
+        if stored != etag:
+            raise self._mismatch(f"this cluster has stored {stored} instead of {etag}")
+        return response
+
+
+def changes(version: Version, sent: Container[str], received: Container[str] | Message, etag: str) -> Iterator[str]:
+    """The differences of a copy that only the headers and the ETag in this cluster's response show."""
+    if version.etag not in ("", etag):
+        yield "ETags of objects"
+    if ENCRYPTION in received and ENCRYPTION not in sent:
+        yield "the lack of encryption, because this cluster encrypts by default"
+
+
+class _Reading:
+    """A body in pieces, as a file."""
+
+    def __init__(self, pieces: Iterator[bytes], on_bytes: Callable[[int], None]) -> None:
+        self._pieces = pieces
+        self._left = b""
+        self._on_bytes = on_bytes
+
+    def read(self, size: int, /) -> bytes:
+        """Up to `size` bytes, empty at the end. Raises Unavailable (BrokenBody)."""
+        piece = self._left or next(self._pieces, b"")
+        self._left, piece = piece[size:], piece[:size]
+        self._on_bytes(len(piece))
+        return piece
+
+    def md5_of_next(self, size: int) -> str:
+        """Read up to `size` bytes, and return the MD5 of these bytes alone."""
+        found = hashlib.md5(usedforsecurity=False)
+        while size and (piece := self.read(size)):
+            found.update(piece)
+            size -= len(piece)
+        return found.hexdigest()
+
+
+def _read(response: Response) -> str:
+    """The MD5 of a whole body."""
+    found = hashlib.md5(usedforsecurity=False)
+    for piece in response.pieces():
+        found.update(piece)
+    return found.hexdigest()
+
+
+def _by_number(number: int) -> _Part:
+    return _Part({"partNumber": str(number)}, {})
+
+
+def _mark(response: Response, etag: str) -> str:
+    return mark_of_copy(response.headers.get("x-amz-version-id", NULL), etag)
+
+
+def _length(response: Response) -> int:
+    """The length of the body, -1 if it is not stated."""
+    length = response.headers.get("Content-Length", "")
+    return int(length) if length.isdecimal() else -1
+
+
+def _etag(response: Response) -> str:
+    return str(response.headers.get("ETag", "")).strip('"')

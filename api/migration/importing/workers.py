@@ -1,0 +1,96 @@
+"""Threads that copy keys. They are daemon threads, so Ctrl-C ends the command at once, even within a large object."""
+
+import contextlib
+import queue
+import threading
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
+from itertools import batched
+
+from api.client.s3 import S3Client
+from api.migration.importing.transfer import Stores
+
+_WAITING_PER_THREAD = 4
+_BATCH_KEYS = 1000
+
+type Job = Callable[[Stores], None]
+
+
+class Workers:
+    """A bounded queue of jobs, and threads that each have their own clients. After a job raises an error, no further
+    job runs until `reset` is called."""
+
+    def __init__(
+        self, count: int, source: Callable[[], S3Client], target: Callable[[], S3Client], large_count: int = 0
+    ) -> None:
+        """At most `large_count` of the threads, if that is given, run large jobs at the same time."""
+        self._large = threading.Semaphore(large_count or count)
+        self._jobs: queue.Queue[Job | None] = queue.Queue(max(count, (large_count or count) * _WAITING_PER_THREAD))
+        self._error: Exception | None = None
+        self._count = count
+        for _ in range(count):
+            stores = Stores(source(), source(), target())
+            threading.Thread(target=self._run, args=(stores,), daemon=True).start()
+
+    def submit(self, job: Job) -> None:
+        """Add a job, and wait while the queue is full. Raises the error of an earlier job."""
+        self._check()
+        self._jobs.put(job)
+
+    def submit_large(self, job: Job) -> None:
+        """As `submit`, for a job that needs large buffers here and in the cluster."""
+
+        def limited(stores: Stores) -> None:
+            with self._large:
+                if self._error is None:
+                    job(stores)
+
+        self.submit(limited)
+
+    def map[T](self, function: Callable[[Stores, str], T], keys: Iterable[str]) -> Iterator[tuple[str, T]]:
+        """Each key with its result, in order. Raises the error of the first job that fails."""
+        results: dict[str, T] = {}
+
+        def run(key: str, stores: Stores) -> None:
+            results[key] = function(stores, key)
+
+        for batch in batched(keys, _BATCH_KEYS, strict=False):
+            for key in batch:
+                self.submit(partial(run, key))
+            self.wait()
+            yield from ((key, results.pop(key)) for key in batch)
+
+    def wait(self) -> None:
+        """Wait until all jobs are done. If a job has failed, raises its error."""
+        self._jobs.join()
+        self._check()
+
+    def reset(self) -> None:
+        """Wait for the jobs of a pass that has failed, and forget its error."""
+        self._jobs.join()
+        self._error = None
+
+    def close(self) -> None:
+        """Drop the waiting jobs. Each thread closes its clients and ends after its current job."""
+        self._error = InterruptedError()
+        with contextlib.suppress(queue.Empty):
+            while True:
+                self._jobs.get_nowait()
+        for _ in range(self._count):
+            self._jobs.put(None)
+
+    def _check(self) -> None:
+        if self._error is not None:
+            raise self._error
+
+    def _run(self, stores: Stores) -> None:
+        while (job := self._jobs.get()) is not None:
+            try:
+                if self._error is None:
+                    job(stores)
+            except Exception as error:  # noqa: BLE001 - raised in the main thread
+                self._error = error
+            finally:
+                self._jobs.task_done()
+        for client in (stores.source, stores.extra, stores.target):
+            client.close()

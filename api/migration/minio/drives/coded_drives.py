@@ -1,0 +1,209 @@
+"""The keys in the layouts `xl` and `xl-single`, in which the drives of a set vote on each version.
+
+* A version counts if as many drives agree on it as it has data shards. A delete marker needs half of the set.
+* MinIO acknowledges a write after more than half of a set has it. So a version on fewer drives is a leftover if half of
+  the set is known to lack it. In every other case, and after a tie, the version is damaged.
+* A drive is not known to lack a version while it is missing, unreadable or being healed, or lacks the whole bucket.
+* Several pools may have versions of one key. Of two versions with the same id, the newer one counts.
+"""
+
+import contextlib
+from collections.abc import Generator, Iterable, Iterator, Sequence
+from functools import partial
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from api.migration.minio.drives import xl_meta
+from api.migration.minio.drives.files import ABSENT, SYSTEM, Drive, distinct, invalid_key, printable, reason_for, walk
+from api.migration.minio.drives.layout import Layout
+from api.migration.minio.drives.stored import Shard, StoredKey, StoredVersion, damaged_key
+from cluster.errors import Corrupt
+
+_META, _OLD_META, _SLASH = "xl.meta", "xl.json", "__XLDIR__"
+
+_LEFTOVERS = "versions that most drives lack"
+_STRAYS = "files that belong to no object"
+
+
+class CodedDrives:
+    """All sets of all pools. Thread-safe."""
+
+    def __init__(self, layout: Layout) -> None:
+        self._sets = [_Set(folders, layout) for folders in layout.sets]
+
+    def folders(self) -> dict[str, bool]:
+        """The folders at the top; False for a leftover of a deleted bucket. Raises Corrupt (Unreadable)."""
+        return dict(sorted(folder for one in self._sets for folder in one.folders()))  # True in any set wins
+
+    def key(self, bucket: str, name: str) -> StoredKey:
+        """One key, which has no versions if it does not exist."""
+        return _merged(name, [one.key(_path_of(bucket, name)) for one in self._sets])
+
+    def paths(self, bucket: str, key: StoredKey) -> tuple[list[str], list[str]]:
+        """The files and the data folders of a key on each drive. Its folder may also have other keys."""
+        path, versions = _path_of(bucket, key.name), key.versions
+        in_folders = {one.data_folder for one in versions if any(shard.offset is None for shard in one.shards)} - {""}
+        return [f"{path}/{_META}"], [f"{path}/{name}" for name in sorted(in_folders)]
+
+    def keys(self, bucket: str) -> Iterator[StoredKey]:
+        """All keys below a folder. Raises Refused (CannotRecord)."""
+        return walk(bucket, partial(self._visit, len(bucket) + 1))
+
+    def _visit(self, start: int, path: str) -> Generator[StoredKey, None, Iterable[str]]:
+        name = path[start : -len(_SLASH)] + "/" if path.endswith(_SLASH) else path[start:]
+        if reason := invalid_key(name):
+            yield damaged_key(printable(name), reason)
+            return ()
+        listings = [_Listing(one, path) for one in self._sets]
+        below = distinct(folder for listing in listings for folder in listing.folders())
+        for listing in listings:
+            if listing.drives.is_blind(len(listing.faults)):
+                yield damaged_key(f"{name}/", listing.faults[0])
+        key = _merged(name, [listing.drives.key(path) for listing in listings if listing.has_key and name])
+        if key.versions or key.ignored:
+            yield key
+        elif stray := max(listing.stray for listing in listings):
+            yield StoredKey(printable(f"{path}/{stray}"[start:]), ignored=_STRAYS)
+        own = {version.data_folder for version in key.versions}
+        return (folder for folder in below if folder not in own)
+
+
+def _path_of(bucket: str, name: str) -> str:
+    return f"{bucket}/{name[:-1] + _SLASH if name.endswith('/') else name}"
+
+
+def _merged(name: str, of_sets: list[StoredKey]) -> StoredKey:
+    versions: dict[tuple[str, str], StoredVersion] = {}
+    for version in sorted((each for key in of_sets for each in key.versions), key=lambda each: -each.modified_ns):
+        versions.setdefault((version.id, version.damage), version)
+    damaged_ids = {version_id for version_id, damage in versions if damage}
+    kept = [each for each in versions.values() if each.damage or not (each.id in damaged_ids or _is_deleted(each))]
+    return StoredKey(name, kept, max((key.ignored for key in of_sets), default=""))
+
+
+def _is_deleted(version: StoredVersion) -> bool:
+    """Whether MinIO keeps a deleted version only until it has also deleted it in a remote tier or a replica."""
+    return "free-version" in version.internal or bool(version.internal.get("purgestatus"))
+
+
+type _Votes = list[tuple[StoredVersion, list[Shard]]]
+"""The different states of one version id, each with the shards of the drives that have this state."""
+
+
+class _Set:
+    """The drives that have the shards of the same keys."""
+
+    def __init__(self, folders: Sequence[Path | None], layout: Layout) -> None:
+        self.present = {Drive(folder): place for place, folder in enumerate(folders) if folder is not None}
+        self._complete = [drive for drive in self.present if drive.folder not in layout.healing]
+        self._size = len(folders)
+
+    def is_blind(self, faults: int) -> bool:
+        """Whether an acknowledged write may be invisible if this many further drives cannot be read."""
+        return 2 * (len(self._complete) - faults) < self._size
+
+    def folders(self) -> Iterator[tuple[str, bool]]:
+        listed: dict[Drive, set[str]] = {}
+        for drive in self.present:
+            with contextlib.suppress(OSError):
+                listed[drive] = {entry.name for entry in drive.entries("") if not entry.is_file()}
+        if self.is_blind(len(unlisted := [str(drive.folder) for drive in self.present if drive not in listed])):
+            raise Corrupt("Unreadable", f"{', '.join(unlisted)} cannot be listed")
+        for name in set[str]().union(*listed.values()):
+            lacking = sum(name not in listed[drive] for drive in self._complete if drive in listed)
+            is_leftover = self._is_leftover(sum(name in names for names in listed.values()), lacking)
+            yield name, not is_leftover or bool(self.key(f"{SYSTEM}/buckets/{name}/.metadata.bin").versions)
+
+    def key(self, path: str) -> StoredKey:
+        """The versions in a folder. The key's name is left empty."""
+        votes: dict[str, _Votes] = {}
+        faults: dict[Drive, str] = {}
+        for drive, place in self.present.items():
+            try:
+                for version, shard in _read(drive, place, path):
+                    states = votes.setdefault(version.id, [])
+                    if not (shards := next((shards for state, shards in states if state == version), [])):
+                        states.append((version, shards))
+                    shards.append(shard)
+            except OSError as error:
+                faults[drive] = reason_for(error)
+        if faults and (
+            self.is_blind(len(faults)) or not (votes or self._is_leftover(len(faults), self._lacking(path, faults)))
+        ):
+            return damaged_key("", next(iter(faults.values())))
+        versions = [found for states in votes.values() if (found := self._decide(path, states, faults))]
+        return StoredKey("", versions, _LEFTOVERS if len(versions) < len(votes) or (faults and not votes) else "")
+
+    def _decide(self, path: str, states: _Votes, faults: dict[Drive, str]) -> StoredVersion | None:
+        """The version that the drives agree on; None for a leftover."""
+        (version, agreeing), *others = sorted(states, key=lambda state: -len(state[1]))
+        needed = version.coding.data if version.coding else -(-self._size // 2)
+        is_tie = bool(others) and len(others[0][1]) == len(agreeing)
+        if len(agreeing) >= needed and not is_tie:
+            spare = [shard for other, shards in others if _content(other) == _content(version) for shard in shards]
+            return replace(version, shards=(*agreeing, *spare))
+        holders = [shard.drive for _, shards in states for shard in shards]
+        if self._is_leftover(len(holders), self._lacking(path, [*holders, *faults])):
+            return None
+        reason = f"{len(agreeing)} of {self._size} drives agree on it, and "
+        reason += "as many have another state" if is_tie else f"it needs {needed}"
+        return replace(version, damage=reason + "".join(f" ({fault})" for fault in [*faults.values()][:1]))
+
+    def _lacking(self, path: str, others: Iterable[Drive]) -> int:
+        return sum(drive.has(path.partition("/")[0]) for drive in {*self._complete}.difference(others))
+
+    def _is_leftover(self, having: int, lacking: int) -> bool:
+        return 2 * lacking >= self._size and lacking > having
+
+
+def _content(version: StoredVersion) -> object:
+    """The fields that identify the content. They stay equal on a drive that has only missed a change of tags or
+    locks."""
+    return version.modified_ns, version.data_folder, version.parts, version.coding
+
+
+def _read(drive: Drive, place: int, path: str) -> Iterator[tuple[StoredVersion, Shard]]:
+    """The versions on one drive, each id once. Raises OSError, also for a damaged file."""
+    try:
+        with drive.open(meta := f"{path}/{_META}") as file:
+            entries = xl_meta.parse(file, place)
+    except Corrupt as error:
+        raise OSError(0, error.message, drive.folder / path / _META) from error
+    except ABSENT:
+        with contextlib.suppress(*ABSENT), drive.open(f"{path}/{_OLD_META}") as file:
+            raise OSError(0, "it has the format of releases before July 2020", file.name) from None
+        return
+    seen = set()
+    for version, number, offset in entries:
+        if version.id not in seen:
+            seen.add(version.id)
+            yield version, Shard(number, drive, f"{path}/{version.data_folder}" if offset is None else meta, offset)
+
+
+class _Listing:
+    """One folder on the drives of a set. The attributes are complete after `folders` has been read."""
+
+    def __init__(self, drives: _Set, path: str) -> None:
+        self.drives, self._path = drives, path
+        self.has_key = False
+        self.stray = ""
+        self.faults: list[str] = []
+
+    def folders(self) -> Iterator[str]:
+        """The subfolders on each drive. Links are among them, so that the attempt to list a link names it."""
+        for drive in self.drives.present:
+            try:
+                for entry in drive.entries(self._path):
+                    if entry.is_dir(follow_symlinks=False):
+                        yield entry.name
+                    elif entry.name in (_META, _OLD_META):
+                        self.has_key = True
+                    elif entry.is_symlink():
+                        yield entry.name
+                    else:
+                        self.stray = entry.name
+            except ABSENT:
+                continue
+            except OSError as error:
+                self.faults.append(reason_for(error))

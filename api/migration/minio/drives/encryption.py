@@ -1,0 +1,149 @@
+"""Decrypts what MinIO has encrypted with the key in MINIO_KMS_SECRET_KEY. Pure.
+
+That key seals a data key, which seals an object's key, which encrypts the content in the format DARE 2.0. All functions
+raise ValueError, whose message never has a secret.
+"""
+
+import hmac
+import json
+import struct
+from base64 import b64decode
+from collections.abc import Iterable, Iterator, Mapping
+
+import msgspec
+from cryptography.exceptions import InvalidTag
+from cryptography.hazmat.primitives.ciphers import Cipher, algorithms
+from cryptography.hazmat.primitives.ciphers.aead import AESGCM, ChaCha20Poly1305
+
+from api.migration.minio.drives.frames import frames
+from api.operator.minio.admin.encryption import convert_pieces
+from cluster.errors import UNDECODABLE
+
+PACKAGE_BYTES, PACKAGE_OVERHEAD = 65536, 32
+
+SSE = "server-side-encryption-"
+"""The beginning of the internal entries about encryption."""
+
+_SEAL = b"DAREv2-HMAC-SHA256"
+_AES = "AES-256-GCM"
+_ESCAPES = {code: f"\\u{code:04x}" for code in (*range(32), *b"<>&", 0x2028, 0x2029)}
+_ESCAPES |= {ord(character): json.dumps(character)[1:-1] for character in '"\\\n\r\t'}
+"""How MinIO writes the JSON that is the associated data of a sealed key."""
+
+
+class _SealedKey(msgspec.Struct):
+    aead: str
+    iv: bytes
+    nonce: bytes
+    sealed: bytes = msgspec.field(name="bytes")
+
+
+class _FileHead(msgspec.Struct):
+    keyid: str
+    kmskey: bytes
+    algorithm: str
+    nonce: bytes
+
+
+class MasterKey:
+    """The value of MINIO_KMS_SECRET_KEY, which may be empty."""
+
+    def __init__(self, text: str) -> None:
+        self.name, _, encoded = text.partition(":")
+        self._key = b64decode(encoded)
+        if text and len(self._key) != 32:
+            raise ValueError("the key does not have 32 bytes")
+
+    def object_key(self, bucket: str, key: str, internal: Mapping[str, bytes]) -> bytes:
+        """The key of an object with these internal entries."""
+
+        def entry(name: str) -> bytes:
+            return b64decode(internal.get(SSE + name, b""))
+
+        if (algorithm := internal.get(f"{SSE}seal-algorithm", b"")) != _SEAL:
+            raise ValueError(f"its key is sealed in the unknown format {algorithm[:40]!r}")
+        path = f"{bucket}/{key}".rstrip("/")
+        context = {bucket: path} | _json(entry("context") or b"{}", dict[str, str])
+        name = internal.get(f"{SSE}s3-kms-key-id", b"").decode()
+        data_key = self._data_key(name, entry("s3-kms-sealed-key"), context)
+        mode = b"SSE-KMS" if (sealed := entry("kms-sealed-key")) else b"SSE-S3"
+        return unseal(data_key, entry("iv") + mode + _SEAL + path.encode(), sealed or entry("s3-sealed-key"))
+
+    def decrypt_file(self, bucket: str, key: str, raw: bytes) -> bytes:
+        """The content of one of MinIO's own files."""
+        end = 5 + int.from_bytes(raw[1:5], "little")
+        head = _json(raw[5:end], _FileHead)
+        data_key = self._data_key(head.keyid, head.kmskey, {bucket: f"{bucket}/{key}"})
+        aead = AESGCM(data_key) if _is_aes(head.algorithm) else ChaCha20Poly1305(data_key)
+        try:
+            return convert_pieces(aead, head.nonce, raw[end:], seals=False)
+        except InvalidTag:
+            raise ValueError("its encrypted content is damaged") from None
+
+    def _data_key(self, name: str, raw: bytes, context: Mapping[str, str]) -> bytes:
+        lack = f"it is encrypted with the key {name[:80]!r}, and MINIO_KMS_SECRET_KEY "
+        if not self._key:
+            raise ValueError(lack + "is not set")
+        is_json = raw.startswith(b'{"aead"')
+        found = _json(raw, _SealedKey) if is_json else _SealedKey(_AES, raw[-28:-12], raw[-12:], raw[:-28])
+        is_aes = _is_aes(found.aead)
+        aead = AESGCM(derive(self._key, found.iv)) if is_aes else ChaCha20Poly1305(_hchacha20(self._key, found.iv))
+        associated = ",".join(f"{_quoted(name)}:{_quoted(value)}" for name, value in sorted(context.items()))
+        try:
+            return aead.decrypt(found.nonce, found.sealed, f"{{{associated}}}".encode())
+        except InvalidTag:
+            raise ValueError(lack + "has another key") from None
+
+
+def derive(key: bytes, purpose: bytes) -> bytes:
+    """The key for a purpose."""
+    return hmac.digest(key, purpose, "sha256")
+
+
+def unseal(key: bytes, purpose: bytes, sealed: bytes) -> bytes:
+    """A small value that is encrypted with the key for a purpose."""
+    if not sealed:
+        raise ValueError("a sealed value is missing")
+    return b"".join(decrypt(derive(key, purpose), [sealed]))
+
+
+def decrypt(key: bytes, pieces: Iterable[bytes]) -> Iterator[bytes]:
+    """The content of a stream of DARE 2.0, package by package. Each package is verified before it is yielded."""
+    ciphers: dict[bytes, AESGCM | ChaCha20Poly1305] = {b"\x20\0": AESGCM(key), b"\x20\1": ChaCha20Poly1305(key)}
+    packages = frames(pieces, lambda head: int.from_bytes(head[2:], "little") + 1 + PACKAGE_OVERHEAD)
+    is_last = True
+    for number, package in enumerate(packages):
+        if (aead := ciphers.get(package[:2])) is None:
+            raise ValueError(f"an encrypted package has the unknown format {package[:2].hex()}")
+        nonce = package[4:12] + (int.from_bytes(package[12:16], "little") ^ number).to_bytes(4, "little")
+        is_last = bool(package[4] & 0x80)
+        try:
+            yield aead.decrypt(nonce, package[16:], package[:4])
+        except InvalidTag:
+            raise ValueError("an encrypted package does not match its tag") from None
+    if not is_last:
+        raise ValueError("the last encrypted package is missing")
+
+
+def _is_aes(algorithm: str) -> bool:
+    if algorithm not in (_AES, f"{_AES}-HMAC-SHA-256", "ChaCha20Poly1305", "ChaCha20-Poly1305"):
+        raise ValueError(f"it has the unknown cipher {algorithm[:40]!r}")
+    return algorithm.startswith(_AES)
+
+
+def _hchacha20(key: bytes, iv: bytes) -> bytes:
+    """HChaCha20 is the first and the last row of a block of ChaCha20, before the initial state is added."""
+    block = Cipher(algorithms.ChaCha20(key, iv), None).encryptor().update(bytes(64))
+    sums, initial = struct.unpack("<8I", block[:16] + block[48:]), struct.unpack("<8I", b"expand 32-byte k" + iv)
+    return struct.pack("<8I", *((total - added) % 2**32 for total, added in zip(sums, initial, strict=True)))
+
+
+def _quoted(text: str) -> str:
+    return f'"{text.translate(_ESCAPES)}"'
+
+
+def _json[T](raw: bytes, shape: type[T]) -> T:
+    try:
+        return msgspec.json.decode(raw, type=shape)
+    except UNDECODABLE:
+        raise ValueError("the description of its encryption is damaged") from None

@@ -1,0 +1,144 @@
+"""Finds the place of each folder in MinIO's pools and sets, from the `format.json` on each drive."""
+
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Annotated, Any
+
+import msgspec
+
+from api.migration.minio.drives.files import SYSTEM, Drive, reason_for
+from api.migration.minio.drives.xl_meta import SET_DRIVES_MAX
+from cluster.errors import UNDECODABLE, Refused
+from cluster.limits import MIB
+from cluster.local.takeover import refuse_rustfs
+
+FORMAT_FILE = f"{SYSTEM}/format.json"
+
+CLOSED = b'{"version": "moved to Trilith", "format": "none"}\n'
+ORIGINAL_FORMAT_FILE = f"{FORMAT_FILE}.minio"
+"""A move replaces the content of `FORMAT_FILE` with `CLOSED`, and keeps MinIO's content in this file."""
+
+_HEALING_FILE = f"{SYSTEM}/buckets/.healing.bin"
+_KNOWN = {("1", "xl", "3"), ("1", "xl-single", "3"), ("1", "fs", "2")}
+_FIELDS = {"version", "format", "id", "xl", "fs", "this", "sets", "distributionAlgo"}
+
+type _Pool = tuple[Annotated[tuple[str, ...], msgspec.Meta(min_length=1, max_length=SET_DRIVES_MAX)], ...]
+
+
+class _Details(msgspec.Struct, frozen=True):
+    version: str = ""
+    this: str = ""
+    sets: _Pool = ()
+
+
+class _Format(msgspec.Struct):
+    version: str
+    format: str
+    id: str = ""
+    xl: _Details = _Details()
+    fs: _Details = _Details()
+
+
+class _Healing(msgspec.Struct, rename="pascal"):
+    finished: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Layout:
+    """`format` is `fs`, `xl-single` or `xl`. `sets` has None for each missing drive. MinIO has not yet filled the
+    drives in `healing`. `notes` names the folders that are not used."""
+
+    format: str
+    deployment_id: str
+    sets: tuple[tuple[Path | None, ...], ...]
+    pools: int = 1
+    healing: frozenset[Path] = frozenset()
+    notes: tuple[str, ...] = ()
+
+    @property
+    def drives(self) -> int:
+        """The number of MinIO's drives, with the missing ones."""
+        return sum(map(len, self.sets))
+
+    @property
+    def folders(self) -> list[Path]:
+        """The drives that are present."""
+        return [folder for one in self.sets for folder in one if folder is not None]
+
+    @property
+    def missing(self) -> int:
+        return sum(one.count(None) for one in self.sets)
+
+
+def read_layout(folders: Sequence[Path]) -> Layout:
+    """Raises Refused (NotMinio, UnknownFormat, MixedDeployments, TooFewDrives)."""
+    refuse_rustfs(folders)
+    formats, notes = {}, []
+    for folder in folders:
+        try:
+            formats[folder] = _read_format(folder)
+        except OSError as error:
+            notes.append(f"{folder} is not read as a drive of MinIO: {reason_for(error)}")
+    if not formats:
+        raise Refused("NotMinio", "; ".join(notes[:4]) or "no folder of MinIO is given")
+    (first, common), *others = formats.items()
+    for folder, found in others:
+        if (found.format, found.id) != (common.format, common.id) or found.format == "fs":
+            raise Refused("MixedDeployments", f"{first} and {folder} belong to different installations of MinIO")
+    if common.format == "fs":
+        return Layout("fs", common.id, ((first,),), notes=tuple(notes))
+    by_id: dict[str, Path] = {}
+    for folder, found in formats.items():
+        if (twin := by_id.setdefault(found.xl.this, folder)) != folder:
+            raise Refused("MixedDeployments", f"{twin} and {folder} are copies of the same drive; name only one")
+    pools = _pools([found.xl.sets for found in formats.values()])
+    sets = tuple(tuple(map(by_id.get, ids)) for pool in pools for ids in pool)
+    healing = frozenset(filter(_is_healing, formats))
+    notes += [f"MinIO has not finished healing {folder}" for folder in sorted(healing)]
+    for number, one in enumerate(sets, 1):
+        if 2 * (count := len({*one} - {None, *healing})) < len(one):
+            message = f"set {number} of MinIO has {len(one)} drives, of which the folders have {count}; it needs half"
+            raise Refused("TooFewDrives", "; ".join([message, *notes[:4]]))
+    return Layout(common.format, common.id, sets, len(pools), healing, tuple(notes))
+
+
+def _pools(stated: list[_Pool]) -> list[_Pool]:
+    """The different pools. If two descriptions share a drive, one is damaged, and the more frequent one counts."""
+    pools, seen = [], set[str]()
+    for pool, _ in Counter(stated).most_common():
+        if seen.isdisjoint(ids := {drive for one in pool for drive in one}):
+            pools.append(pool)
+            seen |= ids
+    return pools
+
+
+def _read_format(folder: Path) -> _Format:
+    """Raises OSError if the file is missing or damaged."""
+    file = folder / FORMAT_FILE
+    try:
+        if (raw := Drive(folder).read(FORMAT_FILE, MIB)) == CLOSED:
+            raw = Drive(folder).read(ORIGINAL_FORMAT_FILE, MIB)
+        found = msgspec.json.decode(raw, type=_Format)
+        fields = msgspec.json.decode(raw, type=dict[str, Any])
+    except UNDECODABLE as error:
+        raise OSError(0, str(error)[:200], file) from None
+    if (kind := (found.version, found.format, found.xl.version or found.fs.version)) not in _KNOWN:
+        message = f"{file} has the unknown format {' '.join(kind)[:80]!r}; use `trilith import s3` on the running MinIO"
+        raise Refused("UnknownFormat", message)
+    if unknown := {*fields, *fields.get("xl", ()), *fields.get("fs", ())} - _FIELDS:
+        advice = "use `trilith import s3` on the running server"
+        raise Refused("UnknownFormat", f"{file} has the unknown field {min(unknown)[:80]!r}; {advice}")
+    ids = [drive for one in found.xl.sets for drive in one]
+    if found.format != "fs" and (found.xl.this not in ids or len({*ids}) < len(ids)):
+        raise OSError(0, "its sets do not name each drive once", file)
+    return found
+
+
+def _is_healing(folder: Path) -> bool:
+    drive = Drive(folder)
+    try:
+        return not msgspec.msgpack.decode(drive.read(_HEALING_FILE, 16 * MIB), type=_Healing).finished
+    except (OSError, *UNDECODABLE):
+        return drive.has(_HEALING_FILE)

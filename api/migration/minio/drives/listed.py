@@ -1,0 +1,60 @@
+"""Versions as MinIO would list them."""
+
+from collections.abc import Iterable, Iterator
+from itertools import batched, count
+
+import msgspec
+
+from api.client.s3_writes import tagging_header
+from api.migration.importing.listing import PAGE_KEYS, Plain, Version, tags_text
+from api.migration.importing.metadata import OF_MINIO
+from api.migration.importing.scratch import Scratch
+from api.migration.minio.drives.objects import Object
+from api.migration.minio.drives.shards import spans_of
+from api.migration.minio.drives.stored import StoredVersion
+from api.protocols.s3.protocol.unsupported_headers import SNOWBALL
+from api.runtime.http.timestamps import iso_time
+from cluster.limits import KIB
+
+_PLAIN_BYTES_MAX = 64 * KIB
+
+
+def listed(key: str, stored: StoredVersion, found: Object | None) -> Version:
+    """The entry of a version, or of a delete marker if nothing was `found`. A plain file may have no ETag yet."""
+    modified = iso_time(stored.modified_ns // 1_000_000)
+    if found is None:
+        return Version(key, stored.id, modified, marker=True)
+    tags, locked = tags_text(found.tags), "object-lock-" in " ".join(stored.metadata)
+    plain = None if locked else _plain(found)
+    return Version(key, stored.id, modified, found.etag, found.size, tags=tags, locked=locked, plain=plain)
+
+
+def _plain(found: Object) -> Plain | None:
+    is_small = found.size <= _PLAIN_BYTES_MAX and len(found.part_sizes) == 1
+    if not is_small or not found.has_md5 or "-" in found.etag or found.is_compressed:
+        return None
+    headers, spans = found.headers() | found.checksum, spans_of(found.stored)
+    headers.pop("x-amz-checksum-type", None)
+    if found.tags:
+        headers["x-amz-tagging"] = tagging_header(found.tags)
+    loses_a_header = any(name.startswith((SNOWBALL, OF_MINIO)) for name in headers)
+    return None if spans is None or loses_a_header else Plain(headers, spans)
+
+
+class Listings(Scratch):
+    """What a survey has seen in each bucket, so that the import needs no walk of its own."""
+
+    def __init__(self) -> None:
+        super().__init__("CREATE TABLE pages (bucket TEXT, number, versions, PRIMARY KEY (bucket, number))")
+
+    def put(self, bucket: str, versions: Iterable[Version]) -> None:
+        """Keep all versions of a bucket."""
+        for number, page in enumerate(batched(versions, PAGE_KEYS, strict=False)):
+            self.execute("INSERT INTO pages VALUES (?, ?, ?)", bucket, number, msgspec.msgpack.encode(page))
+
+    def get(self, bucket: str) -> Iterator[Version]:
+        """The versions of a bucket, in their order."""
+        for number in count():
+            if not (rows := self.execute("SELECT versions FROM pages WHERE bucket = ? AND number = ?", bucket, number)):
+                return
+            yield from msgspec.msgpack.decode(rows[0][0], type=list[Version])

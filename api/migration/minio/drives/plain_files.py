@@ -1,0 +1,131 @@
+"""The keys in the layout `fs`: each object is a plain file, and may have an `fs.json` with its metadata."""
+
+import mimetypes
+import stat
+from collections.abc import Generator, Iterable, Iterator
+from functools import partial
+from pathlib import Path
+from typing import Annotated
+
+import msgspec
+
+from api.migration.minio.drives.files import ABSENT, SYSTEM, Drive, distinct, invalid_key, printable, reason_for, walk
+from api.migration.minio.drives.stored import (
+    PARTS_MAX,
+    Part,
+    Shard,
+    StoredKey,
+    StoredVersion,
+    damaged_key,
+    split_metadata,
+)
+from cluster.errors import UNDECODABLE, Corrupt
+from cluster.limits import MIB
+
+_JSON_BYTES_MAX = 4 * MIB
+"""Enough for 10,000 parts."""
+
+_FORMATS = ("1.0.0", "1.0.1", "1.0.2")
+_BYTES = "application/octet-stream"
+_OF_FOLDER = {"etag": "d41d8cd98f00b204e9800998ecf8427e", "content-type": _BYTES}
+
+
+class _Part(msgspec.Struct, rename="camel"):
+    number: Annotated[int, msgspec.Meta(ge=0, le=PARTS_MAX)]
+    size: Annotated[int, msgspec.Meta(ge=0)] = 0
+    actual_size: int = 0
+
+
+class _Metadata(msgspec.Struct, forbid_unknown_fields=True):
+    version: str
+    format: str = ""
+    minio: object = None
+    checksum: object = None
+    meta: dict[str, str] | None = None
+    parts: Annotated[list[_Part], msgspec.Meta(max_length=PARTS_MAX)] | None = None
+
+
+class PlainFiles:
+    """The only drive. Its methods are the same as in `CodedDrives`."""
+
+    def __init__(self, folder: Path) -> None:
+        self._drive = Drive(folder)
+
+    def folders(self) -> dict[str, bool]:
+        """The folders at the top, of which none is a leftover. Raises Corrupt (Unreadable)."""
+        try:
+            return {entry.name: True for entry in self._drive.entries("") if not entry.is_file()}
+        except OSError as error:
+            raise Corrupt("Unreadable", reason_for(error)) from error
+
+    def key(self, bucket: str, name: str) -> StoredKey:
+        """One key, which has no versions if it does not exist."""
+        try:
+            version = self._version(f"{bucket}/{name}")
+        except ABSENT:
+            version = None
+        except OSError as error:
+            return damaged_key(name, reason_for(error))
+        except (*UNDECODABLE, ValueError) as error:
+            return damaged_key(name, f"its fs.json cannot be read: {str(error)[:200]}")
+        return StoredKey(name, [version] if version else [])
+
+    def paths(self, bucket: str, key: StoredKey) -> tuple[list[str], list[str]]:
+        """The files of a key, and no data folders. A key that is an empty folder has no file. It gets a made-up name
+        inside the folder, because a removal also removes the empty folders above each name."""
+        path = f"{bucket}/{key.name}"
+        return [f"{path}absent" if path.endswith("/") else path, f"{SYSTEM}/buckets/{path.rstrip('/')}/fs.json"], []
+
+    def keys(self, bucket: str) -> Iterator[StoredKey]:
+        """All keys below a folder. Raises Refused (CannotRecord)."""
+        return walk(bucket, partial(self._visit, bucket))
+
+    def _visit(self, bucket: str, path: str) -> Generator[StoredKey, None, Iterable[str]]:
+        name = path[len(bucket) + 1 :]
+        if reason := invalid_key(name):
+            yield damaged_key(printable(name), reason)
+            return ()
+        for spelling in (name, f"{name}/") if name else ():
+            if (key := self.key(bucket, spelling)).versions:
+                yield key
+                return ()
+        try:
+            return distinct(entry.name for entry in self._drive.entries(path))
+        except ABSENT:
+            return ()
+        except OSError as error:
+            yield damaged_key(f"{name}/", reason_for(error))
+            return ()
+
+    def _version(self, path: str) -> StoredVersion | None:
+        status = self._drive.stat(path)
+        modified_ns, size = min(max(status.st_mtime_ns, 0), 2**63 - 1), status.st_size
+        if stat.S_ISDIR(status.st_mode):
+            if not path.endswith("/") or any(self._drive.entries(path[:-1])):
+                return None
+            return StoredVersion(modified_ns=modified_ns, metadata=_OF_FOLDER, parts=(Part(0, 0, 0),))
+        self._drive.open(path).close()  # the plan names links, and files that this user may not read
+        found = self._metadata(path)
+        metadata, internal = split_metadata((name, value.encode()) for name, value in (found.meta or {}).items())
+        if not metadata.get("content-type"):
+            metadata["content-type"] = mimetypes.guess_file_type(f"x{Path(path).suffix}")[0] or _BYTES
+        parts = tuple(Part(part.number, part.size, part.actual_size) for part in found.parts or ())
+        if (stated := sum(part.stored_bytes for part in parts)) not in (0, size):
+            raise OSError(0, f"it has {size} bytes, and the parts in its fs.json have {stated}", path)
+        return StoredVersion(
+            modified_ns=modified_ns,
+            metadata=metadata,
+            internal=internal,
+            parts=parts if stated else (Part(0, size, 0),),
+            shards=(Shard(0, self._drive, path, 0),),
+        )
+
+    def _metadata(self, path: str) -> _Metadata:
+        try:
+            raw = self._drive.read(f"{SYSTEM}/buckets/{path}/fs.json", _JSON_BYTES_MAX)
+        except ABSENT:
+            return _Metadata(_FORMATS[-1])
+        found = msgspec.json.decode(raw, type=_Metadata)
+        if found.version not in _FORMATS:
+            raise ValueError(f"it has the unknown format {found.version!r}")
+        return found

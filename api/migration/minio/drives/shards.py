@@ -1,0 +1,140 @@
+"""Joins the shards of a part, and computes the missing or damaged ones from parity.
+
+At each position in a block, shard i is the value at i of one polynomial over GF(256). So any `data` shards give all
+others by Lagrange's interpolation.
+"""
+
+import contextlib
+import os
+from collections.abc import Iterator, Mapping
+from enum import IntEnum
+from functools import cache
+from itertools import accumulate, islice
+from typing import BinaryIO
+
+from api.migration.minio.drives.files import reason_for
+from api.migration.minio.drives.highway_hash import HASH_BYTES, highway_hash
+from api.migration.minio.drives.stored import Coding, Part, Shard, StoredVersion
+from cluster.errors import Corrupt
+from cluster.limits import MIB
+
+_POWERS = [*accumulate(range(254), lambda power, _: power << 1 ^ (0x11D if power & 0x80 else 0), initial=1)]
+_LOGARITHMS = {power: exponent for exponent, power in enumerate(_POWERS)}
+
+
+class Check(IntEnum):
+    """How shards are checked, from the cheapest way to the surest."""
+
+    NONE = 0
+    PARITY = 1
+    """Against one further shard. Only if they disagree, the hashes decide."""
+    HASHES = 2
+
+
+def stored_bytes(version: StoredVersion, index: int, check: Check) -> Iterator[bytes]:
+    """The part at an index as it was stored: perhaps compressed and encrypted. Raises Corrupt (Unreadable)."""
+    part = version.parts[index]
+    if version.coding is None:
+        if part.stored_bytes:
+            start = sum(each.stored_bytes for each in version.parts[:index])
+            yield from _of_plain_file(version.shards[0], start, part.stored_bytes)
+        return
+    with contextlib.ExitStack() as files:
+        reader = _BlockReader(version.shards, version.coding, part, files)
+        for number in range(-(-part.stored_bytes // version.coding.block_bytes)):
+            yield reader.block(number, check)
+
+
+def spans_of(version: StoredVersion) -> list[tuple[bytes, str, int, int]] | None:
+    """The `Plain.spans` of a version with one part and at most one block. None if a data shard is missing."""
+    [part], data = version.parts, version.coding.data if version.coding else 1
+    shards, spans = {shard.number: shard for shard in version.shards}, []
+    step = -(-part.stored_bytes // data)
+    for number, start in enumerate(range(0, part.stored_bytes, step or 1)):
+        if (shard := shards.get(number)) is None:
+            return None
+        path, offset = (_path_of(shard, part), (shard.offset or 0) + HASH_BYTES) if version.coding else (shard.path, 0)
+        spans.append((os.fsencode(shard.drive.folder), path, offset, min(step, part.stored_bytes - start)))
+    return spans
+
+
+def _path_of(shard: Shard, part: Part) -> str:
+    return f"{shard.path}/part.{part.number}" if shard.offset is None else shard.path
+
+
+def interpolate(known: Mapping[int, bytes], wanted: int) -> bytes:
+    """The shard with the number `wanted`, from `data` shards by their numbers."""
+    if wanted in known:
+        return known[wanted]
+    total = 0
+    for number, shard in known.items():
+        exponent = sum(_LOGARITHMS[wanted ^ other] - _LOGARITHMS[number ^ other] for other in known if other != number)
+        total ^= int.from_bytes(shard.translate(_products(exponent % 255)), "little")
+    return total.to_bytes(len(shard), "little")
+
+
+@cache
+def _products(exponent: int) -> bytes:
+    return bytes(byte and _POWERS[(_LOGARITHMS[byte] + exponent) % 255] for byte in range(256))
+
+
+def _of_plain_file(shard: Shard, start: int, size: int) -> Iterator[bytes]:
+    try:
+        with shard.drive.open(shard.path) as file:
+            file.seek(start)
+            while size and (piece := file.read(min(size, MIB))):
+                size -= len(piece)
+                yield piece
+    except OSError as error:
+        raise Corrupt("Unreadable", reason_for(error)) from error
+
+
+class _BlockReader:
+    """Reads the blocks of one part. It prefers data shards, and tries a shard last once it has failed."""
+
+    def __init__(self, shards: tuple[Shard, ...], coding: Coding, part: Part, files: contextlib.ExitStack) -> None:
+        self._shards = sorted(shards, key=lambda shard: shard.number)
+        self._coding, self._part, self._files = coding, part, files
+        self._open: dict[Shard, BinaryIO] = {}
+        self._fault = "drives have the same shard"
+
+    def block(self, number: int, check: Check) -> bytes:
+        data, _, block_bytes = self._coding
+        size = min(block_bytes, self._part.stored_bytes - number * block_bytes)
+        start = number * (HASH_BYTES + -(-block_bytes // data))
+        readable = self._readable(start, -(-size // data), hashed=check == Check.HASHES)
+        known = dict(islice(readable, data))
+        if len(known) < data:
+            message = f"part {self._part.number} needs {data} shards, and {len(known)} can be read ({self._fault})"
+            raise Corrupt("Unreadable", message)
+        if check and (spare := next(readable, None)) and interpolate(known, spare[0]) != spare[1]:
+            if check == Check.HASHES:
+                raise Corrupt("Unreadable", f"the shards of part {self._part.number} do not belong together")
+            return self.block(number, Check.HASHES)
+        return b"".join([interpolate(known, wanted) for wanted in range(data)])[:size]
+
+    def _readable(self, start: int, size: int, *, hashed: bool) -> Iterator[tuple[int, bytes]]:
+        numbers = set()
+        for shard in [*self._shards]:
+            if shard.number in numbers:
+                continue
+            try:
+                content = self._read(shard, start, size, hashed=hashed)
+            except OSError as error:
+                self._fault = reason_for(error)
+                self._shards.remove(shard)
+                self._shards.append(shard)
+            else:
+                numbers.add(shard.number)
+                yield shard.number, content
+
+    def _read(self, shard: Shard, start: int, size: int, *, hashed: bool) -> bytes:
+        if (file := self._open.get(shard)) is None:
+            file = self._open[shard] = self._files.enter_context(shard.drive.open(_path_of(shard, self._part)))
+        file.seek((shard.offset or 0) + start)
+        digest, content = file.read(HASH_BYTES), file.read(size)
+        if len(content) < size:
+            raise OSError(0, "it is cut off", file.name)
+        if hashed and highway_hash(content) != digest:
+            raise OSError(0, "it does not match its hash", file.name)
+        return content

@@ -1,0 +1,238 @@
+"""One walk through a volume that reads no content: the sizes, what cannot be carried over, and a fingerprint.
+
+The fingerprint covers versions, tags, locks, bucket settings and users. It does not depend on the order of the walk, on
+which drives are present, on the times of files that have an ETag, or on any key or password.
+"""
+
+import contextlib
+from collections import Counter, deque
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+
+from blake3 import blake3
+
+from api.core.operations.names import invalid_bucket
+from api.migration.importing.listing import Version
+from api.migration.importing.report import Names
+from api.migration.minio.drives.listed import Listings, listed
+from api.migration.minio.drives.objects import Object
+from api.migration.minio.drives.stored import StoredKey
+from api.migration.minio.drives.users import plan_users, user_files
+from api.migration.minio.drives.volume import DEFAULT_ROOT, Volume
+from api.migration.minio.users.plan import UserPlan
+from api.operator.minio.config.sections import sections_of
+from api.operator.minio.config.settings import openid_settings
+from api.operator.minio.config.variables import Variables
+from api.protocols.iam.entities.aws_policies import DOCUMENTS
+from cluster.errors import Corrupt
+from cluster.limits import KIB, MIB
+from cluster.text import counted
+
+_OBJECT_S, _BYTE_S, _COMPRESSED_BYTE_S = 0.002, 10e-9, 200e-9
+"""The expected time of an import, for each version, each byte, and in addition each byte that MinIO has compressed.
+The first two are about twice the times that were measured on two cores with the files in the page cache."""
+
+_BLOCK_BYTES = 4 * KIB
+
+
+@dataclass(slots=True)
+class BucketSurvey:
+    """The readable versions and delete markers of a bucket."""
+
+    name: str
+    objects: int = 0
+    bytes: int = 0
+
+
+@dataclass(slots=True)
+class Survey:
+    """What a walk over MinIO's files has found. A version's size is the number of bytes that a client downloads.
+
+    * `small_bytes` is the total size of the versions under 1 MiB, which Trilith never codes.
+    * `inline_bytes` is the part of `small_bytes` in versions of up to 4 KiB, which Trilith stores in its metadata.
+    * `large_parts` counts the parts of the versions of 1 MiB or more.
+    * `saved_bytes` is the space that MinIO's compression saves on versions that are not encrypted.
+    * `largest_key` is the largest total size of the versions of one key.
+    * `freed_small` and `freed_large` are the bytes that a move frees on all drives together, when it removes MinIO's
+      files of the small and of the large versions.
+
+    `unverified` counts the plain files that nothing can verify. `losses` cannot be carried over, and `notes` name the
+    other differences. `headers_left_out` has an object for each header that copies lack.
+    """
+
+    buckets: list[BucketSurvey] = field(default_factory=list)
+    small_bytes: int = 0
+    inline_bytes: int = 0
+    large_parts: int = 0
+    freed_small: int = 0
+    freed_large: int = 0
+    largest_key: tuple[int, str] = (0, "")
+    compressed_bytes: int = 0
+    saved_bytes: int = 0
+    bytes_by_coding: Counter[tuple[int, int]] = field(default_factory=Counter)
+    unverified: int = 0
+    headers_left_out: Names = field(default_factory=Names)
+    users: int = 0
+    losses: Names = field(default_factory=Names)
+    notes: list[str] = field(default_factory=list)
+    listings: Listings | None = None
+    _sum: int = 0
+
+    @property
+    def objects(self) -> int:
+        """The number of versions and delete markers."""
+        return sum(each.objects for each in self.buckets)
+
+    @property
+    def bytes(self) -> int:
+        """The size of all versions."""
+        return sum(each.bytes for each in self.buckets)
+
+    @property
+    def coding(self) -> tuple[int, int]:
+        """The numbers of data shards and parity shards that most bytes have."""
+        return max(self.bytes_by_coding, key=self.bytes_by_coding.__getitem__, default=(1, 0))
+
+    @property
+    def seconds(self) -> float:
+        """The expected time of the import."""
+        return self.objects * _OBJECT_S + self.bytes * _BYTE_S + self.compressed_bytes * _COMPRESSED_BYTE_S
+
+    @property
+    def fingerprint(self) -> str:
+        """Differs after a client has changed something."""
+        return f"{self._sum % 2**128:032x}"
+
+    def add_to_fingerprint(self, *facts: object) -> None:
+        """Clusters store the fingerprint, so the facts must keep their form in all releases."""
+        self._sum += int.from_bytes(blake3(ascii(facts).encode()).digest(16))
+
+
+def survey(
+    volume: Volume, buckets: Sequence[str] = (), *, users: bool = True, listings: Listings | None = None
+) -> Survey:
+    """Walk `buckets`, by default all, and fill `listings`. Raises Refused (CannotRead, CannotRecord) and
+    Corrupt (Unreadable)."""
+    found = Survey(notes=[*volume.layout.notes], listings=listings)
+    for name in () if buckets else volume.buckets(leftovers=True):
+        found.notes.append(f"{name}: a folder that most drives lack, which MinIO does not serve either")
+    for name in buckets or volume.buckets():
+        versions = _add_bucket(found, volume, name)
+        if listings:
+            listings.put(name, versions)
+        else:
+            deque(versions, 0)
+    for header, example in found.headers_left_out.first.items():
+        found.notes.append(f"the header {header[:80]!r} is left out, for example of {example}")
+    for path in user_files(volume):
+        with contextlib.suppress(Corrupt):
+            found.add_to_fingerprint(path, None if path.endswith("/format.json") else volume.system_file(path))
+    if users:
+        plan = plan_users(volume, DEFAULT_ROOT)
+        found.users = len(plan.users) + sum(one.kind == "User" for one in plan.stand_ins.values())
+        for what, reason in (*plan.losses.items(), *_unknown_sign_in(volume, plan)):
+            found.losses.add(what, reason)
+        found.notes += [f"{what}: {reason}" for what, reason in plan.notes.items()]
+        if not any(key.of_root for key in plan.keys.values()):  # nothing shows that MINIO_ROOT_USER is right
+            for name, parent in plan.of_other_roots.items():
+                remedy = "if that is MinIO's current root user, correct MINIO_ROOT_USER; otherwise the key is dead"
+                found.losses.add(f"key {name}", f"it belongs to {parent}; {remedy}")
+    return found
+
+
+def fingerprint(volume: Volume) -> str:
+    """The fingerprint of a whole volume. Raises Refused (CannotRead) without the right to read it, and Corrupt
+    (Unreadable) if too many drives cannot be listed."""
+    return survey(volume, users=False).fingerprint
+
+
+def _unknown_sign_in(volume: Volume, plan: UserPlan) -> Iterator[tuple[str, str]]:
+    """The settings for sign-in that may give more rights here than in MinIO, each with the reason."""
+    stored: dict[str, str] = {}
+    with contextlib.suppress(Corrupt):  # the takeover names that loss
+        stored = volume.config()
+    for name, value in stored.items():
+        if name.startswith("MINIO_IDENTITY_") and not sections_of({name: value}):
+            yield f"the setting {name} of `mc admin config`", "it is unknown, and may limit who signs in"
+    here = {name.lower(): name for name in (*DOCUMENTS, *plan.policies)}
+    for issuer in openid_settings(Variables(volume.variables, stored))["oidc"]:
+        for name in issuer.get("policies", ()):
+            if (meant := here.get(name.lower())) and (meant != name or plan.is_missing(name)):
+                why = f"here that name means the policy {meant}, which these users lack in MinIO; correct the setting"
+                yield f"the role policy {name} of {issuer['issuer']}", why
+
+
+def _add_bucket(found: Survey, volume: Volume, name: str) -> Iterator[Version]:
+    found.buckets.append(BucketSurvey(name))
+    if reason := invalid_bucket(name):
+        found.losses.add(name, f"the bucket's name is not valid in S3: {reason}")
+    try:
+        settings = volume.bucket_settings(name)
+        found.add_to_fingerprint(name, sorted(settings.documents.items()))
+        if settings.unknown:
+            found.losses.add(f"settings of {name}", f"the settings {', '.join(settings.unknown)} are unknown")
+    except Corrupt as error:
+        found.losses.add(f"settings of {name}", error.message)
+    ignored: dict[str, tuple[int, str]] = {}
+    for key in volume.drives.keys(name):
+        yield from _add_key(found, volume, found.buckets[-1], key)
+        if key.ignored:
+            count, example = ignored.get(key.ignored, (0, key.name))
+            ignored[key.ignored] = count + 1, example
+    for what, (count, example) in ignored.items():
+        more = f" and {counted(count - 1, 'more place')}" if count > 1 else ""
+        found.notes.append(f"{name}: {what}, which MinIO does not serve either, at {example}{more}")
+
+
+def _add_key(found: Survey, volume: Volume, bucket: BucketSurvey, key: StoredKey) -> Iterator[Version]:
+    contents, stays = list[Object](), bucket.name in found.losses.first
+    for stored in key.versions:
+        is_dated = bool(stored.coding) or "etag" not in stored.metadata
+        size = sum(part.stored_bytes for part in stored.parts)
+        facts = () if stored.damage else (stored.id, is_dated * stored.modified_ns // 10**9, size, stored.metadata)
+        found.add_to_fingerprint(bucket.name, key.name, *facts)
+        try:
+            content = volume.object(bucket.name, key.name, stored)
+        except Corrupt as error:
+            found.losses.add(f"{bucket.name}/{key.name}", error.message)
+            yield Version(key.name, stored.id, "", damage=error.message)
+            stays = True
+            continue
+        yield listed(key.name, stored, content)
+        bucket.objects += 1
+        if content is not None:
+            bucket.bytes += content.size
+            for header in content.headers_left_out:
+                found.headers_left_out.add(header, f"{bucket.name}/{key.name}")
+                stays = True
+            _add_content(found, content, size)
+            contents.append(content)
+    found.largest_key = max(found.largest_key, (sum(one.size for one in contents), f"{bucket.name}/{key.name}"))
+    for one in () if stays else contents:
+        _add_freed(found, one)
+    if contents and not stays:
+        found.freed_small += _BLOCK_BYTES * len(contents[0].stored.shards)  # each drive's file about the key
+
+
+def _add_freed(found: Survey, content: Object) -> None:
+    stored = content.stored
+    needed = stored.coding.data if stored.coding else 1
+    freed = sum(part.stored_bytes for part in stored.parts) * len(stored.shards) // needed
+    if content.size < MIB:
+        found.freed_small += freed
+    else:
+        found.freed_large += freed
+
+
+def _add_content(found: Survey, content: Object, stored_bytes: int) -> None:
+    size = content.size
+    found.small_bytes += size if size < MIB else 0
+    found.large_parts += len(content.part_sizes) if size >= MIB else 0
+    found.inline_bytes += size if size <= 4 * KIB else 0
+    if content.is_compressed:
+        found.compressed_bytes += size
+        found.saved_bytes += 0 if content.is_encrypted else max(0, size - stored_bytes)
+    if coding := content.stored.coding:
+        found.bytes_by_coding[coding.data, coding.parity] += size
+    else:
+        found.unverified += not (content.has_md5 or content.verifies_itself)

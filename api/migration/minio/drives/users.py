@@ -1,0 +1,264 @@
+"""Reads MinIO's users, groups, policies and keys from its drives, into the form of MinIO's own export.
+
+Silo, a fork of MinIO, deletes none of these files. It marks a file as `deleted`, and notes in `revokedBefore` when a
+user or group of that name was last deleted. Memberships, attachments and keys from before that time do not count.
+"""
+
+import hmac
+import re
+from base64 import urlsafe_b64decode
+from collections import defaultdict
+from collections.abc import Callable, Iterator
+from datetime import UTC, datetime
+from typing import Any, NamedTuple
+
+import msgspec
+from msgspec import field
+
+from api.migration.minio.drives.fields import Known, decode_known
+from api.migration.minio.drives.files import SYSTEM
+from api.migration.minio.drives.volume import DEFAULT_ROOT, Volume
+from api.migration.minio.users.export import (
+    Export,
+    ExportedGroup,
+    ExportedKey,
+    ExportedUser,
+    PolicyMapping,
+    nanoseconds,
+)
+from api.migration.minio.users.in_force import stated_ldap
+from api.migration.minio.users.plan import UserPlan
+from api.operator.minio.config.settings import ldap_settings
+from api.operator.minio.config.variables import Variables
+from cluster.errors import UNDECODABLE, Corrupt
+from cluster.limits import MIB
+
+_FOLDER = "config/iam"
+_ALL_BYTES_MAX = 256 * MIB
+
+_ISSUED_AFTER = "siloParentRevocation"
+"""A claim in a key's token. Its value is the `revokedBefore` that the key's user had when the key was made."""
+
+_CLAIMS = {
+    *("accessKey", "parent", "exp", "tokenRevokeType"),
+    *("policy", "sa-policy", "sessionPolicy", "sessionPolicy-extracted"),
+}
+"""The claims in the keys of MinIO's own users."""
+
+
+class _Record(Known, rename="camel", kw_only=True):
+    """The fields that all kinds of files may have. Only the files of users and groups have `revoked_before`."""
+
+    version: int = 0
+    deleted: bool = False
+    updated_at: str = ""
+    revoked_before: str = ""
+
+
+class _Credentials(Known, rename="camel"):
+    access_key: str = ""
+    secret_key: str = ""
+    status: str = ""
+    session_token: str = ""
+    parent_user: str = ""
+    expiration: str | None = None
+    groups: object = None  # MinIO asks the directory again
+    claims: object = None  # MinIO reads them from the token
+    name: str = ""
+    description: str = ""
+    comment: str = ""
+
+
+class _Identity(_Record):
+    credentials: _Credentials = field(default_factory=_Credentials)
+
+
+class _Group(_Record):
+    status: str = "enabled"
+    members: tuple[str, ...] = ()
+    member_grants: dict[str, str] = field(default_factory=dict)
+
+
+class _Mapping(_Record):
+    policy: str = ""
+
+
+class _Policy(_Record):
+    """The document keeps its empty elements, so it is not read through this class."""
+
+    format: int = field(name="Version", default=0)
+    policy: object = field(name="Policy", default=None)
+    created: str = field(name="CreateDate", default="")
+    updated: str = field(name="UpdateDate", default="")
+
+
+class _Revocations:
+    """When each user and group was last deleted, in nanoseconds, and which of them are deleted for good."""
+
+    def __init__(self) -> None:
+        self._times: dict[str, int] = {}
+        self._deleted: set[str] = set()
+
+    def add(self, holder: str, record: _Record) -> None:
+        self._times[holder] = nanoseconds(record.revoked_before)
+        self._deleted |= {holder} if record.deleted else set()
+
+    def void(self, holder: str, granted_ns: int) -> bool:
+        """Whether a grant to a holder such as `user ann` is void, because the holder was deleted after that grant."""
+        revoked_ns = self._times.get(holder, 0)
+        return holder in self._deleted or (revoked_ns != 0 and granted_ns <= revoked_ns)
+
+
+def plan_users(volume: Volume, default_root: str) -> UserPlan:
+    """The plan for the users of a volume. `default_root` is the root user if MinIO's variables name none. It is empty
+    unless the variables are known to be all that MinIO had."""
+    try:
+        variables = Variables(volume.variables, volume.config())
+        uses_ldap = bool(ldap_settings(variables)) if default_root else stated_ldap(variables)
+    except Corrupt:
+        uses_ldap = stated_ldap(Variables(volume.variables))
+    return UserPlan(read_users(volume), volume.root_user or default_root, datetime.now(UTC), uses_ldap=uses_ldap)
+
+
+def user_files(volume: Volume) -> Iterator[str]:
+    """The paths of the files about users, without temporary keys. The path of an unreadable folder ends in a slash."""
+    for key in volume.drives.keys(f"{SYSTEM}/{_FOLDER}"):
+        is_folder = key.name.endswith("/") and not any(version.damage for version in key.versions)
+        if key.versions and not is_folder and not key.name.startswith("sts/"):
+            yield f"{_FOLDER}/{key.name}"
+
+
+def read_users(volume: Volume) -> Export:
+    """Everything that can be read. A file of an unknown kind may deny anything, so it makes all users unreadable."""
+    files: list[tuple[_Kind, str, bytes]] = []
+    found: defaultdict[str, dict[str, Any]] = defaultdict(dict)
+    total, revocations = 0, _Revocations()
+    for path in user_files(volume):
+        matches = ((kind, match) for kind in _KINDS if (match := re.fullmatch(f"{_FOLDER}/{kind.path}", path)))
+        if (matched := next(matches, None)) is None:
+            return _nobody(f"{SYSTEM}/{path} is unknown, or cannot be listed")
+        kind, name = matched[0], matched[1][1]
+        try:
+            raw = volume.secret_file(path) or b""
+            if (total := total + len(raw)) > _ALL_BYTES_MAX:
+                return _nobody(f"their files have more than {_ALL_BYTES_MAX} bytes")
+            if (version := msgspec.json.decode(raw, type=_Versioned).version) > 1:
+                return _nobody(f"{SYSTEM}/{path} has the unknown format {version}")
+            files += [(kind, name, raw)] if kind.field else []
+        except (Corrupt, *UNDECODABLE) as error:
+            if kind.field:
+                found["unreadable"][f"{kind.title} {name}"] = str(error)[:500]
+    for kind, name, raw in sorted(files, key=lambda file: _KINDS.index(file[0])):
+        try:
+            if (value := kind.parse(_File(f"{kind.holder} {name}", raw, volume, revocations))) is not None:
+                found[kind.field][name] = value
+        except (*UNDECODABLE, ValueError) as error:
+            found["unreadable"][f"{kind.title} {name}"] = str(error)[:500]
+    is_of_silo = any(b'"revokedBefore"' in raw for _, _, raw in files)
+    return Export(**found, is_of_silo=is_of_silo)
+
+
+def _nobody(reason: str) -> Export:
+    also = "users of OpenID Connect get the built-in policies, also where MinIO had other policies of those names"
+    return Export(unreadable={"all users": f"{reason}; {also}"})
+
+
+class _Versioned(msgspec.Struct):
+    version: int = 0
+
+
+class _File(NamedTuple):
+    """A file to parse. `holder` is the user or group that it is about, such as `user ann`."""
+
+    holder: str
+    raw: bytes
+    volume: Volume
+    revocations: _Revocations
+
+
+def _user(file: _File) -> ExportedUser | None:
+    file.revocations.add(file.holder, record := decode_known(file.raw, _Identity))
+    found = record.credentials
+    if record.deleted:
+        return None
+    if found.parent_user or found.session_token or nanoseconds(found.expiration):
+        raise ValueError("it has a parent, a token or an expiry, which only keys have")
+    return ExportedUser(found.secret_key, "enabled" if found.status in ("", "on", "enabled") else "disabled")
+
+
+def _key(file: _File) -> ExportedKey | None:
+    """The key's policy is in its token. The key's own secret signs the token; in old releases, root's password."""
+    if (record := decode_known(file.raw, _Identity)).deleted:
+        return None
+    found = record.credentials
+    signed, _, signature = found.session_token.rpartition(".")
+    secrets = (found.secret_key, file.volume.root_password or DEFAULT_ROOT)
+    if urlsafe_b64decode(f"{signature}==") not in (
+        hmac.digest(one.encode(), signed.encode(), "sha512") for one in secrets
+    ):
+        raise ValueError("its token is signed neither with its secret key nor with MINIO_ROOT_PASSWORD")
+    claims = msgspec.json.decode(urlsafe_b64decode(f"{signed.partition('.')[2]}=="), type=dict[str, Any])
+    if file.revocations.void(f"user {found.parent_user}", nanoseconds(str(claims.pop(_ISSUED_AFTER, ""))) + 1):
+        return None
+    key = ExportedKey(
+        found.parent_user,
+        found.secret_key,
+        claims=claims,
+        status=found.status or "on",
+        name=found.name,
+        description=found.description or found.comment,
+        expiration=found.expiration,
+    )
+    if claims.get("parent") != key.parent:
+        raise ValueError("its token names another user, so MinIO refuses it too")
+    if not key.is_external and (unknown := claims.keys() - _CLAIMS):
+        raise ValueError(f"its token has the unknown claim {min(unknown)[:80]!r}")
+    return key
+
+
+def _policy(file: _File) -> dict[str, Any] | None:
+    """Old releases store the bare document."""
+    found = msgspec.json.decode(file.raw, type=dict[str, Any])
+    if "Policy" in found and decode_known(file.raw, _Policy).deleted:
+        return None
+    return msgspec.convert(found.get("Policy", found), dict[str, Any])
+
+
+def _group(file: _File) -> ExportedGroup | None:
+    file.revocations.add(file.holder, record := decode_known(file.raw, _Group))
+
+    def counts(member: str) -> bool:
+        granted_ns = nanoseconds(record.member_grants.get(member))
+        return not any(file.revocations.void(holder, granted_ns) for holder in (file.holder, f"user {member}"))
+
+    return None if record.deleted else ExportedGroup(tuple(filter(counts, record.members)), record.status)
+
+
+def _mapping(file: _File) -> tuple[str, ...] | None:
+    record = decode_known(file.raw, _Mapping)
+    is_void = record.deleted or file.revocations.void(file.holder, nanoseconds(record.updated_at))
+    return None if is_void else PolicyMapping(record.policy).names
+
+
+class _Kind(NamedTuple):
+    """A kind of file. `field` is its place in `Export`, and empty for a file that gives and takes no rights. `parse`
+    returns None for what is deleted, and raises ValueError or msgspec.DecodeError for what cannot be read."""
+
+    path: str
+    field: str = ""
+    title: str = ""
+    holder: str = "user"
+    parse: Callable[[_File], object] = _mapping
+
+
+_KINDS = (
+    _Kind(r"users/(.+)/identity\.json", "users", "user", parse=_user),
+    _Kind(r"service-accounts/(.+)/identity\.json", "keys", "key", parse=_key),
+    _Kind(r"groups/(.+)/members\.json", "groups", "group", "group", _group),
+    _Kind(r"policies/(.+)/policy\.json", "policies", "policy", parse=_policy),
+    _Kind(r"policydb/users/(.+)\.json", "user_policies", "policies of user"),
+    _Kind(r"policydb/groups/(.+)\.json", "group_policies", "policies of group", "group"),
+    _Kind(r"policydb/sts-users/(.+)\.json", "external", "policies of external user"),
+    _Kind(r"(format\.json|policydb/service-accounts/.+|.*\.DS_Store)"),
+)
+"""In the order of reading: the revocations of users and groups must be known before the files that they make void."""

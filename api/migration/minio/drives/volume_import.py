@@ -1,0 +1,79 @@
+"""Imports a volume: first MinIO's master key and its users, because objects and bucket policies name them."""
+
+from collections.abc import Callable
+from typing import NamedTuple
+
+from api.client.endpoint import Access
+from api.client.http import Client
+from api.migration.importing.report import Names, Report
+from api.migration.importing.run import BucketPlan, Options, Plan, run_import
+from api.migration.minio.drives.client import source_of
+from api.migration.minio.drives.survey import Survey
+from api.migration.minio.drives.users import plan_users
+from api.migration.minio.drives.volume import Volume
+from api.migration.minio.users.creation import Creation
+from cluster.errors import Refused, suppress_refused
+from cluster.text import counted
+
+
+class Outcome(NamedTuple):
+    """`losses` has the objects, buckets, users and keys that are not carried over, and `notes` everything else that
+    differs. `unverified` counts the copies that nothing could verify. `created` counts users, keys and so on."""
+
+    losses: Names
+    notes: list[str]
+    unverified: int
+    created: dict[str, int]
+
+
+def import_surveyed(
+    volume: Volume,
+    found: Survey,
+    access: Access,
+    operator: Access,
+    options: Options,
+    report: Report,
+    *,
+    root: str | None,
+    before_objects: Callable[[Names], None] = lambda _: None,
+) -> Outcome:
+    """Import the buckets of a survey. A repeated call continues an interrupted one. `report` gets the outcome too.
+
+    `root` is the `default_root` of `plan_users`, or None to import no users. `before_objects` gets the losses that are
+    known before the first object is copied. Raises the errors that are not about one
+    object or user: the cluster is unavailable or full, or MinIO's files may not be read.
+    """
+    notes, losses, created = _add_named_key(volume, operator), dict(found.losses.first), {}
+    if root is not None:
+        users = plan_users(volume, root)
+        creation = Creation(users, access, operator)
+        creation.run()
+        notes += [f"{what}: {reason}" for what, reason in users.notes.items()]
+        losses, created = users.losses | losses, creation.created
+    before_objects(Names(len(losses) + found.losses.count - len(found.losses.first), losses))
+    plan = Plan([BucketPlan(each.name, each.objects, each.bytes) for each in found.buckets])
+    run_import(source_of(volume, found.listings), access, [each.name for each in found.buckets], options, report, plan)
+    if not report.is_complete and not report.failed.count + report.conflicts.count:
+        losses["the final count"] = (
+            f"this cluster has {report.count.present:,} of {counted(report.count.source, 'object')}"
+        )
+    for what, reason in losses.items():
+        report.add_failed(what, reason)
+    report.settings += notes
+    report.read_twice = max(report.read_twice, found.unverified)
+    lost = Names()
+    lost.extend(report.failed)
+    lost.extend(report.conflicts)
+    return Outcome(lost, [*report.not_copied, *report.differences], report.read_twice, created)
+
+
+def _add_named_key(volume: Volume, operator: Access) -> list[str]:
+    """Create a key with the name of MinIO's key, which every user may use, as in MinIO. Returns its refusal."""
+    if not (name := volume.master_key.name):
+        return []
+    try:
+        with Client(operator) as client, suppress_refused("NamedKeyExists"):
+            client.send_json("POST", "/kms", {"name": name, "users": ["*"]}).body()
+    except Refused as error:
+        return [f"the key {name} of SSE-KMS: {error.message}"]
+    return []

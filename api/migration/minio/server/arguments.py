@@ -1,0 +1,65 @@
+"""The arguments of `trilith server`, and the YAML file of `minio server --config`."""
+
+from pathlib import Path
+
+import msgspec
+
+from api.client.terminal import say
+from cluster.errors import Refused
+from cluster.typed_files import read_text
+
+
+class Arguments(msgspec.Struct, frozen=True):
+    """The command line. `words` name the folders, and `file` is the YAML file."""
+
+    words: tuple[str, ...]
+    address: str | None
+    console_address: str | None
+    certs_dir: Path | None
+    file: str | None
+    config_dir: str | None
+    interface: str | None
+    apply_file: str | None
+    copies: int | None
+    apis: int | None
+
+
+class _Pool(msgspec.Struct):
+    args: list[str]
+
+
+class ServerFile(msgspec.Struct, rename="kebab"):
+    """The file of `--config`, in version 1 or 2."""
+
+    address: str = ""
+    console_address: str = ""
+    certs_dir: str = ""
+    user: str = msgspec.field(default="", name="rootUser")
+    password: str = msgspec.field(default="", name="rootPassword")
+    pools: list[list[str] | _Pool] = []
+    options: dict[str, object] | str = ""
+
+    @property
+    def folders(self) -> list[str]:
+        return [word for pool in self.pools for word in (pool.args if isinstance(pool, _Pool) else pool)]
+
+    def __repr__(self) -> str:
+        return "ServerFile([hidden])"
+
+
+def read_server_file(file: Path) -> ServerFile:
+    """Raises Refused (BadConfig) if the file is not valid. The file has a password, so the message quotes none of
+    it."""
+    import yaml  # type: ignore[import-untyped, unused-ignore]  # other servers would keep it in memory
+
+    try:
+        found = msgspec.convert(yaml.load(read_text(file), yaml.BaseLoader), ServerFile)  # noqa: S506 - only text
+    except (yaml.YAMLError, RecursionError):
+        raise Refused("BadConfig", f"{file} is not YAML") from None
+    except msgspec.ValidationError as error:
+        raise Refused("BadConfig", f"{file}: {error}") from None
+    if not found.folders:
+        raise Refused("BadConfig", f"{file} has no pools")
+    if found.options:
+        say(f"the options for FTP and SFTP in {file} are not used")
+    return found

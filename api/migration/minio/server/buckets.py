@@ -1,0 +1,80 @@
+"""The buckets that `trilith server` creates at its start."""
+
+from fnmatch import fnmatchcase
+from typing import Any
+
+from api.client.http import Client
+from api.client.paths import bucket_path
+from api.core.operations.names import check_bucket
+from api.operator.minio.config.variables import Variables
+from cluster.errors import Refused, suppress_refused
+
+type Statement = dict[str, Any]
+
+_ON_BUCKET = {
+    "download": ("GetBucketLocation", "ListBucket"),
+    "upload": ("GetBucketLocation", "ListBucketMultipartUploads"),
+}
+_ON_OBJECTS = {
+    "download": ("GetObject",),
+    "upload": ("AbortMultipartUpload", "DeleteObject", "ListMultipartUploadParts", "PutObject"),
+}
+MODES = {"none": (), "private": (), "download": ("download",), "upload": ("upload",), "public": ("download", "upload")}
+"""What everybody may do after `mc anonymous set MODE`."""
+
+
+def default_buckets(variables: Variables) -> dict[str, str]:
+    """The mode of each bucket in MINIO_DEFAULT_BUCKETS. Raises Refused (BadConfig, InvalidBucketName)."""
+    found = {}
+    for item in variables.items("DEFAULT_BUCKETS", ",; "):
+        name, _, mode = item.partition(":")
+        if mode and mode not in MODES:
+            raise Refused("BadConfig", f"MINIO_DEFAULT_BUCKETS has {item!r}; the modes are {', '.join(MODES)}")
+        found[check_bucket(name)] = mode or "none"
+    return found
+
+
+def make_bucket(client: Client, name: str, mode: str) -> bool:
+    """Create a bucket, and return whether it is new. An existing bucket keeps its policy. Raises TrilithError."""
+    with suppress_refused("NoSuchBucket"):
+        client.call("GET", bucket_path(name)).body()
+        return False
+    client.call("PUT", bucket_path(name)).body()
+    if statements := with_mode([], name, "", mode):
+        client.send_json(
+            "PUT", f"{bucket_path(name)}/policy", {"Version": "2012-10-17", "Statement": statements}
+        ).body()
+    return True
+
+
+def with_mode(statements: list[Statement], bucket: str, prefix: str, mode: str) -> list[Statement]:
+    """The statements of a bucket's policy after `mc anonymous set MODE BUCKET/PREFIX`. Pure.
+
+    Raises Refused (InvalidArgument) if another statement of the policy makes the prefix more public than the mode says.
+    """
+    former = [one for each in MODES for one in _statements(bucket, prefix, each)]
+    kept = [one for one in statements if {name: one[name] for name in one.keys() - {"Sid"}} not in former]
+    for one in kept:
+        is_public = one.get("Effect") == "Allow" and one.get("Principal", "*") in ("*", {"AWS": "*"}, {"AWS": ["*"]})
+        resources = one.get("Resource", "*")
+        for resource in [resources] if isinstance(resources, str) else resources:
+            if is_public and mode != "public" and fnmatchcase(f"arn:aws:s3:::{bucket}/{prefix}*", resource):
+                message = f"the policy of {bucket} also opens {resource}; replace it by `mc anonymous set-json`"
+                raise Refused("InvalidArgument", message)
+    return kept + _statements(bucket, prefix, mode)
+
+
+def _statements(bucket: str, prefix: str, mode: str) -> list[Statement]:
+    statements: list[Statement] = [
+        {
+            "Effect": "Allow",
+            "Principal": {"AWS": ["*"]},
+            "Action": sorted({f"s3:{action}" for right in MODES[mode] for action in actions[right]}),
+            "Resource": [f"arn:aws:s3:::{resource}"],
+        }
+        for actions, resource in ((_ON_BUCKET, bucket), (_ON_OBJECTS, f"{bucket}/{prefix}*"))
+    ]
+    if prefix:
+        listing = ["s3:ListBucket"] if "download" in MODES[mode] else []
+        statements[0] |= {"Action": listing, "Condition": {"StringEquals": {"s3:prefix": [prefix]}}}
+    return [one for one in statements if one["Action"]]

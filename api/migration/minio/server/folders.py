@@ -1,0 +1,165 @@
+"""The folders of `trilith server`: their names on the command line, and what they have before the start."""
+
+import os
+import re
+import stat
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
+from itertools import chain, islice
+from pathlib import Path
+
+from api.core.operations.names import invalid_bucket
+from api.host.folders.folder import Access
+from api.host.folders.folder_set import HANG_S, PATIENCE_S
+from api.host.folders.own_files import config_in, read_copy, read_files
+from api.host.owner import start_as_owner
+from api.host.spec import HostSpec
+from api.migration.minio.server.ranges import expand_ranges
+from cluster.config import FILE_NAME, Config
+from cluster.errors import Refused, suppress_refused
+from cluster.limits import HOST_DISKS_MAX
+from cluster.local.accounts import account_of
+from cluster.local.create import DRAFT_NAME, require_utf8_path
+from cluster.local.hosts import is_this_host
+from cluster.local.owner import other_owner
+from cluster.local.restored import ASIDE
+from cluster.local.supervisor import RUN_NAME
+from cluster.local.takeover import MINIO_NAME, cluster_folder, has_cluster, may_have_run, outer_folder
+from cluster.twin_files import disks_below
+from cluster.work_folder import INNER_NAME
+
+_IN_EVERY_IMAGE = (*range(100), 65534)  # the user ids of accounts such as `www-data` and `nobody`
+_URL = re.compile(r"https?://(([^/]+?)(?::[0-9]+)?)(/.+)")
+_OWN = re.compile(rf"(meta|chunk)-[0-9]+(\..*)?|{ASIDE}-.*|{RUN_NAME}|lost\+found|\..*")
+
+
+def expand(words: Iterable[str]) -> list[Path]:
+    """The absolute folders that words such as `/data{1...4}` name. Raises Refused (BadFolder)."""
+    names = islice(chain.from_iterable(map(expand_ranges, words)), HOST_DISKS_MAX + 1)
+    folders = [outer_folder(_resolved(name)) for name in _paths([*names])]
+    if len(folders) > HOST_DISKS_MAX:
+        raise Refused("BadFolder", f"a host has at most {HOST_DISKS_MAX} folders")
+    for folder in folders:
+        if sum(map(folder.is_relative_to, folders)) > 1:
+            raise Refused("BadFolder", f"{folder} is given twice, or is inside another of the folders")
+    return folders
+
+
+def _resolved(name: str) -> Path:
+    """The absolute path with its links resolved. If its drive hangs, the links stay."""
+    found = [Path(os.path.abspath(name))]
+    Access().start(lambda: found.append(Path(name).resolve())).wait(HANG_S)
+    return found[-1]
+
+
+def _paths(names: list[str]) -> list[str]:
+    """The paths in the names. MinIO also takes the folders of its own host as URLs."""
+    if not any("://" in name for name in names):
+        return names
+    urls = [*filter(None, map(_URL.fullmatch, names))]
+    if len(urls) < len(names) or len({url[1] for url in urls}) > 1 or not is_this_host(urls[0][2].strip("[]")):
+        command = "trilith autojoin FOLDER --hosts A,B,C --secret-file FILE"
+        raise Refused("BadFolder", f"`trilith server` takes only folders of this host; hosts join by `{command}`")
+    return [url[3] for url in urls]
+
+
+def has_data(words: Iterable[str]) -> bool:
+    """Whether one of the folders has a cluster of Trilith."""
+    with suppress_refused("BadFolder"):
+        return any(_look_at_all(expand(words), lambda one: has_cluster(cluster_folder(one))).values())
+    return False
+
+
+def cluster_folders(given: Sequence[Path]) -> list[Path]:
+    """The cluster's folder in each given folder. On MinIO's drives that is `.trilith`, and so it is on an empty drive
+    that is given together with them."""
+    found = _look_at_all(given, lambda one: (has_cluster(one), cluster_folder(one) != one))
+    if not any(is_outer for _, is_outer in found.values()):
+        return [*given]
+    return [one if one in found and found[one][0] else _resolved(str(one / INNER_NAME)) for one in given]
+
+
+def needs_takeover(given: Sequence[Path], folders: Sequence[Path]) -> bool:
+    """Whether the start must first copy MinIO's data, or check that MinIO has not changed that data."""
+    if given == folders:
+        return False
+    inner = dict(zip(given, folders, strict=True))
+
+    def look(outer: Path) -> Config | None:
+        copy = read_copy(inner[outer])
+        return config_in(copy.files if copy else read_files(inner[outer]))
+
+    found = _look_at_all(given, look)
+    if configs := [*filter(None, found.values())]:
+        return any(one.is_taking_over or (one.takeover and may_have_run(one.takeover, found)) for one in configs)
+    return any(os.path.exists(one / MINIO_NAME) for one in found)
+
+
+def _look_at_all[T](folders: Sequence[Path], look: Callable[[Path], T]) -> dict[Path, T]:
+    """Call `look` for all folders at once, and return the results for those whose drives respond."""
+    found: dict[Path, T] = {}
+
+    def note(folder: Path) -> None:
+        found[folder] = look(folder)
+
+    accesses = [Access().start(partial(note, one)) for one in folders]
+    for seconds in (HANG_S, PATIENCE_S):
+        for access in () if found and seconds > HANG_S else accesses:
+            access.wait(seconds)
+    return found.copy()
+
+
+def serve_as_owner(folders: Sequence[Path]) -> None:
+    """If root starts a server on the folders of an account of this system, continue as that account.
+
+    MinIO's image runs as root on volumes of any user id. Those ids have no account in the image, so it stays root.
+    Raises Refused (WrongOwner).
+    """
+    owners: dict[Path, int] = {}
+
+    def look(folder: Path) -> None:
+        folder = folder if os.path.exists(folder) else outer_folder(folder)
+        owner = other_owner(folder)
+        if owner and not (owner.st_mode & stat.S_IWOTH and not any(folder.glob("[!.]*"))):  # a new volume, for anybody
+            owners[folder] = owner.st_uid
+
+    for access in [Access().start(partial(look, one)) for one in folders if os.geteuid() == 0]:
+        access.wait(HANG_S)
+    places = (one if one in owners else outer_folder(one) for one in folders)
+    found = {one: uid for one in places if (uid := owners.get(one, 0)) not in _IN_EVERY_IMAGE and account_of(uid)}
+    for folder, uid in found.items():
+        if os.path.exists(folder / FILE_NAME) or [*found.values()] == [uid] * len(folders):
+            start_as_owner(HostSpec(folders=(folder,)), serves=True)
+            return
+
+
+def foreign_folders(config: Config, folders: Sequence[Path]) -> tuple[list[Path], list[Path]]:
+    """The subfolders that the cluster has not made: the empty ones that can become buckets, and all others. The
+    subfolders beside `.minio.sys` belong to MinIO, and are left out."""
+    nodes = [node.directory for nodes in (config.member, config.chunkd) for node in nodes]
+    own = [(folder / name).resolve() for folder in folders for name in (config.run, config.identity.tls, *nodes)]
+    empty, others = [], []
+    for folder in map(outer_folder, folders):
+        is_minios = folder not in folders and os.path.exists(folder / MINIO_NAME)
+        if is_minios or folder in own:  # `trilith disk add` takes a whole folder
+            continue
+        for one in sorted(folder.glob("*/")):
+            if _OWN.fullmatch(one.name) or any(path.is_relative_to(one) for path in own):
+                continue
+            if invalid_bucket(one.name) is None and os.access(one, os.R_OK) and not any(one.iterdir()):
+                empty.append(one)
+            elif one != folder / config.audit.directory:
+                others.append(one)
+    return empty, others
+
+
+def folders_for_restore(words: Sequence[str]) -> list[Path]:
+    """The cluster's folder on each named drive. Raises Refused (FolderNotEmpty) if one has data of a cluster."""
+    folders = cluster_folders(expand(words))
+    for one in () if (folders[0] / FILE_NAME).exists() else folders:
+        require_utf8_path(one)
+        # An interrupted attempt has left disks, which the next one removes.
+        if has_cluster(one) or (disks_below(one) and not (folders[0] / DRAFT_NAME).exists()):
+            advice = "Give empty folders, or run `trilith recover` on this one, which may have a newer state"
+            raise Refused("FolderNotEmpty", f"{one} has data of a cluster. Nothing was created. {advice}")
+    return folders

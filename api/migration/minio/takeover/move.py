@@ -1,0 +1,175 @@
+"""A takeover that frees MinIO's space as it goes. It removes MinIO's files of a key once the key is safe in Trilith.
+
+* The import copies a batch of keys that fits into the free space, and compares the result with MinIO's listing.
+* The files of a key stay unless all its versions are copied, read back, and still the same on MinIO's drives.
+* Before the first removal, the drives are closed to MinIO, and MinIO's data must be unchanged.
+"""
+
+import contextlib
+import fcntl
+import os
+import time
+from collections import Counter
+from collections.abc import Callable, Sequence
+from pathlib import Path
+
+from api.migration.importing.buckets import Compared, Mover
+from api.migration.importing.listing import Version
+from api.migration.minio.drives.layout import FORMAT_FILE
+from api.migration.minio.drives.listed import listed
+from api.migration.minio.drives.removal import Journal, close_drives, open_drives, remove_batch
+from api.migration.minio.drives.volume import Volume
+from api.migration.minio.server.ranges import expand_ranges
+from api.migration.minio.takeover.plan import Space
+from cluster.disk import free_bytes
+from cluster.errors import Corrupt, Refused
+from cluster.limits import CHUNK_BYTES, GIB, KIB, MIB
+from cluster.text import human_bytes
+
+STOP_MINIO = "Stop MinIO, and start Trilith again"
+
+_FIRST_BATCH_BYTES, _BATCH_BYTES = 256 * MIB, 16 * GIB
+"""The first batch is small, so that a file system that frees nothing is noticed early (chosen)."""
+
+_VERSION_BYTES, _BATCH_VERSIONS = 16 * KIB, 5000
+"""The bytes that are added to each version's size for its metadata, and the most versions in a batch, which keeps the
+journal small (chosen)."""
+
+_DISPENSABLE = ("checksums ", "the sizes of parts", "ETags ", "storage classes ", "the lack of ")
+"""How the report begins the names of the features that a copy may lack although its original is removed. None of them
+is content, protects the object, or identifies a version."""
+
+_FREEING_S = 60.0
+"""ZFS and Btrfs free the space of removed files some seconds later."""
+
+
+class Move(Mover):
+    """`journal` is None until `begin` has closed the drives. `expected_bytes` is the size of all their versions.
+
+    `read_back` proves that keys of a bucket are safe. `require_unchanged` raises Refused if MinIO has run.
+    """
+
+    def __init__(
+        self,
+        volume: Volume,
+        journal: Journal | None,
+        spaces: Sequence[Space],
+        expected_bytes: int,
+        read_back: Callable[[str, Sequence[str]], None],
+        require_unchanged: Callable[[], None],
+    ) -> None:
+        self._volume, self._spaces, self._drives = volume, spaces, volume.layout.folders
+        self._read_back, self._require_unchanged = read_back, require_unchanged
+        self.journal, self._left_bytes = journal, expected_bytes
+        self._has_freed = False
+        self._room = self._measure_room()
+
+    def fits(self, versions: int, size: int) -> bool:
+        """Whether one batch may have this number of `versions`, with `size` bytes of content in all. Their copies must
+        fit into the free space, because MinIO's files are removed only after the whole batch is copied."""
+        return versions <= _BATCH_VERSIONS and size + versions * _VERSION_BYTES <= self._room
+
+    def release(self, bucket: str, keys: Sequence[Compared]) -> None:
+        """Raises Refused (MinioChanged, NothingFreed), OSError, and the errors of `read_back`."""
+        files, trees, moved = list[str](), list[str](), list[Compared]()
+        for one in keys:
+            if (paths := self._paths(bucket, one)) is not None:
+                files += paths[0]
+                trees += paths[1]
+                moved.append(one)
+        if moved:
+            self._read_back(bucket, [one.key for one in moved if any(version.size for version in one.source)])
+            before, size = self.begin(), sum(version.size for one in moved for version in one.source)
+            lost = sum((Counter(one.counted.lost) for one in moved if one.counted.lost), Counter(before.lost))
+            versions, free = before.versions + sum(len(one.source) for one in moved), self._free()
+            self.journal = Journal(files, trees, versions, before.bytes + size, dict(lost))
+            remove_batch(self._drives, self.journal)
+            self._left_bytes -= size
+            self._require_freed(free, size)
+        self._room = self._measure_room()
+
+    def begin(self) -> Journal:
+        """Close the drives to MinIO, unless the move has begun. Raises Refused (MinioChanged), and leaves the drives
+        open then."""
+        if self.journal is not None:
+            return self.journal
+        try:
+            close_drives(self._drives)
+            self._require_unchanged()
+        except BaseException:
+            open_drives(self._drives)
+            raise
+        self.journal = Journal()
+        remove_batch(self._drives, self.journal)
+        return self.journal
+
+    def _paths(self, bucket: str, copied: Compared) -> tuple[list[str], list[str]] | None:
+        """The files and the data folders of a key. None if the drives have anything of it that is not copied."""
+        stored = self._volume.drives.key(bucket, copied.key)
+        if not all(what.startswith(_DISPENSABLE) for what in copied.counted.lost):
+            return None
+        try:
+            contents = [self._volume.object(bucket, copied.key, one) for one in stored.versions]
+        except Corrupt:
+            return None
+        present = [listed(copied.key, *pair) for pair in zip(stored.versions, contents, strict=True)]
+        is_same = [*map(_facts, reversed(present))] == [*map(_facts, copied.source)]
+        if not is_same or any(one and one.headers_left_out for one in contents):
+            return None
+        return self._volume.drives.paths(bucket, stored)
+
+    def _free(self) -> int:
+        return sum(free_bytes(one.folders[0]) for one in self._spaces)
+
+    def _content_that_fits(self) -> int:
+        return int(min((free_bytes(one.folders[0]) - one.reserve) / one.bytes_per_byte for one in self._spaces))
+
+    def _measure_room(self) -> int:
+        """The size of the next batch. Half of the room is left for the metadata, and for errors of the estimate."""
+        most = _BATCH_BYTES if self._has_freed else _FIRST_BATCH_BYTES
+        return max(CHUNK_BYTES, min(self._content_that_fits() // 2, most))
+
+    def _require_freed(self, free_before: int, size: int) -> None:
+        """Raises Refused (NothingFreed) if a removal frees no space, and the rest does not fit as a copy."""
+        if self._has_freed or size < 8 * MIB or self._left_bytes <= self._content_that_fits():
+            return
+        until = time.monotonic() + _FREEING_S
+        while self._free() - free_before < size // 20:  # MinIO or the file system may have compressed the content
+            if time.monotonic() > until:
+                raise Refused(
+                    "NothingFreed",
+                    f"removing {human_bytes(size)} of MinIO's objects has freed no space, so the rest would not fit. "
+                    "Snapshots of the file system or hard links keep the removed files. Delete those, or enlarge the "
+                    "volume; the next start continues the move",
+                )
+            time.sleep(1)
+        self._has_freed = True
+
+
+def _facts(version: Version) -> object:
+    """What differs after a client has overwritten a version. The listing of a plain file may lack the ETag."""
+    return version.version_id, version.modified, version.size
+
+
+def require_stopped(drives: Sequence[Path]) -> None:
+    """Raises Refused (MinioChanged) if a MinIO is seen to run on the drives. Processes in other containers are not
+    visible. Closing the drives stops those from serving, and the releases with plain files hold a lock."""
+    with (drives[0] / FORMAT_FILE).open("rb") as file, contextlib.suppress(OSError):  # the drive may have no locks
+        try:
+            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            raise Refused("MinioChanged", f"MinIO still runs on these folders. {STOP_MINIO}") from None
+    for process in Path("/proc").glob("[0-9]*"):
+        if _serves(process, drives):
+            raise Refused("MinioChanged", f"MinIO still runs on these folders, as process {process.name}. {STOP_MINIO}")
+
+
+def _serves(process: Path, drives: Sequence[Path]) -> bool:
+    """Whether a process is a MinIO whose command line names one of the drives."""
+    with contextlib.suppress(OSError, Refused):
+        program, *words = os.fsdecode((process / "cmdline").read_bytes()).split("\0")
+        if Path(program).name.startswith(("minio", "silo")) and "server" in words:
+            names = (name for word in filter(None, words) for name in expand_ranges(word))
+            seen = (process / (f"root{name}" if name.startswith("/") else f"cwd/{name}") for name in names)
+            return any(folder.exists() and any(map(folder.samefile, drives)) for folder in seen)
+    return False

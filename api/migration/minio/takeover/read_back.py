@@ -1,0 +1,132 @@
+"""Proves that copies are safe before a move removes their originals.
+
+A write is acknowledged once a majority has it, and no steward runs during a takeover. So this module makes the missing
+replicas and fragments itself. Then each chunk daemon reads its files from the drive, past the page cache, and compares
+them with their ids. The content of small versions is in the metadata, so the members and mirrors must have that too.
+"""
+
+from collections.abc import Iterator, Sequence
+
+import trio
+
+from api.core.data.chunk_rows import QUERIED_MAX, Place, batches, read_rows
+from api.operator.admin.action import Admin, connected
+from api.steward.repair.located import Located
+from api.steward.repair.repair import Repair
+from chunkd.protocol.client import ChunkClient
+from cluster.config import Config
+from cluster.errors import Corrupt, TrilithError, Unavailable
+from cluster.tasks import open_calls
+from cluster.text import counted
+from metaraft.protocol.client import MetaClient
+from metaraft.protocol.model import Scheme
+from metaraft.protocol.queries.buckets import GetBucket
+from metaraft.protocol.queries.chunks import ListReferences
+
+_QUERIES_AT_ONCE = 32
+_ROUNDS, _PAUSE_S = 6, 0.5
+"""How often the chunks that lack a file are examined, and the first pause between two rounds, which then doubles. The
+last files of a chunk may arrive shortly after its commit (chosen)."""
+_MEMBERS_S, _POLL_S = 60.0, 0.05
+
+
+def read_back(config: Config, bucket: str, keys: Sequence[str], drives: Sequence[bool]) -> None:
+    """Return when all versions of these keys have all the redundancy that the drives allow. `drives` says for each
+    drive whether it works.
+
+    Raises Unavailable (NotRedundant) if that is not reached, Corrupt (Unreadable) if a chunk is not recorded, and the
+    errors of the metadata client.
+    """
+
+    async def run() -> TrilithError | None:
+        async with connected(config) as (meta, nodes):
+            try:
+                admin = Admin(config, meta, nodes)
+                await _make_whole(admin, await _chunks_of(admin, bucket, keys), sum(drives))
+                await _wait_for_metadata(meta, drives)
+            except TrilithError as error:  # the nursery would wrap it in a group
+                return error
+        return None
+
+    if error := trio.run(run):
+        raise error
+
+
+async def _chunks_of(admin: Admin, bucket: str, keys: Sequence[str]) -> set[Place]:
+    places, bucket_id = set[Place](), (await admin.meta.read(GetBucket(bucket))).bucket.bucket_id
+
+    async def add(waiting: Iterator[str]) -> None:
+        for key in waiting:
+            async for page in admin.meta.pages(ListReferences(bucket_id=bucket_id, prefix=key, limit=QUERIED_MAX)):
+                own = [one for one in page.references if one.key == key and not one.upload_id]
+                places.update((one.scheme, chunk_id) for one in own for chunk_id in one.chunk_ids)
+                if len(own) < len(page.references):  # a key comes before all keys that begin with it
+                    break
+
+    async with open_calls() as calls:
+        for waiting in [iter(keys)] * _QUERIES_AT_ONCE:
+            calls.start_soon(add, waiting)
+    return places
+
+
+async def _make_whole(admin: Admin, places: set[Place], working_drives: int) -> None:
+    repair = Repair(admin.meta.client, admin.config.timings)
+    for number in range(_ROUNDS):
+        short = [one for scheme, ids in batches(places) for one in await _verified(admin, scheme, ids)]
+        short = [one for one in short if _is_short(one, working_drives)]
+        if not (places := {one.chunk.place for one in short}):
+            return
+        if number:
+            await repair.restore(short, admin.nodes.up())
+        await trio.sleep(_PAUSE_S * 2**number)
+    down = "".join(f"; {name} does not respond" for name in admin.nodes.not_up())
+    chunks = counted(len(places), "new chunk lacks", "new chunks lack")
+    message = f"{chunks} a replica or fragment{down}. MinIO's files of those objects are kept"
+    raise Unavailable("NotRedundant", message)
+
+
+def _is_short(one: Located, working_drives: int) -> bool:
+    found = one.confirmed()
+    return found.state == "lost" or found.lacking > max(0, one.chunk.scheme.disks - working_drives)
+
+
+async def _verified(admin: Admin, scheme: Scheme, chunk_ids: Sequence[bytes]) -> list[Located]:
+    """Each chunk, with the files that the daemons have read from their drives and found intact."""
+    chunks = await read_rows(admin.meta, scheme, chunk_ids)
+    if len(chunks) < len(chunk_ids):
+        raise Corrupt("Unreadable", "the metadata lacks chunks of new objects; MinIO's files of those objects are kept")
+    intact: dict[bytes, set[bytes]] = {}
+
+    async def verify(node: ChunkClient) -> None:
+        found = intact[node.disk_id] = set()
+        left = [*{file.chunk_id for chunk in chunks for file in chunk.files if node.disk_id in file.holders}]
+        while left:
+            deadline = trio.current_time() + admin.config.timings.request_deadline_s
+            verdicts = await node.verify(left[:QUERIED_MAX], deadline=deadline)
+            found.update(name for name, verdict in zip(left, verdicts, strict=False) if verdict == "good")
+            del left[: len(verdicts)]
+
+    async with open_calls() as calls:
+        for node in admin.nodes.up():
+            calls.start_soon(verify, node)
+    return [Located.of(chunk, intact) for chunk in chunks]
+
+
+async def _wait_for_metadata(meta: MetaClient, drives: Sequence[bool]) -> None:
+    """Wait until the members have all commands so far. A single member's mirror on another drive must have them too."""
+    began, members = trio.current_time(), await meta.status()
+    commit, behind = max(one.commit for one in members), []
+    with trio.move_on_after(_MEMBERS_S):
+        while True:
+            failed = [one for one in members if one.role == "unreachable" or one.refusal][: drives.count(False)]
+            behind = [one.name for one in members if one.applied < commit and one not in failed]
+            mirror = members[0].mirror if len(members) == 1 and sum(drives) > 1 else None
+            if mirror and not mirror.shares_drive and mirror.state not in ("none", "off"):
+                is_behind = mirror.state != "current" or mirror.behind_s > trio.current_time() - began
+                behind += ["the mirror of the metadata"] * is_behind
+            if not behind:
+                return
+            await trio.sleep(_POLL_S)
+            members = await meta.status()
+    message = f"the newest objects are missing in {', '.join(behind)}. MinIO's files of those objects are kept"
+    raise Unavailable("NotRedundant", message)

@@ -1,0 +1,247 @@
+"""Creates MinIO's users here, in the form that `mc admin` gives them.
+
+The users become IAM users in the account of the root key. That account also owns the buckets that the root key imports,
+just as all buckets in MinIO belong to one account. Each step can be repeated, and keys are created last. A name that
+this cluster uses for another user, group or policy is left out, because its rights would go to the wrong users.
+"""
+
+import json
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+from urllib.parse import quote, unquote
+
+from api.client.endpoint import Access
+from api.client.http import Client
+from api.client.s3 import S3Client, call_iam, root_of
+from api.core.access.external import shown_in
+from api.core.access.permissions import DISABLED, DISABLED_GROUP, DISABLING_POLICY
+from api.core.access.policies.document import parse
+from api.core.access.policies.minio import ADMINISTRATOR, OF_ROOT
+from api.migration.minio.users.external import StandIn
+from api.migration.minio.users.plan import PlannedKey, UserPlan
+from api.protocols.s3.protocol import xml
+from cluster.errors import Refused, suppress_refused
+
+_BUILT_IN = "arn:aws:iam::aws:policy/"
+_DENY_ALL = "AWSDenyAll"  # earlier releases gave it to a disabled group
+_BARRING = '{"Version":"2012-10-17","Statement":[{"Sid":"NotImported","Effect":"Deny","Action":"*","Resource":"*"}]}'
+_FORM = {"content-type": "application/x-www-form-urlencoded"}
+
+
+class Creation:
+    """Applies a plan, and adds what this cluster refuses to the plan's losses."""
+
+    def __init__(self, plan: UserPlan, access: Access, operator: Access) -> None:
+        self._plan, self._export, self._access = plan, plan.export, access
+        self._client, self._operator = S3Client(access, service="iam"), Client(operator)
+        self._arns = {name: _BUILT_IN + name for name in plan.built_in}
+        self._users: set[str] = set()
+        self.created = {"users": 0, "keys": 0, "groups": 0, "policies": 0}
+        self.existing: list[str] = []
+
+    def run(self) -> None:
+        """Create everything. Raises Refused (AccessDenied), Unavailable and OutcomeUnknown."""
+        plan = self._plan
+        with self._client, self._operator:
+            account = _account(self._access)
+            for name, text in plan.policies.items():
+                self._try(f"policy {name}", partial(self._policy, name, text, account))
+            for name in plan.barred:
+                self._bar(name, account)
+            for name in plan.users:
+                if not self._try(f"user {name}", partial(self._user, name)):
+                    plan.keys.pop(name, None)
+                    plan.withhold([name], "is left out")
+            for name, group in self._export.groups.items():
+                if not self._try(f"group {name}", partial(self._group, name)):
+                    self._lack_group(name, group.members or ())
+            self._stand_ins()
+            for name, key in plan.keys.items():
+                self._try(f"key {name}", partial(self._key, name, key))
+
+    def _try(self, what: str, create: Callable[[], object]) -> bool:
+        with self._plan.attempt(what):
+            create()
+        return what not in self._plan.losses
+
+    def _call(self, action: str, **parameters: str) -> xml.Node:
+        return call_iam(self._client, action, **parameters).find(f"{action}Result") or xml.Node("")
+
+    def _policy(self, name: str, text: str, account: str) -> None:
+        arn = f"arn:aws:iam::{account}:policy/{name}"
+        if (found := self._find("Policy", name, PolicyArn=arn)) is None:
+            self._call("CreatePolicy", PolicyName=name, PolicyDocument=text)
+            self.created["policies"] += 1
+        else:
+            if (stored := self._document(found)) == _BARRING:
+                self._call("CreatePolicyVersion", PolicyArn=arn, PolicyDocument=text, SetAsDefault="true")
+            elif _meaning(stored) != _meaning(text):
+                raise Refused("NameTaken", "this cluster has another policy of this name")
+            self.existing.append(f"policy {name}")
+        self._arns[name] = arn
+
+    def _bar(self, name: str, account: str) -> None:
+        """Let the name of a policy that is left out deny everything, until an import can create that policy."""
+        arn, notes = f"arn:aws:iam::{account}:policy/{name}", self._plan.notes
+        what = f"tokens of OpenID Connect that name the policy {name}"
+        notes[what] = "they get the policies of this cluster, and so may have more rights than in MinIO"
+        with suppress(Refused):  # the name is not valid here, or another policy has it
+            if (found := self._find("Policy", name, PolicyArn=arn)) is None:
+                self._call("CreatePolicy", PolicyName=name, PolicyDocument=_BARRING)
+            if found is None or self._document(found) == _BARRING:
+                notes[what] = "they get no rights, because a policy that denies everything has taken its name"
+
+    def _document(self, policy: xml.Node) -> str:
+        which = {"PolicyArn": policy.value("Arn") or "", "VersionId": policy.value("DefaultVersionId") or ""}
+        version = xml.required_child(self._call("GetPolicyVersion", **which), "PolicyVersion")
+        return unquote(version.value("Document") or "")
+
+    def _find(self, kind: str, name: str, **which: str) -> xml.Node | None:
+        """Find a `User`, `Group` or `Policy`. Raises Refused (NameTaken) if its name differs in letter case, because
+        MinIO treats such names as different."""
+        with suppress_refused("NoSuchEntity"):
+            found = xml.required_child(self._call(f"Get{kind}", **which), kind)
+            if (stored := found.value(f"{kind}Name")) != name:
+                raise Refused("NameTaken", f"its name differs only in letter case from the {kind.lower()} {stored}")
+            return found
+        return None
+
+    def _new_user(self, name: str, path: str) -> bool:
+        """Create a user, unless an earlier import has. Returns whether the user has this path."""
+        if (found := self._find("User", name, UserName=name)) is None:
+            self._call("CreateUser", UserName=name, Path=path)
+            self.created["users"] += 1
+            return True
+        keys, has_path = self._keys_of(name), found.value("Path") == path
+        is_imported = name in keys or keys & self._export.keys.keys()
+        expected = ["ClusterAdministrator"] if path == OF_ROOT else self._export.user_policies.get(name, ())
+        if not is_imported and (keys or not has_path or self._has_other_policies("User", name, expected)):
+            raise Refused("NameTaken", "this cluster has another user of this name")
+        self.existing.append(f"user {name}")
+        return has_path
+
+    def _has_other_policies(self, kind: str, name: str, expected: Sequence[str]) -> bool:
+        which = {f"{kind}Name": name}
+        attached = xml.required_child(self._call(f"ListAttached{kind}Policies", **which), "AttachedPolicies").children
+        inline = xml.required_child(self._call(f"List{kind}Policies", **which), "PolicyNames").children
+        names = {policy.value("PolicyName") for policy in attached} | {policy.text for policy in inline}
+        return not names <= {*expected, DISABLED, DISABLED_GROUP, _DENY_ALL}
+
+    def _keys_of(self, user: str) -> set[str]:
+        keys = xml.required_child(self._call("ListAccessKeys", UserName=user, MaxItems="1000"), "AccessKeyMetadata")
+        return {key.value("AccessKeyId") or "" for key in keys.children}
+
+    def _user(self, name: str) -> None:
+        self._new_user(name, "/")
+        if self._export.users[name].status != "enabled":
+            self._call("PutUserPolicy", UserName=name, PolicyName=DISABLED, PolicyDocument=DISABLING_POLICY)
+        self._users.add(name)
+        self._attach_all("User", name, self._export.user_policies.get(name, ()), [name])
+
+    def _group(self, name: str) -> None:
+        group = self._export.groups[name]
+        if self._find("Group", name, GroupName=name) is None:
+            self._call("CreateGroup", GroupName=name)
+            self.created["groups"] += 1
+        elif self._has_other_policies("Group", name, self._export.group_policies.get(name, ())):
+            raise Refused("NameTaken", "this cluster has a group of this name with other policies")
+        else:
+            self.existing.append(f"group {name}")
+        if group.status != "enabled":
+            self._call("PutGroupPolicy", GroupName=name, PolicyName=DISABLED_GROUP, PolicyDocument=DISABLING_POLICY)
+        members = [member for member in group.members or () if member in self._users]
+        for member in members:
+            add = partial(self._call, "AddUserToGroup", GroupName=name, UserName=member)
+            if not self._try(f"member {member} of group {name}", add):
+                self._lack_group(name, [member])
+        self._attach_all("Group", name, self._export.group_policies.get(name, ()), members)
+
+    def _stand_ins(self) -> None:
+        """Create the stand-ins for external users and groups. Only the directory knows the members of a group. So if a
+        stand-in is missing, all users of LDAP count as lacking its policies."""
+        plan = self._plan
+        for name, one in plan.stand_ins.items():
+            what = f"{one.kind.lower()} {shown_in(one.path)}"
+            if not self._try(what, partial(self._stand_in, name, one, what)):
+                plan.withhold([name], "is left out")
+                plan.lacks(plan.stand_ins.keys() - plan.claimed.keys(), one.policies or self._export.policies)
+        for name, policies in plan.claimed.items():
+            if lost := [policy for policy in policies if f"policy {policy}" in plan.losses]:
+                plan.withhold([name], f"has the policy {lost[0]}, which is left out")
+
+    def _stand_in(self, name: str, one: StandIn, what: str) -> None:
+        """Create one stand-in with its policies. External users sign in without a key, so withholding keys would not
+        stop them. The stand-in is therefore disabled if it lacks a policy that may have a Deny."""
+        kind, which = one.kind, {f"{one.kind}Name": name}
+        if self._find(kind, name, **which) is None:
+            self._call(f"Create{kind}", Path=one.path, **which)
+            self.created[f"{kind.lower()}s"] += 1
+        else:
+            self.existing.append(what)
+        attach = partial(self._attach, kind, name)
+        lost = [each for each in one.policies or () if not self._try(f"policy {each} of {what}", partial(attach, each))]
+        if one.policies is None or any(map(self._plan.may_deny, lost)):
+            inline = DISABLED if kind == "User" else DISABLED_GROUP
+            self._call(f"Put{kind}Policy", PolicyName=inline, PolicyDocument=DISABLING_POLICY, **which)
+            remedy = f"`mc admin {kind.lower()} enable` enables it"
+            self._plan.losses[f"rights of {what}"] = f"it is disabled, because it may lack a Deny; {remedy}"
+
+    def _lack_group(self, name: str, members: Sequence[str]) -> None:
+        self._plan.lacks(members, self._export.group_policies.get(name, ()))
+        if self._export.groups[name].status != "enabled":
+            self._plan.withhold(members, f"would have more rights outside the disabled group {name}")
+
+    def _attach_all(self, kind: str, name: str, policies: Sequence[str], users: Sequence[str]) -> None:
+        for policy in policies:
+            if not self._try(f"policy {policy} of {kind.lower()} {name}", partial(self._attach, kind, name, policy)):
+                self._plan.lacks(users, [policy])
+
+    def _attach(self, kind: str, name: str, policy: str) -> None:
+        if policy in self._arns:
+            self._call(f"Attach{kind}Policy", **{f"{kind}Name": name, "PolicyArn": self._arns[policy]})
+        elif f"policy {policy}" in self._plan.losses:
+            raise Refused("NoSuchPolicy", "the policy was not imported")
+
+    def _key(self, name: str, key: PlannedKey) -> None:
+        # An earlier release has narrowed a key of root by the policy of a user with another path. That policy stays.
+        if key.of_root and self._new_user(name, OF_ROOT):
+            self._call("AttachUserPolicy", UserName=name, PolicyArn=ADMINISTRATOR)
+        if name not in self._keys_of(key.user):
+            self._operator.send_json("POST", f"/users/{quote(key.user, safe='')}/keys", key.fields).body()
+            self.created["keys"] += 1
+        else:
+            if key.is_active and "external" not in key.fields:  # the directory may be set up later
+                self._require_working(name, key.fields["secret_key"])
+            self.existing.append(f"key {name}")
+        if not key.is_active:
+            self._operator.send_json("PUT", f"/keys/{quote(name, safe='')}", {"active": False}).body()
+
+    def _require_working(self, access_key: str, secret_key: str) -> None:
+        try:
+            _account(replace(self._access, access_key=access_key, secret_key=secret_key, session_token=""))
+        except Refused:
+            raise Refused("KeyExists", "this access key exists already, inactive or with another secret key") from None
+
+
+def _account(access: Access) -> str:
+    """The number of the account of a key. Raises Refused if the key is wrong."""
+    with S3Client(access, service="sts") as client:
+        answer = client.send("POST", "/", b"Action=GetCallerIdentity&Version=2011-06-15", {}, _FORM).body()
+    result = xml.parse(answer, root_of(answer)).find("GetCallerIdentityResult")
+    return "" if result is None else result.value("Account") or ""
+
+
+def _meaning(document: str) -> object:
+    """A value by which policies are compared. It uses the translation of a policy, because a cluster at a lower feature
+    level has stored only that."""
+    return _unordered(json.loads(parse(document, "identity").translation or document))
+
+
+def _unordered(value: object) -> object:
+    """The value with sets in place of its lists, because MinIO exports actions and resources in another order each
+    time."""
+    if isinstance(value, dict):
+        return frozenset((name, _unordered(each)) for name, each in value.items() if name != "Sid")
+    return frozenset(map(_unordered, value)) if isinstance(value, list) else value

@@ -1,0 +1,261 @@
+"""Decides what MinIO's users, groups, policies and keys become in this cluster. Pure.
+
+* Nobody gets more rights than in MinIO. A user who would lack a policy with a Deny gets no keys.
+* A key whose user does not exist is dead in MinIO, unless that user is the current root user. It stays dead.
+* A token of OpenID Connect can name any policy. So a policy that is left out is `barred` if a token would get more
+  rights without it: because it may have a Deny, or because it replaces a built-in policy.
+* Whatever works in MinIO and would not work here is a loss.
+"""
+
+import contextlib
+import json
+from base64 import b64decode
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping
+from datetime import datetime
+from typing import Any, NamedTuple
+
+import msgspec
+
+from api.client.s3 import reason_of
+from api.core.access.external import ExternalUser, WebUser, encode_user, stand_in_name, stand_in_path
+from api.core.access.policies.document import parse
+from api.core.access.policies.minio import has_deny, is_administrator, listed, marked, unknown_actions
+from api.core.access.policies.minio_imports import differences, narrowed
+from api.migration.minio.users.export import Export, ExportedKey
+from api.migration.minio.users.external import StandIn, external_user, ldap_stand_ins
+from api.migration.minio.users.in_force import in_force
+from cluster.errors import UNDECODABLE, Refused
+from cluster.identity import Credentials, invalid_key
+
+_BUILT_IN = {
+    "consoleAdmin": "admin:* kms:* s3:*",
+    "diagnostics": """
+        admin:BandwidthMonitor admin:ConsoleLog admin:OBDInfo admin:Profiling admin:Prometheus admin:ServerInfo
+        admin:ServerTrace admin:TopLocksInfo
+    """,
+    "readonly": "s3:GetBucketLocation s3:GetObject",
+    "readwrite": "s3:*",
+    "writeonly": "s3:PutObject",
+}
+"""The policies that every MinIO has, and this cluster too, with the actions that they allow on all buckets."""
+
+_STRICTER_IN_SILO = (
+    "they have MinIO's meaning. Unlike Silo, that lets s3:DeleteObject delete versions too, and lets the resource "
+    "BUCKET/* cover changes of the bucket's settings"
+)
+_STALE_IN_SILO = (
+    "Silo's export also lists a user who was deleted and created again; compare with `mc admin group info` there"
+)
+
+_FATAL = ("AccessDenied", "InvalidClientTokenId", "SignatureDoesNotMatch")
+
+
+class PlannedKey(NamedTuple):
+    """A key, with its `fields` in the operator API. A key `of_root` belongs to a new user with the key's name."""
+
+    user: str
+    fields: dict[str, Any]
+    is_active: bool
+    of_root: bool = False
+
+
+class UserPlan:
+    """`policies` has the documents to create, and `built_in` the names of the policies that this cluster has itself.
+    `losses` and `notes` map what is left out to the reason. `root_user` is empty if its name is unknown, and
+    `uses_ldap` is None if it is unknown whether MinIO uses LDAP."""
+
+    def __init__(self, export: Export, root_user: str, now: datetime, *, uses_ldap: bool | None = False) -> None:
+        export, self.notes, left_out = in_force(export, uses_ldap=uses_ldap)
+        self.export, self._root_user, self._now = export, root_user, now
+        self._differing = defaultdict[str, list[str]](list)  # the policies that have each difference
+        self.policies: dict[str, str] = {}
+        self.built_in = _BUILT_IN.keys() - export.policies.keys() - self._unreadable("policy ")
+        self.keys: dict[str, PlannedKey] = {}
+        self.losses = {**export.unreadable, **left_out}
+        self.of_other_roots: dict[str, str] = {}  # the parent of each key that is left out for that reason
+        self.stand_ins = ldap_stand_ins(export)
+        self.claimed: dict[str, tuple[str, ...]] = {}  # the policies from an issuer, by stand-in
+        self._plan_policies()
+        for name, user in export.users.items():
+            with self.attempt(f"user {name}"):
+                self.keys[name] = PlannedKey(name, _fields(name, user.secret), user.status == "enabled")
+        self.users = [*self.keys]
+        for name, key in export.keys.items():
+            with self.attempt(f"key {name}"):
+                self._plan_key(name, key)
+        self._plan_groups()
+        self._withhold_keys()
+        for difference, names in self._differing.items():
+            title = f"rights by {', '.join(names)}"
+            self.notes[title] = "; ".join(filter(None, (self.notes.get(title), difference)))
+        if export.is_of_silo:
+            self.notes["rights by all policies"] = _STRICTER_IN_SILO
+
+    @property
+    def barred(self) -> list[str]:
+        """The policies that are left out so far, and whose names must give a token no rights."""
+        lost = (one for one in (*self.export.policies, *self._unreadable("policy ")) if f"policy {one}" in self.losses)
+        return [name for name in lost if name in _BUILT_IN or self.may_deny(name)]
+
+    def is_missing(self, policy: str) -> bool:
+        """Whether MinIO has no policy of exactly this name."""
+        return policy not in {*self.export.policies, *_BUILT_IN, *self._unreadable("policy ")}
+
+    @contextlib.contextmanager
+    def attempt(self, what: str) -> Iterator[None]:
+        """Enter a refusal in `losses`, unless it refuses the caller's own key."""
+        try:
+            yield
+        except Refused as error:
+            if error.code in _FATAL:
+                raise
+            self.losses[what] = reason_of(error)
+
+    def lacks(self, users: Iterable[str], policies: Iterable[str]) -> None:
+        """Note that these users do not get these policies. If one of the policies may have a Deny, the users get no
+        keys."""
+        for policy in policies:
+            if self.may_deny(policy):
+                self.withhold(users, f"would have more rights without the policy {policy}")
+
+    def may_deny(self, policy: str) -> bool:
+        return f"policy {policy}" in self.export.unreadable or has_deny(self.export.policies.get(policy, {}))
+
+    def withhold(self, users: Iterable[str], why: str) -> None:
+        """Leave out the keys of these users."""
+        names = {*users}
+        for access_key in [access_key for access_key, key in self.keys.items() if key.user in names]:
+            with self.attempt(f"key {access_key}"):
+                raise Refused("MissingDeny", f"its user {self.keys.pop(access_key).user} {why}")
+
+    def _unreadable(self, prefix: str) -> set[str]:
+        return {what.removeprefix(prefix) for what in self.export.unreadable if what.startswith(prefix)}
+
+    def _plan_policies(self) -> None:
+        export = self.export
+        mappings = (export.user_policies, export.group_policies, export.external)
+        used = {name for mapping in mappings for names in mapping.values() for name in names}
+        for name, document in export.policies.items():
+            with self.attempt(f"policy {name}"):
+                if _is_unchanged(name, document) or (name == "consoleAdmin" and is_administrator(document)):
+                    self.built_in.add(name)
+                    continue
+                self.policies[name] = text = self._imported(f"policy {name}", document)
+                if unknown := dict.fromkeys(unknown_actions(text)):
+                    self.notes[f"in policy {name}"] = f"{', '.join(unknown)}: actions that no request needs here"
+                for other in (one for one in _BUILT_IN if one != name and one.lower() == name.lower()):
+                    self.notes[f"rights by policy {other}"] = f"tokens get none, because {name} hides that policy"
+        for name in sorted(used - export.policies.keys() - self.built_in - self._unreadable("policy ")):
+            self.notes[f"policy {name}"] = "it is attached, but MinIO does not have it either"
+
+    def _imported(self, what: str, document: Mapping[str, Any]) -> str:
+        """The text to store for a policy. Raises Refused (MalformedPolicy)."""
+        parse(marked(document), "identity")
+        if any(one.get("Action") == [] for one in listed(document.get("Statement"))):
+            raise Refused("MalformedPolicy", "MinIO has stored it with an empty Action, and cannot load it either")
+        for difference in dict.fromkeys(differences(document)):
+            self._differing[difference].append(what)
+        return parse(marked(narrowed(document)), "identity").text
+
+    def _plan_key(self, name: str, key: ExportedKey) -> None:
+        expires, of_root = _expiry(key.expiration), key.parent not in self.export.users and not key.is_external
+        if expires is not None and expires <= self._now:
+            self.notes[f"key {name}"] = "it has expired"
+            return
+        external = external_user(self.export, key) if key.is_external else None
+        if f"user {key.parent}" in self.losses:
+            raise Refused("NoSuchUser", f"its user {key.parent} is left out")
+        if of_root and not self._root_user:
+            remedy = "if that is MinIO's current root user, set MINIO_ROOT_USER to this name and import again"
+            raise Refused("NoSuchUser", f"it belongs to {key.parent}; {remedy}")
+        if of_root and key.parent != self._root_user:
+            why = f"its user {key.parent} is neither a user nor the root user {self._root_user}"
+            self.notes[f"key {name}"] = f"it does not work in MinIO either: {why}"
+            self.of_other_roots[name] = key.parent
+            return
+        if name in self.export.users:
+            raise Refused("KeyExists", "a user has the same name")
+        fields = _fields(name, key.secret)
+        fields["description"] = f"[{key.name}] {key.description}".rstrip() if key.name else key.description
+        if expires is not None:
+            fields["expires"] = expires.isoformat()
+        if (document := _policy_of(key)) is not None:
+            if not document.get("Statement"):
+                raise Refused("NoRights", "its policy has no statement")
+            fields["policy"] = json.loads(self._imported(f"key {name}", document))
+        user = name if of_root else key.parent
+        if external is not None:
+            user, fields["external"] = self._plan_external(external), encode_user(external)
+        self.keys[name] = PlannedKey(user, fields, key.status in ("on", "enabled"), of_root)
+
+    def _plan_groups(self) -> None:
+        for name in self._unreadable("group "):
+            self.losses[f"group {name}"] += "; if it is disabled in MinIO, its members have more rights without it"
+        for name, group in self.export.groups.items():
+            if group.revoked_before and group.members:
+                self.notes[f"members of group {name}"] = _STALE_IN_SILO
+            if group.status != "enabled":
+                remedy = "`mc admin group enable` enables it"
+                self.notes[f"rights of group {name}"] = f"it is disabled, so its members may do nothing; {remedy}"
+
+    def _plan_external(self, user: ExternalUser) -> str:
+        """The name of the user's stand-in."""
+        self.stand_ins.setdefault(stand_in_name(user), StandIn("User", stand_in_path(user)))
+        if isinstance(user, WebUser):
+            self.claimed[stand_in_name(user)] = user.policies
+        return stand_in_name(user)
+
+    def _withhold_keys(self) -> None:
+        """Leave out the keys of users who would lack a Deny. A list of policies or members that cannot be read counts
+        as having every policy or every user."""
+        export = self.export
+        every = [*export.policies, *self._unreadable("policy ")]
+        holders = [(f"user {name}", [name], export.user_policies.get(name, ())) for name in self.users]
+        for name in [*export.groups, *sorted(self._unreadable("group "))]:
+            members = [*(export.groups[name].members or ())] if name in export.groups else self.users
+            holders.append((f"group {name}", members, export.group_policies.get(name, ())))
+        for what, users, policies in holders:
+            lost = [one for one in policies if what in self.losses or f"policy {one}" in self.losses]
+            self.lacks(users, every if f"policies of {what}" in self.losses else lost)
+
+
+def _is_unchanged(name: str, document: Mapping[str, Any]) -> bool:
+    """Whether a policy is a built-in one as MinIO defines it. MinIO's export has those too."""
+    statements = [one for one in listed(document.get("Statement")) if isinstance(one, dict)]
+    is_general = all(
+        {name for name, value in one.items() if value} <= {"Sid", "Effect", "Action", "Resource"}
+        and listed(one.get("Resource")) in ([], ["arn:aws:s3:::*"])
+        for one in statements
+    )
+    actions = {str(action) for one in statements for action in listed(one.get("Action"))}
+    return name in _BUILT_IN and is_general and not has_deny(document) and actions == {*_BUILT_IN[name].split()}
+
+
+def _fields(access_key: str, secret_key: str) -> dict[str, Any]:
+    if reason := invalid_key(Credentials(access_key, secret_key)):
+        raise Refused("InvalidArgument", reason)
+    return {"access_key": access_key, "secret_key": secret_key}
+
+
+def _policy_of(key: ExportedKey) -> Mapping[str, Any] | None:
+    """The policy that narrows a key; None if the key has all rights of its user. MinIO decides by the claims."""
+    claims, document = key.claims or {}, key.session_policy
+    with contextlib.suppress(*UNDECODABLE, ValueError, TypeError):
+        if encoded := claims.get("sessionPolicy"):
+            document = msgspec.json.decode(b64decode(encoded))
+        elif document is None and claims.get("sa-policy", "inherited-policy") == "inherited-policy":
+            return None
+        if isinstance(document, dict):
+            return document if any(document.values()) else None
+    raise Refused("MalformedPolicy", "its policy cannot be read")
+
+
+def _expiry(text: str | None) -> datetime | None:
+    """When a key expires. MinIO writes the year 1 or 1970 for never."""
+    if not text:
+        return None
+    with contextlib.suppress(ValueError):
+        if (found := datetime.fromisoformat(text)).tzinfo:
+            return found if found.timestamp() > 0 else None
+    raise Refused("InvalidArgument", f"its expiry {text[:40]!r} cannot be read")

@@ -1,1 +1,0 @@
-"""Trilith's own REST API on the object port, with JSON. It calls `api.operations`, as the S3 dialect does."""

@@ -1,5 +1,0 @@
-"""Who pays for requests to a bucket: `BucketOwner` or `Requester`. The value is only stored; nobody is charged."""
-
-from api.operations.settings.setting import Setting
-
-PAYER = Setting("request-payment", str)

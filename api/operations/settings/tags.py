@@ -1,6 +1,0 @@
-"""The tags of a bucket: a value for each key."""
-
-from api.access.identities import BUCKET_TAGS
-from api.operations.settings.setting import Setting
-
-TAGS = Setting(BUCKET_TAGS, dict[str, str])

@@ -1,0 +1,24 @@
+"""Lists the schedules of full backups."""
+
+from api.operator.admin.action import Admin
+from api.operator.admin.schema import ListedSchedule, ScheduleList
+from api.runtime.http.timestamps import iso_second
+from metaraft.protocol.queries.backups import BackupsFound, ListBackups
+
+
+async def list_schedules(admin: Admin) -> ScheduleList:
+    """Each schedule with its last good run and its next run."""
+    found, paused = await admin.meta.read_or(ListBackups(), BackupsFound()), (await admin.space()).paused
+    schedules = [
+        ListedSchedule(
+            destination=record.destination,
+            every_s=record.schedule.every_s,
+            keep=record.schedule.keep or None,
+            last_good=None if record.good is None else iso_second(record.good.began_ms),
+            next=iso_second(record.due_ms),
+            state="paused" if paused else "running" if record.running else "failed" if record.failed else "waiting",
+        )
+        for record in found.records
+        if record.schedule is not None and record.due_ms is not None
+    ]
+    return ScheduleList(schedules)

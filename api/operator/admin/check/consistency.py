@@ -1,0 +1,118 @@
+"""Checks that the disks have all chunks that the metadata references, by the scan of `ReplicaCheck`.
+
+Rules:
+* A replica counts if the chunk's row lists the disk and the disk's daemon has the replica. The check does not read the
+  bytes, because every read by a client verifies them.
+* A chunk without any replica, or with fewer than k fragments, is **missing**. A chunk with fewer replicas than the
+  write quorum, or with only k fragments, is **thin**. The check finds the versions and uploads that reference such
+  chunks. A chunk that only deleted versions reference is not a loss.
+* The check stores the number of under-replicated chunks in the metadata. From then on the steward counts them
+  (`api.steward.repair.reconciler`).
+* A check loses and deletes nothing, and is throttled in favour of clients.
+* The cluster may serve clients during a check. No chunk is deleted within `timings.horizon_s` of its last reference
+  (`horizon_full_s` while a disk is nearly full), so a chunk that is found missing was referenced recently.
+"""
+
+import msgspec
+
+from api.core.data.chunk_rows import Place
+from api.core.data.layout import name_order
+from api.operator.admin.action import Admin
+from api.operator.admin.check.replicas import ReplicaCheck
+from api.operator.admin.check.trace import trace, version_of
+from api.steward.repair.located import Located
+from metaraft.protocol.queries.chunks import Reference
+
+NAMED_MAX = 100_000
+"""The most objects that the report lists (chosen: about 30 MB). The counts include the rest."""
+
+LACKING_MAX = 1_000_000
+"""The most missing and thin chunks that are traced to objects (chosen: about 300 MB). The counts include the rest."""
+
+
+class Affected(msgspec.Struct, frozen=True):
+    """A version or an unfinished upload, with the numbers of its missing and thin chunks. `upload_id` is set only for
+    an upload. An `ended` version is only in snapshots or in the history."""
+
+    bucket: str
+    key: str
+    version_id: str
+    upload_id: str
+    missing: int
+    thin: int
+    ended: bool = False
+
+
+class Report(msgspec.Struct):
+    """The result of a check.
+
+    * `thin` counts the chunks with fewer replicas than the write quorum.
+    * `under_replicated` counts the chunks that reach the write quorum, but have fewer replicas than the bucket
+      requires.
+    * `untold` counts the replicas of such chunks that the metadata does not list.
+    * `told` counts the existing replicas that a repair added to the metadata, and `made` the replicas that it made.
+    * `silent` names the daemons that did not respond, so their replicas are unknown.
+    * `untraced` counts the missing and thin chunks beyond `LACKING_MAX`. An object that is affected only by these
+      chunks is neither listed in `objects` nor counted in `objects_*`.
+    """
+
+    chunks: int = 0
+    missing: int = 0
+    thin: int = 0
+    untold: int = 0
+    told: int = 0
+    silent: list[str] = []
+    objects_missing: int = 0
+    objects_thin: int = 0
+    objects: list[Affected] = []
+    untraced: int = 0
+    under_replicated: int = 0
+    made: int = 0
+
+    @property
+    def lacking(self) -> int:
+        """Chunks with fewer replicas than their bucket requires."""
+        return self.missing + self.thin + self.under_replicated
+
+    @property
+    def whole(self) -> bool:
+        """Every version and upload has enough replicas of all its chunks."""
+        return self.objects_missing == self.objects_thin == self.untraced == 0
+
+
+async def check_consistency(admin: Admin, *, repair: bool = False, without: bytes | None = None) -> Report:
+    """Check the chunks, and find the objects with missing or thin ones. `without` is as for `ReplicaCheck`."""
+    check, report = ReplicaCheck(admin, without), Report()
+    is_missing: dict[Place, bool] = {}
+
+    def count(one: Located) -> None:
+        chunk, found = one.chunk, one.confirmed()
+        if found.good >= (found.needed + 1 if chunk.fragments else chunk.scheme.write_quorum):
+            report.under_replicated += found.state != "whole"
+            return
+        is_lost = found.state == "lost"
+        report.missing += is_lost
+        report.thin += not is_lost
+        if without is not None and not is_lost:  # tracing reads all references, and only a loss prevents a removal
+            return
+        if len(is_missing) < LACKING_MAX:
+            is_missing[chunk.place] = is_lost
+        else:
+            report.untraced += 1
+
+    def note(reference: Reference, places: set[Place]) -> None:
+        missing = sum(is_missing[place] for place in places)
+        report.objects_missing += missing > 0
+        report.objects_thin += missing == 0
+        if len(report.objects) < NAMED_MAX:
+            name = reference.bucket, reference.key, version_of(reference), reference.upload_id.hex()
+            report.objects.append(Affected(*name, missing, len(places) - missing, reference.ended))
+
+    before = await admin.space()
+    await check.scan(count, repair=repair, everywhere=without is None)
+    scanned = check.scanned
+    report.chunks, report.silent = scanned.chunks, sorted({*check.silent, *check.awaited.values()}, key=name_order)
+    report.untold, report.told, report.made = scanned.unregistered - scanned.added, scanned.added, scanned.made
+    await check.store_count(before, report.lacking, report.missing)
+    await trace(admin.meta, is_missing.keys(), note)
+    return report

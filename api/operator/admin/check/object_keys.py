@@ -1,0 +1,83 @@
+"""Decrypts the key of each version and upload under a named key. Intact replicas are of no use without that key."""
+
+from collections.abc import Iterator
+
+import msgspec
+
+from api.client.names import Name
+from api.core.access.call import Call
+from api.core.access.principal import Principal
+from api.core.kms.registry import read_keys
+from api.core.kms.service import KeyService
+from api.operator.admin.action import Admin
+from api.runtime.workers.throttle import throttled
+from api.steward.rewrapping import PARALLEL
+from cluster.errors import Corrupt, TrilithError
+from cluster.tasks import open_tasks
+from metaraft.protocol.check import Keyless
+from metaraft.protocol.encryption import Encryption
+from metaraft.protocol.queries.buckets import GetBucket
+from metaraft.protocol.queries.named_keys import ALL_VERSIONS, FindOutdatedKeys
+
+NAMED_MAX = 100_000
+"""The most versions and uploads that the result lists (chosen)."""
+
+_CHECK = Principal("check", "root")
+
+
+class Undecryptable(msgspec.Struct):
+    object: Keyless
+    reason: str
+
+
+class KeysRead(msgspec.Struct):
+    """The object keys that were `decrypted`, and those that `failed`, of which `objects` lists the first. `unchecked`
+    says by its name why a named key could not be tried."""
+
+    decrypted: int = 0
+    failed: int = 0
+    objects: list[Undecryptable] = []
+    unchecked: dict[str, str] = {}
+    lacks_cluster_key: bool = False  # not every host has it, and the stored bytes are verified without it
+
+
+async def read_object_keys(admin: Admin, keys: KeyService, scope: Name | None) -> KeysRead:
+    """Try all object keys in the scope. Those whose named key was removed are left to the comparison."""
+    read, meta = KeysRead(), admin.meta
+    used = {one.key.key_id: ALL_VERSIONS for one in await read_keys(meta) if one.key and one.used_versions}
+    if not used:
+        return read
+
+    async def work(waiting: Iterator[tuple[Keyless, Encryption]]) -> None:
+        for one, encryption in waiting:
+            if one.named_key not in read.unchecked and not read.lacks_cluster_key:
+                await _try(keys, one, encryption, Call(_CHECK, meta.deadline(), ""), read)
+
+    bucket_id = None if scope is None else (await meta.read(GetBucket(scope.bucket))).bucket.bucket_id
+    query = FindOutdatedKeys(used, named=True, bucket_id=bucket_id, prefix="" if scope is None else scope.key)
+    admin.progress.start("decrypting keys", None)
+    async for page in meta.pages(query, throttled):
+        for encryption in () if page.names else page.rows.values():
+            read.unchecked[(encryption.list_key or encryption.key).name] = "the leader runs an earlier release"
+        waiting = iter([(one, page.rows[row]) for row, one in page.names.items()])
+        async with open_tasks() as nursery:
+            for _ in range(PARALLEL):
+                nursery.start_soon(work, waiting)
+    read.objects.sort(key=lambda one: (one.object.bucket, one.object.key))
+    return read
+
+
+async def _try(keys: KeyService, one: Keyless, encryption: Encryption, call: Call, read: KeysRead) -> None:
+    try:
+        await (keys.unwrap_list_key(encryption, call) if encryption.list_key else keys.unwrap(encryption, call))
+    except TrilithError as error:
+        if isinstance(error, Corrupt) or error.code == "NamedKeyUnusable":
+            read.failed += 1
+            if len(read.objects) < NAMED_MAX:
+                read.objects.append(Undecryptable(one, error.message))
+        elif isinstance(error.__cause__, FileNotFoundError) and error.code == "NoClusterKey":
+            read.lacks_cluster_key = True
+        else:
+            read.unchecked[one.named_key] = error.message
+    else:
+        read.decrypted += 1

@@ -1,0 +1,79 @@
+"""Counts the orphans of a disk that garbage collection should have deleted: replicas of chunks without a row.
+
+Young orphans are normal. They belong to writes that are in progress or have failed, and the steward deletes them within
+a few hours, or days on a large disk (`api.steward.orphans`).
+
+A replica is not counted if its chunk has a row that does not list the disk: the replica may be surplus, and recently
+dropped from the row. While the steward moves replicas, the chunk's row may be deleted before such a replica is. Orphans
+cannot be distinguished from surplus replicas during that time.
+"""
+
+from collections.abc import Callable
+
+import msgspec
+
+from api.runtime.workers.throttle import throttled
+from api.steward.orphans import HORIZONS, PAGE
+from chunkd.protocol.client import ChunkClient
+from cluster.limits import Timings
+from metaraft.protocol.calls import MetaCalls
+from metaraft.protocol.model import COPIES_MAX, Replicated, SpaceInfo
+from metaraft.protocol.queries.chunks import FindOrphans, GetHolders
+
+INTERVALS = 2
+"""An orphan is old after this many intervals between the steward's sweeps of a disk (chosen)."""
+
+NAMED_MAX = 1000
+"""The most orphans that the report lists for one disk. The count includes the rest."""
+
+
+class Orphans(msgspec.Struct):
+    """The old orphans on one disk: their number, their total size, and the first of their ids."""
+
+    node: str
+    replicas: int = 0
+    bytes: int = 0
+    chunk_ids: list[str] = []
+
+
+class Searched(msgspec.Struct):
+    """The bookmark of the search on one disk. The search continues `after` a chunk id, or has ended."""
+
+    found: Orphans
+    after: bytes | None = b""
+
+
+def replicas_move(space: SpaceInfo) -> bool:
+    """Whether the steward is moving replicas, or has made replicas in its latest repair."""
+    return space.repair is not None and (space.repair.step in ("restoring", "moving") or space.repair.made > 0)
+
+
+async def find_old_orphans(
+    meta: MetaCalls, node: ChunkClient, timings: Timings, parts: int, searched: Searched, on_page: Callable[[int], None]
+) -> None:
+    """Search one disk for old orphans, and keep `searched` current. The steward needs `parts` sweeps to cover the disk.
+    `on_page` gets the size of each page. Raises the errors of the daemon and of the metadata client."""
+    old_s = INTERVALS * parts * HORIZONS * timings.horizon_s
+    found = searched.found
+    while searched.after is not None:
+        async with throttled():
+            ids, more = await node.list(searched.after, PAGE, deadline=meta.deadline())
+            if not ids:
+                searched.after = None
+                break
+            listed = await meta.read(FindOrphans(node.disk_id, ids))
+            orphans = tuple(sorted({*listed.chunk_ids}.difference(listed.known)))
+            files = await node.files(orphans, deadline=meta.deadline()) if orphans else ()
+        sizes = {
+            chunk_id: file.bytes
+            for chunk_id, file in zip(orphans, files, strict=True)
+            if file is not None and file.age_s > old_s
+        }
+        for copies in range(1, COPIES_MAX + 1) if sizes else ():  # members of earlier releases leave `known` empty
+            for chunk_id in (await meta.read(GetHolders(Replicated(copies), tuple(sizes)))).chunks:
+                del sizes[chunk_id]
+        found.replicas += len(sizes)
+        found.bytes += sum(sizes.values())
+        found.chunk_ids += [chunk_id.hex() for chunk_id in sizes][: NAMED_MAX - len(found.chunk_ids)]
+        searched.after = ids[-1] if more else None
+        on_page(len(ids))

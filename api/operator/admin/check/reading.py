@@ -1,0 +1,241 @@
+"""Has the chunk daemons verify the stored bytes of all objects, or of those in a bucket or under a prefix.
+
+Rules:
+* Each daemon reads its own disk, and throttles itself (`chunkd.verifier`). Only chunk ids and verdicts are sent. All
+  daemons work at the same time.
+* A daemon puts a corrupt replica into quarantine, and the steward may replace it within seconds. So the findings are
+  kept here: the comparison that follows may not see them.
+* A daemon can only compare a fragment with its own id. So this process also reads each coded chunk, encodes it, and
+  compares the ids with those of the stripe: only then do any k fragments yield the chunk.
+* The work runs in rounds. All daemons finish a round before the next begins, so one cursor says what is verified.
+* A replica that could not be verified is counted, with the reason. Missing replicas are left to the comparison.
+"""
+
+from collections.abc import AsyncGenerator, Sequence
+from contextlib import aclosing
+from itertools import batched
+from typing import NamedTuple
+
+import msgspec
+import trio
+
+from api.client.names import Name
+from api.core.data.chunk_rows import QUERIED_MAX, Place, batches, read_rows
+from api.operator.admin.action import Admin
+from api.operator.admin.check import bookmarks
+from api.operator.admin.check.bookmarks import Bookmarks, Disks, disks_in
+from api.operator.admin.check.object_keys import KeysRead
+from api.runtime.workers.throttle import throttled
+from api.steward.repair.decoding import fragments_of, read_stripe
+from api.steward.repair.located import Located
+from chunkd.protocol.client import ChunkClient, Verdict
+from cluster.errors import Refused, TrilithError, Unavailable
+from cluster.tasks import open_tasks
+from metaraft.protocol.queries.buckets import GetBucket
+from metaraft.protocol.queries.chunks import GetSpace, ListChunks, ListedChunk, ListReferences
+
+REMEMBERED_MAX = 1_000_000
+"""The most chunks that are remembered (chosen: about 200 MB). Further corrupt chunks are only counted, and a further
+chunk that several objects under a prefix share may be verified twice."""
+
+_AHEAD_PAGES = 20
+"""How far the other daemons may be ahead of the slowest one."""
+
+
+class _File(NamedTuple):
+    """A replica or a fragment, and the place of its chunk."""
+
+    chunk_id: bytes
+    size: int
+    place: Place
+
+
+class Unread(msgspec.Struct):
+    """The replicas of one daemon that were not verified."""
+
+    node: str
+    reason: str
+    replicas: int = 0
+
+
+class Read(msgspec.Struct):
+    """What the daemons have read: `replicas` with `bytes`, of which `corrupt` replicas were corrupt. `scope` is the
+    bucket and the prefix, or empty for all objects. Of the `stripes` that were encoded again, `disagreeing` have a
+    fragment that does not fit the others."""
+
+    scope: str = ""
+    replicas: int = 0
+    bytes: int = 0
+    corrupt: int = 0
+    unread: list[Unread] = []
+    stripes: int = 0
+    disagreeing: int = 0
+    keys: KeysRead = msgspec.field(default_factory=KeysRead)
+
+
+class _Verified(msgspec.Struct):
+    """The bookmark of a verification, with the values of `Reading`. `cursor` is None at the end."""
+
+    disks: Disks
+    total: int
+    cursor: bytes | None
+    read: Read
+    unread: dict[bytes, Unread]
+    corrupt: list[tuple[Place, list[str]]]
+    disagreeing: list[Place]
+
+
+class Reading:
+    """One verification. `corrupt` has the names of the daemons on which each chunk was corrupt. `total` is the number
+    of bytes to verify, once they are counted."""
+
+    def __init__(self, admin: Admin, scope: Name | None, marks: Bookmarks | None = None) -> None:
+        self._bookmarks = marks or Bookmarks()
+        self._listed: set[Place] = set()
+        self._meta = admin.meta
+        self._nodes = admin.nodes
+        self._timings = admin.config.timings
+        self._scope = scope
+        self._progress = admin.progress
+        self._unread: dict[bytes, Unread] = {}
+        self.read = Read(scope="" if scope is None else str(scope))
+        self.total = 0
+        self.corrupt: dict[Place, list[str]] = {}
+        self.disagreeing: set[Place] = set()
+
+    async def run(self) -> None:
+        """Verify all replicas. Raises Refused (NoSuchBucket), and the errors of the metadata client."""
+        disks = disks_in((await self._meta.read(GetSpace())).space)
+        cursor: bytes | None = b""
+        old = self._bookmarks.load("read", _Verified)
+        if old and old.disks == disks and old.unread.keys().isdisjoint(one.disk_id for one in self._nodes.responding()):
+            self.total, cursor, self.read, self._unread = old.total, old.cursor, old.read, old.unread
+            self.corrupt, self.disagreeing = dict(old.corrupt), {*old.disagreeing}
+        else:
+            self.total = await self._count_bytes()
+        self._progress.start("verifying", self.total)
+        self._progress.add(self.read.bytes)
+        while cursor is not None:
+            async with open_tasks() as workers:
+                cursor = await self._distribute(workers, cursor)
+            faults = [*self.corrupt.items()], [*self.disagreeing]
+            self._bookmarks.note("read", _Verified(disks, self.total, cursor, self.read, self._unread, *faults))
+        self.read.unread = sorted(self._unread.values(), key=lambda one: one.node)
+
+    async def _count_bytes(self) -> int:
+        self._progress.start("counting", None)
+        total = 0
+        async with aclosing(self._pages(b"")) as pages:
+            async for page, _ in pages:
+                size = sum(file.size * len(file.holders) for chunk in page for file in chunk.files)
+                size += sum(chunk.size for chunk in page if chunk.fragments)
+                self._progress.add(size)
+                total += size
+        self._listed.clear()
+        return total
+
+    async def _distribute(self, workers: trio.Nursery, start: bytes) -> bytes | None:
+        """Pass each chunk of one round to the task of each disk in its row. Returns where the next round starts."""
+        queues: dict[bytes, trio.MemorySendChannel[list[_File]]] = {}
+        until, cursor = trio.current_time() + bookmarks.SAVE_S, None
+        async with aclosing(self._pages(start)) as pages:
+            async for page, cursor in pages:  # noqa: B007 - the last cursor is the result
+                for disk_id in {disk_id for chunk in page for disk_id in chunk.holders}:
+                    if disk_id not in queues:
+                        disks = (await self._meta.read(GetSpace())).space.disks
+                        name = next((disk.node for disk in disks if disk.disk_id == disk_id), disk_id.hex())
+                        queues[disk_id], queued = trio.open_memory_channel[list[_File]](_AHEAD_PAGES)
+                        workers.start_soon(self._verify_disk, disk_id, name, queued)
+                    files = [(one, file) for one in page for file in one.files if disk_id in file.holders]
+                    for batch in batched(files, QUERIED_MAX, strict=False):
+                        await queues[disk_id].send([_File(file.chunk_id, file.size, one.place) for one, file in batch])
+                for stripe in (chunk for chunk in page if chunk.fragments):
+                    await self._compare_fragments(stripe)
+                if trio.current_time() >= until:
+                    break
+        for queue in queues.values():
+            queue.close()
+        return cursor
+
+    async def _compare_fragments(self, stripe: ListedChunk) -> None:
+        """Encode a stripe's chunk again, and compare the ids. One that cannot be read is left to the comparison."""
+        disks = {node.disk_id: node for node in self._nodes.responding()}
+        async with throttled(sleep_per_step=1.0):
+            content = await read_stripe(Located.of(stripe, {}), disks, self._timings, set())
+            if content is not None:
+                self.read.stripes += 1
+                if len(fragments_of(stripe, content, range(len(stripe.fragments)))) < len(stripe.fragments):
+                    self.read.disagreeing += 1
+                    if len(self.disagreeing) < REMEMBERED_MAX:
+                        self.disagreeing.add(stripe.place)
+        self._progress.add(stripe.size)
+
+    # ---- one disk
+
+    async def _verify_disk(self, disk_id: bytes, name: str, queued: trio.MemoryReceiveChannel[list[_File]]) -> None:
+        node = next((node for node in self._nodes.responding() if node.disk_id == disk_id), None)
+        if node is None:
+            self._unread.setdefault(disk_id, Unread(name, "it did not respond"))
+        async for batch in queued:
+            left = batch
+            while left and node is not None and disk_id not in self._unread:
+                try:
+                    verdicts = await self._verify(node, left)
+                except TrilithError as error:
+                    self._unread[disk_id] = Unread(name, _reason(error))
+                else:
+                    for chunk, verdict in zip(left, verdicts, strict=False):
+                        self._note(chunk, name, verdict)
+                    left = left[len(verdicts) :]
+            if left:
+                self._unread[disk_id].replicas += len(left)
+                self._progress.add(sum(chunk.size for chunk in left))
+
+    async def _verify(self, node: ChunkClient, chunks: Sequence[_File]) -> Sequence[Verdict]:
+        """The verdicts of the first chunks. The call is repeated for long enough that the daemon can restart."""
+        deadline = trio.current_time() + self._timings.request_deadline_s
+        while True:
+            try:
+                return await node.verify([chunk.chunk_id for chunk in chunks], deadline=deadline)
+            except Unavailable:
+                if trio.current_time() + self._timings.reconnect_s >= deadline:
+                    raise
+            await trio.sleep(self._timings.reconnect_s)
+
+    def _note(self, chunk: _File, name: str, verdict: Verdict) -> None:
+        self._progress.add(chunk.size)
+        if verdict != "missing":
+            self.read.replicas += 1
+            self.read.bytes += chunk.size
+        if verdict == "bad":
+            self.read.corrupt += 1
+            if chunk.place in self.corrupt or len(self.corrupt) < REMEMBERED_MAX:
+                self.corrupt.setdefault(chunk.place, []).append(name)
+
+    # ---- the chunks
+
+    async def _pages(self, cursor: bytes) -> AsyncGenerator[tuple[Sequence[ListedChunk], bytes | None]]:
+        """The chunks after a cursor: all, or those of the versions and uploads in the scope.
+        A page has the next cursor."""
+        if (scope := self._scope) is None:
+            async for found in self._meta.pages(ListChunks(cursor), throttled):
+                yield found.chunks, found.cursor
+            return
+        bucket = (await self._meta.read(GetBucket(scope.bucket))).bucket
+        listed, query = self._listed, ListReferences(cursor, bucket_id=bucket.bucket_id, prefix=scope.key)
+        async for page in self._meta.pages(query, throttled):
+            # A member of an earlier release lists the references of all buckets.
+            within = [one for one in page.references if one.bucket == scope.bucket and one.key.startswith(scope.key)]
+            new = {(one.scheme, chunk_id) for one in within for chunk_id in one.chunk_ids} - listed
+            if len(listed) < REMEMBERED_MAX:
+                listed |= new
+            chunks: list[ListedChunk] = []
+            for scheme, chunk_ids in batches(sorted(new, key=lambda place: place[1])):
+                chunks += await read_rows(self._meta, scheme, chunk_ids)
+            yield chunks, page.cursor
+
+
+def _reason(error: TrilithError) -> str:
+    if isinstance(error, Refused) and error.code == "NoSuchMethod":
+        return "it runs an earlier release, which cannot verify on request; upgrade its host"
+    return f"{error.code}: {error.message}"

@@ -1,0 +1,389 @@
+"""Compares the chunk rows of a running cluster with the replicas on its disks.
+
+Rules:
+* Each disk in a chunk's row must have a good replica, and the chunk must have as many replicas as its bucket requires.
+  For a coded chunk, each fragment must have a disk of its own (`metaraft.protocol.redundancy`).
+* The replicas of a chunk must not be crowded on a host or a drive (`api.core.data.layout`).
+* The check does not read the bytes. A replica counts as corrupt if its daemon has put it in quarantine.
+* A chunk without a good replica is lost only if it cannot be read. Its corrupt replicas may together still have a valid
+  copy of every block.
+* Clients write and delete during the check, and the last replicas of a new chunk arrive after its commit. So a
+  difference counts only if it persists through `RECHECKS` pauses. The row and the replicas are read again after each
+  pause.
+* The report names each daemon that does not respond. The check assumes that such a daemon has its replicas.
+  A repair does not assume that of a disk that has been missing since a restore.
+* A failed disk may still serve its replicas, which then count. A chunk that needs them to be read is **endangered**.
+* A large cluster is scanned by slices, several at a time, each with a cursor.
+* A disk may have replicas that the metadata does not list, for example after an older backup was restored. A repair
+  adds these replicas to the metadata and makes missing replicas (`api.steward.repair`).
+"""
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
+from itertools import batched
+
+import msgspec
+import trio
+
+from api.core.data.chunk_rows import QUERIED_MAX, Place, batches, read_rows
+from api.core.data.layout import Layout, Shared
+from api.core.data.locations import find_replicas
+from api.core.data.space import awaited_disks
+from api.operator.admin.action import Admin
+from api.operator.admin.check.bookmarks import Bookmarks, Disks, disks_in
+from api.runtime.workers.throttle import throttled
+from api.steward.repair.decoding import read_stripe
+from api.steward.repair.located import Found, Located
+from api.steward.repair.rebuild import find_quarantined, read_chunk
+from api.steward.repair.reconciler import SETTLE_S
+from api.steward.repair.repair import Repair
+from cluster.errors import Refused, Unavailable
+from cluster.tasks import open_calls
+from cluster.work_folder import read_findings
+from metaraft.protocol.commands.chunks import DropSurplus, SurplusReplica
+from metaraft.protocol.commands.steward import CountUnderReplicated
+from metaraft.protocol.model import SpaceInfo
+from metaraft.protocol.queries.chunks import ListChunks, ListedChunk
+from metaraft.protocol.redundancy import redundancy
+from metaraft.protocol.slices import SLICES, SLICES_LEVEL
+
+RECHECKS = 2
+"""How many times a difference is checked again, each time after a pause of `SETTLE_S` (chosen)."""
+
+FAULTS_MAX = 1_000_000
+"""The most chunks with differences that are examined (chosen: about 300 MB). The rest are only counted."""
+
+
+ENDANGERED_MAX = 100_000
+"""The most endangered chunks that are traced to their objects (chosen). The count includes the rest."""
+
+AT_ONCE = 4
+"""Slices or disks that are compared at the same time. Each is throttled, so together they take about one core."""
+
+
+class Fault(msgspec.Struct, frozen=True):
+    """A chunk that lacks replicas, or whose replicas are crowded.
+
+    * `good` is the number of its good replicas, and `required` the number that its bucket requires.
+    * `missing` and `corrupt` name the daemons that have no good replica although the chunk's row lists their disks.
+      Only the first 1,000 corrupt replicas of each daemon are known, and further ones count as missing.
+    * `unregistered` names the daemons with a replica that the row does not list.
+    * `readable` means that too few replicas are good, but the corrupt ones have enough valid blocks.
+    * `crowded` names the daemons whose replicas are on one host or drive, and `shared` says which of the two.
+    * `lost` means that a part of the chunk cannot be read from any disk.
+    * If the chunk is `coded`, these numbers count different fragments, of which it has `needed` at least to be read.
+      `doubled` of them have no disk of their own.
+    """
+
+    chunk_id: str
+    good: int
+    required: int
+    missing: tuple[str, ...] = ()
+    corrupt: tuple[str, ...] = ()
+    unregistered: tuple[str, ...] = ()
+    readable: bool = False
+    crowded: tuple[str, ...] = ()
+    shared: Shared | None = None
+    lost: bool = False
+    coded: bool = False
+    needed: int = 1
+    doubled: int = 0
+
+    @property
+    def is_short(self) -> bool:
+        """Whether the chunk lacks a replica or a fragment, and is not merely crowded."""
+        return bool(self.missing or self.corrupt or self.doubled) or self.good < self.required
+
+
+class Scanned(msgspec.Struct):
+    """The results and the bookmark of a scan that began at `revision`.
+
+    * `cursors` has the unfinished slices. The slice None stands for all chunks.
+    * `chunks` counts the compared chunks, and `suspects` lists those with a difference. `beyond` and `crowded_beyond`
+      count the chunks that lack replicas or are crowded, and exceed `FAULTS_MAX`.
+    * `unregistered` counts the needed replicas that the rows do not list. A repair has `added` such replicas to the
+      rows, and `made` new ones.
+    * `failed` has the reason of each failed disk, by its node.
+    """
+
+    revision: int = 0
+    disks: Disks = []
+    cursors: list[tuple[int | None, bytes]] | None = None
+    silent: set[str] = set()
+    chunks: int = 0
+    beyond: int = 0
+    crowded_beyond: int = 0
+    unregistered: int = 0
+    added: int = 0
+    made: int = 0
+    suspects: list[Place] = []
+    failed: dict[str, str] = {}
+    endangered: int = 0
+    endangered_places: list[Place] = []
+
+
+class ReplicaCheck:
+    """Compares all chunks once, and then rechecks the chunks that differed.
+
+    `silent` names the daemons that did not respond or whose disk is not in use. `scanned` has the other results.
+
+    `awaited` has the node of each disk that has been missing since a restore, by the disk's id.
+
+    `without` is a disk id. It limits the scan to the chunks of that disk, which are searched on the other disks.
+    """
+
+    def __init__(self, admin: Admin, without: bytes | None = None, bookmarks: Bookmarks | None = None) -> None:
+        self._bookmarks = bookmarks or Bookmarks()
+        self._admin = admin
+        self._meta = admin.meta
+        self._timings = admin.config.timings
+        self._repair = Repair(admin.meta.client, self._timings)
+        self._without = without
+        self._disks = {node.disk_id: node for node in admin.nodes.up() if node.disk_id != without}
+        self._names: dict[bytes, str] = {}
+        self.awaited: dict[bytes, str] = {}
+        self.layout = Layout(())
+        self.silent = set(admin.nodes.not_up())
+        self.scanned = Scanned()
+
+    async def space(self) -> SpaceInfo:
+        """Read the current revision and the disks. If no daemon serves a disk, add the disk's node to `silent`."""
+        found = await self._admin.space()
+        self.layout = Layout.of(found, self._admin.nodes)
+        self._names = {disk.disk_id: disk.node for disk in found.disks}
+        self.silent |= {
+            disk.node for disk in found.disks if disk.state != "removed" and disk.disk_id not in self._disks
+        }
+        return found
+
+    async def scan(self, visit: Callable[[Located], object], *, repair: bool, everywhere: bool) -> None:
+        """Locate each chunk, repair it if `repair` is set, and pass it to `visit`. `everywhere` is as for `_find`."""
+        space = await self._admin.space()
+        awaited = awaited_disks(space, self._admin.config)
+        self.awaited = {disk.disk_id: disk.node for disk in awaited if self._admin.nodes.node(disk.disk_id) is None}
+        query = ListChunks(disks=() if self._without is None else (self._without,))
+        scanned, progress = self.scanned, self._admin.progress
+        if scanned.cursors is None:
+            is_divided = space.level >= SLICES_LEVEL and (await self._meta.read(query)).cursor is not None
+            scanned.cursors = [(number, b"") for number in range(SLICES)] if is_divided else [(None, b"")]
+        progress.start("chunks", space.repair.chunks or None if space.repair and self._without is None else None)
+        progress.add(scanned.chunks)
+        cursors = dict(scanned.cursors)
+        doubled: set[Place] = set()  # a search lists a stripe for each of its fragments on the disk
+
+        async def work(waiting: Iterator[int | None]) -> None:
+            for number in waiting:
+                first = msgspec.structs.replace(query, cursor=cursors[number], slice_number=number)
+                async for page in self._meta.pages(first, throttled):
+                    chunks = self._on_disk(page.chunks, doubled)
+                    for one in await self._locate(chunks, repair=repair, everywhere=everywhere):
+                        visit(one)
+                    if page.cursor is None:
+                        del cursors[number]
+                    else:
+                        cursors[number] = page.cursor
+                    scanned.chunks += len(chunks)
+                    scanned.cursors = [*cursors.items()]
+                    self._bookmarks.note("replicas", scanned)
+                    progress.add(len(page.chunks))
+
+        waiting = iter([*cursors])
+        async with open_calls() as nursery:
+            for _ in range(AT_ONCE):
+                nursery.start_soon(work, waiting)
+
+    def _on_disk(self, chunks: Sequence[ListedChunk], doubled: set[Place]) -> Sequence[ListedChunk]:
+        """The chunks of the disk `without` that no other page has had; all chunks if there is no such disk."""
+        if (disk_id := self._without) is None:
+            return chunks
+        chunks = [chunk for chunk in chunks if disk_id in chunk.holders and chunk.place not in doubled]
+        doubled.update(one.place for one in chunks if sum(disk_id in at for at in one.file_holders) > 1)
+        return chunks
+
+    async def _locate(self, chunks: Sequence[ListedChunk], *, repair: bool, everywhere: bool) -> list[Located]:
+        async with throttled():
+            there = await self._find(chunks, everywhere=everywhere)
+            located = [Located.of(chunk, there) for chunk in chunks]
+            # If enough disks have a file, its unlisted replicas are surplus, such as those on a drained disk.
+            unknown = [(file, file.unknown(there)) for one in located for file in one.files if file.is_short]
+            self.scanned.unregistered += sum(len(disks) for _, disks in unknown)
+            if repair:
+                added = await self._repair.report(unknown, tuple(self._disks.values()))
+                self.scanned.added += added
+                made = await self._restore(located)
+                self.scanned.made += made
+        return located
+
+    async def _restore(self, located: Sequence[Located]) -> int:
+        """Make missing files, and return their number. A lost chunk is first rebuilt from the valid blocks of its
+        corrupt files, if possible."""
+        disks, made = tuple(self._disks.values()), 0
+        if lost := [one for one in located if one.confirmed().state == "lost"]:
+            quarantined = await find_quarantined(disks, self._timings, lambda _disk_id: None)
+            for one in lost:
+                if quarantined.may_have(one.chunk):
+                    made += await self._repair.salvage(one, disks)
+        absent = frozenset(self.awaited)
+        nearly_full = frozenset(node.disk_id for node in self._admin.nodes.status() if node.nearly_full)
+        short = [one for one in located if one.expected(absent).lacking]
+        return made + await self._repair.restore(short, disks, absent, nearly_full)
+
+    async def store_count(self, before: SpaceInfo, lacking: int, lost: int) -> None:
+        """Store the number of under-replicated chunks in the metadata, where the status and the steward read it, unless
+        a part of the cluster was left out. `before` is the space before the scan."""
+        if self._without is None and not self.silent and (lacking or before.under_replicated is not None):
+            with suppress(Refused, Unavailable):  # by a cluster at level 1, or on read-only drives
+                await self._meta.commit(CountUnderReplicated(self.scanned.revision or before.revision, lacking, lost))
+
+    async def run(self, *, repair: bool = False) -> dict[Place, Fault]:
+        """Scan all chunks, and return the differences that persist. Call `space` first."""
+        self.scanned = scanned = self._begin(await self._admin.space())
+        suspects = scanned.suspects
+        failed = {disk_id for disk_id, name in self._names.items() if name in scanned.failed}
+
+        def note(one: Located) -> None:
+            if failed and one.expected(failed).state == "lost" != one.expected().state:
+                scanned.endangered += 1
+                if len(scanned.endangered_places) < ENDANGERED_MAX:
+                    scanned.endangered_places.append(one.chunk.place)
+            if (fault := self._fault(one, {}, {})) is None:
+                return
+            # Crowded chunks get only half of the room, so that they do not hide lost ones.
+            if len(suspects) < (FAULTS_MAX if fault.is_short else FAULTS_MAX // 2):
+                suspects.append(one.chunk.place)
+            else:
+                scanned.beyond += fault.is_short
+                scanned.crowded_beyond += bool(fault.crowded)
+
+        await self.scan(note, repair=repair, everywhere=repair)
+        suspects = sorted(suspects, key=lambda place: place[1])
+        faults: dict[Place, Fault] = {}
+        for _ in range(RECHECKS if suspects else 0):
+            await trio.sleep(SETTLE_S)
+            faults = await self.examine(suspects)
+            suspects = [*faults]
+            if not suspects:
+                break
+        return faults
+
+    def _begin(self, space: SpaceInfo) -> Scanned:
+        """The bookmark to continue at. The scan begins anew if the disks have changed, or if a daemon is back whose
+        replicas the interrupted scan has left out."""
+        new = Scanned(space.revision, disks_in(space), failed=self.failed_disks())
+        old = self._bookmarks.load("replicas", Scanned)
+        is_valid = old is not None and (old.disks, old.failed) == (new.disks, new.failed) and old.silent <= self.silent
+        scanned = old if old is not None and is_valid else new
+        scanned.silent = self.silent
+        return scanned
+
+    def failed_disks(self) -> dict[str, str]:
+        """The responding daemons whose disks have failed, each with the reason. A daemon learns of a failure only when
+        it writes, so the supervisor of this host may know of more."""
+        config, statuses = self._admin.config, (node.status for node in self._admin.nodes.status())
+        reasons = {name: one.failure for one in read_findings(config.place(config.run)) for name in one.nodes}
+        reasons |= {one.name: one.reason or "I/O errors" for one in statuses if one and one.state == "failed"}
+        return {node.name: reasons[node.name] for node in self._disks.values() if reasons.get(node.name)}
+
+    async def examine(self, places: Iterable[Place], *, thorough: bool = False) -> dict[Place, Fault]:
+        """Search all disks, and return the chunks among `places` that are referenced and have a fault.
+
+        A chunk without a good replica is read if one of its replicas may be in quarantine. With `thorough`, such a
+        chunk is always read, because replicas may be quarantined or replaced during the search.
+        """
+        quarantined = await find_quarantined(tuple(self._disks.values()), self._timings, self._note_silent)
+        faults: dict[Place, Fault] = {}
+        for scheme, chunk_ids in batches(places):
+            async with throttled():
+                chunks = await read_rows(self._meta, scheme, chunk_ids)
+                there = await self._find(chunks, everywhere=True)
+                for chunk in chunks:
+                    if (fault := self._fault(Located.of(chunk, there), there, quarantined.replicas)) is None:
+                        continue
+                    if fault.lost and (thorough or quarantined.may_have(chunk)) and await self._is_readable(chunk):
+                        fault = msgspec.structs.replace(fault, readable=True, lost=False)
+                    faults[chunk.place] = fault
+        return faults
+
+    async def _is_readable(self, chunk: ListedChunk) -> bool:
+        if chunk.fragments:
+            silent: set[bytes] = set()
+            content = await read_stripe(Located.of(chunk, {}), self._disks, self._timings, silent, everywhere=True)
+            for disk_id in silent:
+                self._note_silent(disk_id)
+            return content is not None
+        disks = tuple(self._disks.values())
+        return await read_chunk(chunk, disks, self._timings, self._note_silent) is not None
+
+    async def drop_excess(self, places: Iterable[Place]) -> None:
+        """Remove a disk without a good replica from a chunk's row, if the chunk has enough replicas on other disks.
+
+        The rows and replicas may have changed since the chunks were examined, so both are read again. A row changes
+        only if it still lists all disks that have just confirmed a replica. A corrupt replica is removed only after one
+        of the confirmed replicas was verified, because its valid blocks may otherwise be needed. Raises Refused
+        (LevelTooLow).
+        """
+        quarantined = await find_quarantined(tuple(self._disks.values()), self._timings, self._note_silent)
+        for scheme, chunk_ids in batches(places):
+            async with throttled():
+                chunks = await read_rows(self._meta, scheme, chunk_ids)
+                there = await self._find(chunks)
+                excess: list[SurplusReplica] = []
+                for one in (Located.of(chunk, there) for chunk in chunks):
+                    for found in one.files if one.confirmed().state == "whole" else ():
+                        file, good = found.file, tuple(sorted(found.confirmed))
+                        lacking = [disk for disk in file.holders if disk not in found.there]
+                        sources = [self._disks[disk] for disk in good]
+                        if lacking and (not quarantined.may_have(file) or await self._repair.verify(file, sources)):
+                            excess += [SurplusReplica(file.chunk_id, disk, good) for disk in lacking]
+                for batch in batched(excess, QUERIED_MAX, strict=False):
+                    await self._meta.commit(DropSurplus(scheme, batch))
+
+    def _fault(self, one: Located, there: Found, corrupt: Found) -> Fault | None:
+        """The fault of a chunk, if any. `there` has the good files of each disk, and `corrupt` the corrupt ones."""
+        chunk = one.listed()
+        lacking = [(disk, at.file.chunk_id) for at in one.files for disk in at.file.holders if disk not in at.there]
+        found = one.expected()
+        shared, crowded = self.layout.crowding(chunk.scheme, *chunk.file_holders) or (None, ())
+        if not lacking and found.state == "whole" and not crowded:
+            return None
+        quarantined = {(disk, name) for disk, name in lacking if name in corrupt.get(disk, ())}
+        others = [at.unknown(there) for at in one.files]
+        anywhere = [at.there | more for at, more in zip(one.files, others, strict=True)]
+        return Fault(
+            chunk_id=chunk.chunk_id.hex(),
+            good=found.good,
+            required=chunk.scheme.disks,
+            missing=self._nodes(disk for disk, name in lacking if (disk, name) not in quarantined),
+            corrupt=self._nodes(disk for disk, _ in quarantined),
+            unregistered=self._nodes(disk for more in others for disk in more),
+            crowded=crowded,
+            shared=shared,
+            lost=redundancy(chunk.scheme, anywhere).state == "lost",
+            needed=found.needed,
+            doubled=found.good + found.lacking - chunk.scheme.disks if chunk.fragments else 0,
+            coded=bool(chunk.fragments),
+        )
+
+    async def _find(self, chunks: Sequence[ListedChunk], *, everywhere: bool = False) -> dict[bytes, set[bytes]]:
+        """Return, for each disk that responds, which of the chunks it has.
+
+        A disk is queried only for the chunks whose rows list it, unless `everywhere` is set.
+        """
+        files = [file for chunk in chunks for file in chunk.files]
+        wanted = {
+            node: [*dict.fromkeys(file.chunk_id for file in files if everywhere or disk_id in file.holders)]
+            for disk_id, node in self._disks.items()
+        }
+        there = await find_replicas(wanted, self._meta.deadline())
+        for node, chunk_ids in wanted.items():
+            if chunk_ids and node.disk_id not in there:
+                self._note_silent(node.disk_id)
+        return there
+
+    def _note_silent(self, disk_id: bytes) -> None:
+        node = self._disks.pop(disk_id, None)
+        if node is not None:
+            self.silent.add(node.name)
+
+    def _nodes(self, disks: Iterable[bytes]) -> tuple[str, ...]:
+        return tuple(sorted({self._names.get(disk, disk.hex()) for disk in disks}))

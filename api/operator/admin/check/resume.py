@@ -1,0 +1,122 @@
+"""Ends the pause of a restored cluster.
+
+Until then the cluster sends nothing to other systems by itself, and deletes no file on a disk. So the disks still have
+what a newer state of the metadata references: to this cluster, those files are orphans.
+"""
+
+from urllib.parse import urlsplit
+
+import msgspec
+
+from api.core.events.notifications.lag import by_target
+from api.core.feed.watch import read_feeds
+from api.core.operations.replication.states import link_states, read_links
+from api.operator.admin.action import Admin, Plan, Risk
+from api.operator.admin.check.consistency import check_consistency
+from api.steward.orphans import PAGE
+from cluster.text import plural
+from metaraft.protocol.commands.steward import Resume
+from metaraft.protocol.queries.backups import BackupsFound, ListBackups
+from metaraft.protocol.queries.bucket_snapshots import ListSnapshotSummaries
+from metaraft.protocol.queries.buckets import ListBuckets
+from metaraft.protocol.queries.chunks import FindOrphans
+from metaraft.protocol.queries.inventory import ListInventories
+from metaraft.protocol.queries.rewrites import ListRewrites, RewritesFound
+from metaraft.protocol.queries.targets import ListTargets, TargetsFound
+
+
+class PausedWork(msgspec.Struct, frozen=True):
+    """Work that will start for some buckets, or for the whole cluster. `target` is the system that it reaches."""
+
+    kind: str
+    buckets: tuple[str, ...] = ()
+    target: str = ""
+
+
+class ResumePlan(Plan, frozen=True, kw_only=True):
+    """What starts when the cluster is resumed. There is no `work` unless it is paused."""
+
+    work: tuple[PausedWork, ...] = ()
+
+
+async def plan_resume(admin: Admin, *, checks: bool) -> ResumePlan:
+    """List the paused work. With `checks`, also scan all chunks for objects that have lost their content."""
+    if not (await admin.space()).paused:
+        return ResumePlan()
+    work = (*await _outside(admin), *await _inside(admin))
+    found = await check_consistency(admin) if checks else None
+    if found is None or not (found.objects_missing or (found.missing and found.untraced)):
+        return ResumePlan(work=work)
+    lost = f"{plural(found.objects_missing, 'object or upload lacks', 'objects and uploads lack')} content"
+    listing = "`trilith backup check` lists them"
+    if found.silent:
+        cause, remedy = f"which may be on {', '.join(found.silent)}", "Bring these disks back first"
+    elif await _has_orphans(admin):
+        cause = "which may be in files on the disks that this state does not know, and that resuming deletes"
+        remedy = "Restore a newer backup, or run `trilith recover`"
+    else:
+        return ResumePlan(work=work, warnings=(f"{lost}, which is on no disk; {listing}",))
+    return ResumePlan(
+        work=work, risk=Risk("ObjectsLost", f"{lost}, {cause}", f"{listing}. {remedy}; --force gives them up")
+    )
+
+
+async def apply_resume(admin: Admin, plan: ResumePlan) -> None:
+    """Raises Refused (ObjectsLost)."""
+    plan.refuse_risk()
+    await admin.meta.commit(Resume())
+
+
+async def _outside(admin: Admin) -> list[PausedWork]:
+    """The work that reaches other systems."""
+    meta, work = admin.meta, []
+    links, subscribed = link_states(await read_links(meta)), by_target(await read_feeds(meta))
+    addresses = {}
+    for target in (await meta.read_or(ListTargets(), TargetsFound(()))).targets:
+        addresses[target.name] = f"{_server(target.url)}/{target.bucket}".rstrip("/")
+        named = f"{target.name} ({addresses[target.name]})"
+        if buckets := tuple(link.bucket for link in links if link.target == target.name):
+            work.append(PausedWork("replication", buckets, named))
+        if buckets := tuple(feed.bucket for feed, _ in subscribed.get(target.name, ())):
+            work.append(PausedWork("notifications", buckets, named))
+    for record in (await meta.read_or(ListBackups(), BackupsFound())).records:
+        if record.schedule is not None:
+            address = addresses.get(record.destination.removeprefix("target:").partition("/")[0])
+            work.append(PausedWork("scheduled backups", (), record.destination + (f" ({address})" if address else "")))
+    if admin.config.audit.enabled and admin.config.audit.webhook:
+        work.append(PausedWork("audit log", (), _server(admin.config.audit.webhook)))
+    return work
+
+
+def _server(url: str) -> str:
+    """A URL without its password and its path, which may be a secret too."""
+    parts = urlsplit(url)
+    return f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}"
+
+
+async def _inside(admin: Admin) -> list[PausedWork]:
+    """The work that deletes data or takes space."""
+    meta = admin.meta
+    buckets, summaries = await meta.all_pages(ListBuckets()), await meta.all_pages(ListSnapshotSummaries(0))
+    inventories = await meta.all_pages(ListInventories())
+    by_kind = {
+        "lifecycle rules": [one.name for page in buckets for one in page.buckets if one.lifecycle],
+        "schedules and expiry of snapshots": [one.bucket.name for page in summaries for one in page.pasts],
+        "inventory reports": sorted({bucket.name for page in inventories for bucket, _ in page.inventories}),
+        "rewrites": sorted((await meta.read_or(ListRewrites(), RewritesFound({}))).buckets),
+    }
+    work = [PausedWork(kind, tuple(names)) for kind, names in by_kind.items() if names]
+    return [*work, PausedWork("garbage collection")]
+
+
+async def _has_orphans(admin: Admin) -> bool:
+    """Whether some disk has a file of a chunk without a row."""
+    for node in admin.nodes.responding():
+        after, more = b"", True
+        while more:
+            ids, more = await node.list(after, PAGE, deadline=admin.meta.deadline())
+            after = max(ids, default=after)
+            found = await admin.meta.read(FindOrphans(node.disk_id, ids))
+            if len(found.chunk_ids) > len(found.known):
+                return True
+    return False

@@ -1,0 +1,219 @@
+"""The report of a check as text, for `trilith check` and for the operator API. Pure."""
+
+from collections.abc import Iterator
+
+from api.client.progress import shown
+from api.operator.admin.check import consistency
+from api.operator.admin.check.comparison import Affected, Report
+from api.operator.admin.check.object_keys import KeysRead
+from api.operator.admin.check.reading import Read
+from api.operator.admin.check.replicas import Fault
+from api.runtime.http.timestamps import iso_second
+from api.runtime.http.version_ids import which_id
+from cluster.text import human_bytes, plural
+from metaraft.protocol.check import Keyless, WrongCounters
+from metaraft.protocol.model import Which
+
+SHOWN_MAX = 1000
+"""The most objects that the text output lists. The JSON output lists more."""
+
+_CHUNKS_SHOWN_MAX = 3
+"""The most chunks that the text output lists for one object."""
+
+
+class Note(str):
+    """A line of advice or about the check itself. It goes to standard error, and is no part of the result."""
+
+
+def describe_report(report: Report, folder: str) -> Iterator[str]:
+    """The lines of a report. `folder` is the cluster's folder, for the commands in them."""
+    yield from describe_objects(report, report.objects)
+    if report.objects_affected > SHOWN_MAX:
+        yield f"... and {report.objects_affected - SHOWN_MAX} more; --json names up to 100,000"
+    for orphans in report.orphans:
+        yield (
+            f"{orphans.node}: {plural(orphans.replicas, 'orphan')} with {human_bytes(orphans.bytes)} that should "
+            f"have been deleted: {_some(orphans.chunk_ids, orphans.replicas)}"
+        )
+    yield from (*_counters(report.counters), *report.mirrors)
+    yield from _failed_disks(report)
+    if report.continued_ms:
+        yield Note(f"some findings are from the interrupted check that began at {iso_second(report.continued_ms)}")
+    for wrong in report.wrong_zones:
+        yield wrong.describe(folder)
+    if report.crowded:
+        yield Note("the steward moves crowded replicas to other zones, if disks there are up and have room")
+    for name in report.silent:
+        yield Note(f"{name} did not respond: what it has is unknown")
+    for what in report.unchecked:
+        yield Note(f"not compared: {what}")
+    if not report.orphans_compared:
+        yield Note("not searched for: orphans, because the steward has just made or moved replicas, or is paused")
+    if report.beyond:
+        yield Note(
+            f"not examined: {plural(report.beyond, 'more chunk')} with too few replicas, which --repair restores"
+        )
+    if report.added or report.made:
+        made, added = plural(report.made, "replica was", "replicas were"), plural(report.added, "was", "were")
+        yield Note(f"{made} made, {added} added to the metadata")
+    for name, reason in report.unwritable.items():
+        yield Note(f"the repair cannot store replicas on {name}: {shown(reason)}")
+    for unread in report.read.unread if report.read else ():
+        yield Note(f"{unread.node} did not verify {plural(unread.replicas, 'replica')}: {shown(unread.reason)}")
+    yield from _keys(report.read)
+    yield _bytes_read(report.read)
+    yield _summary(report)
+
+
+def _failed_disks(report: Report) -> Iterator[str]:
+    for name, reason in report.failed.items():
+        yield f"the disk of {name} has failed: {shown(reason)}"
+    if report.endangered:
+        yield Note("do not replace a failed disk that has the only copy of an object; first save what it still serves")
+
+
+def _keys(read: Read | None) -> Iterator[str]:
+    keys = KeysRead() if read is None else read.keys
+    for one in keys.objects[:SHOWN_MAX]:
+        yield f"{name_of(one.object)}: cannot be decrypted: {shown(one.reason)}"
+    if keys.lacks_cluster_key:
+        yield Note("not decrypted: the keys of objects, because this host has no cluster.key")
+    for name, reason in keys.unchecked.items():
+        yield Note(f"not decrypted: the objects of the key {name}: {shown(reason)}")
+
+
+def _bytes_read(read: Read | None) -> str:
+    if read is None:
+        return "no stored bytes were read; --read verifies them"
+    scope = f" of {shown(read.scope)}" if read.scope else ""
+    files = f"{read.replicas} replicas and fragments" if read.stripes else plural(read.replicas, "replica")
+    stripes = f"; decoded {plural(read.stripes, 'stripe')}: {read.disagreeing or 'none'} wrong" if read.stripes else ""
+    keys = f"; decrypted {plural(read.keys.decrypted, 'object key')}" if read.keys.decrypted else ""
+    return f"read {files}{scope} ({human_bytes(read.bytes)}): {read.corrupt or 'none'} corrupt{stripes}{keys}"
+
+
+def _summary(report: Report) -> str:
+    chunks = plural(report.chunks, "chunk")
+    if report.equal:
+        left = " are left" if report.damaged else ""
+        return f"{chunks}: no differences{left}{'' if report.complete else ' in what could be compared'}"
+    surplus = sum(one.is_short and one.good >= one.required and not one.doubled for one in report.faults)
+    counts = {
+        "lost": report.lost,
+        "readable only from failed disks": report.endangered,
+        "with too few replicas": report.faulty - report.lost - surplus + report.beyond,
+        "with a surplus replica that is missing or corrupt": surplus,
+        "with several replicas on one host or drive": report.crowded,
+        "with fragments that disagree": len(report.disagreeing),
+        "with wrong reference counts": report.counters.wrong_chunks,
+    }
+    undecryptable = report.read.keys.failed if report.read else 0
+    others = (
+        (sum(orphans.replicas for orphans in report.orphans), "orphan", "orphans"),
+        (len(report.counters.usage), "wrong usage counter", "wrong usage counters"),
+        (len(report.counters.access), "wrong row of users and policies", "wrong rows of users and policies"),
+        (len(report.counters.named_keys.wrong), "wrong count of a key's uses", "wrong counts of keys' uses"),
+        (report.counters.named_keys.keyless_count, "object without its key", "objects without their keys"),
+        (undecryptable, "object that cannot be decrypted", "objects that cannot be decrypted"),
+        (len(report.counters.quotas), "wrong count of a quota", "wrong counts of quotas"),
+        (len(report.counters.feeds), "fault in a change feed", "faults in change feeds"),
+        (len(report.counters.replication), "fault in a backlog of replication", "faults in backlogs of replication"),
+        (len(report.counters.lifecycle), "wrong row of lifecycle rules", "wrong rows of lifecycle rules"),
+        (len(report.counters.rewrites), "wrong row of a rewrite", "wrong rows of rewrites"),
+        (len(report.counters.backups), "wrong record of backups", "wrong records of backups"),
+        (len(report.counters.savings), "wrong count of saved bytes", "wrong counts of saved bytes"),
+        (len(report.counters.slices), "overlap between stewards", "overlaps between stewards"),
+        (len(report.counters.inventory), "wrong row of inventories", "wrong rows of inventories"),
+        (len(report.counters.version_ids), "fault in the index of version ids", "faults in the index of version ids"),
+        (len(report.counters.classes), "wrong count of a class", "wrong counts of classes"),
+        (len(report.counters.past), "fault in snapshots", "faults in snapshots"),
+        (len(report.failed), "failed disk", "failed disks"),
+        (len(report.mirrors), "faulty mirror", "faulty mirrors"),
+    )
+    found = [f"{count} {what}" for what, count in counts.items() if count]
+    found += [plural(count, one, many) for count, one, many in others if count]
+    repaired = report.objects_repaired
+    affected = plural(
+        max(report.objects_affected - repaired, undecryptable), "object or upload is", "objects and uploads are"
+    )
+    more = f", and {plural(repaired, 'other is', 'others are')} repaired" if repaired else ""
+    return f"{chunks}: {', '.join(found)}; {affected} affected{more}"
+
+
+def describe_objects(report: Report, objects: list[Affected]) -> Iterator[str]:
+    """Yield a line for each of the first `SHOWN_MAX` objects. The line says what is wrong with the object's chunks."""
+    repaired = "" if report.silent or report.beyond else ", and is repaired"  # unless it is among the faults
+    wrong = {one.chunk_id: f"was corrupt on {', '.join(one.corrupt)}{repaired}" for one in report.damaged}
+    wrong |= dict.fromkeys(report.disagreeing, "has fragments that disagree")
+    wrong |= {fault.chunk_id: _fault(fault) for fault in report.faults}
+    for chunk_id in report.endangered_ids:
+        endangered = "can be read only with a failed disk"
+        wrong[chunk_id] = f"{wrong[chunk_id]}, and {endangered}" if chunk_id in wrong else endangered
+    for one in report.counters.chunks:
+        wrong.setdefault(one.chunk_id, _count(one.found, one.stored))
+    for affected in objects[:SHOWN_MAX]:
+        shown_ids = affected.chunk_ids[:_CHUNKS_SHOWN_MAX]
+        chunks = [f"chunk {chunk_id} {wrong.get(chunk_id, '')}".rstrip() for chunk_id in shown_ids]
+        if affected.chunks > len(chunks):
+            chunks.append(plural(affected.chunks - len(chunks), "more chunk"))
+        yield f"{name_of(affected)}: {'; '.join(chunks)}"
+
+
+def name_of(one: Affected | consistency.Affected | Keyless) -> str:
+    """The name of a version or an upload in a report."""
+    version = which_id(Which(one.revision, one.stored_id)) if isinstance(one, Keyless) else one.version_id
+    what = f"upload {one.upload_id}" if one.upload_id else f"{'preserved ' * one.ended}version {version}"
+    return f"{shown(one.bucket)}/{shown(one.key)} {what}"
+
+
+def _fault(fault: Fault) -> str:
+    places = [
+        f"{what} {', '.join(names)}"
+        for what, names in (
+            ("missing on", fault.missing),
+            ("corrupt on", fault.corrupt),
+            ("unknown to the metadata on", fault.unregistered),
+            (f"one {fault.shared} holds those on", fault.crowded),
+        )
+        if names
+    ]
+    number = f"has {fault.good} of {fault.required} {'fragments' if fault.coded else 'replicas'}"
+    if fault.lost:
+        number = f"lost ({number}, and needs {fault.needed})" if fault.coded else "lost"
+    elif fault.doubled:
+        number += f", {fault.doubled} without a disk of their own"
+    if fault.readable:
+        number += ", but can be read"
+    return f"{number}{': ' if places else ''}{', '.join(places)}"
+
+
+def _count(found: int, stored: int | None) -> str:
+    return f"has {plural(found, 'reference')}, and {'no row' if stored is None else f'a row that counts {stored}'}"
+
+
+def _counters(counters: WrongCounters) -> Iterator[str]:
+    """Wrong counters that belong to no object."""
+    unused = [one for one in counters.chunks if not one.found]
+    for one in unused[:SHOWN_MAX]:
+        yield f"chunk {one.chunk_id} {_count(one.found, one.stored)}"
+    for usage in counters.usage:
+        name = f"bucket {shown(usage.bucket)}" if usage.bucket else f"owner {shown(usage.owner)}"
+        yield (
+            f"{name}: the usage counts {plural(usage.stored.objects, 'object')} with {usage.stored.bytes} bytes; "
+            f"there {'is' if usage.found.objects == 1 else 'are'} {usage.found.objects} with {usage.found.bytes}"
+        )
+    yield from counters.access[:SHOWN_MAX]
+    yield from counters.named_keys.wrong[:SHOWN_MAX]
+    for keyless in counters.named_keys.keyless[:SHOWN_MAX]:
+        yield f"{name_of(keyless)}: unreadable, because its key {keyless.named_key} was removed"
+    of_features = counters.quotas, counters.feeds, counters.replication, counters.lifecycle, counters.rewrites
+    for lines in (*of_features, counters.backups, counters.savings, counters.slices, counters.inventory):
+        yield from lines[:SHOWN_MAX]
+    yield from counters.version_ids
+    yield from counters.classes
+    yield from counters.past[:SHOWN_MAX]
+
+
+def _some(names: list[str], count: int) -> str:
+    first = names[:_CHUNKS_SHOWN_MAX]
+    return ", ".join(first) + (f" and {count - len(first)} more" if count > len(first) else "")

@@ -1,0 +1,85 @@
+"""Finds the versions and uploads that reference given chunks, in one pass over all references."""
+
+from collections.abc import Callable
+from collections.abc import Set as AbstractSet
+
+import msgspec
+
+from api.client.progress import Meter
+from api.core.data.chunk_rows import Place
+from api.operator.admin.check.bookmarks import Bookmarks
+from api.runtime.http.version_ids import id_of
+from api.runtime.workers.throttle import throttled
+from metaraft.protocol.calls import MetaCalls
+from metaraft.protocol.queries.chunks import ListReferences, Reference
+
+type OnObject = Callable[[Reference, set[Place]], object]
+"""Called for each affected version or upload, with the searched chunks that the object references. The `Reference` only
+identifies the object: its `chunk_ids` may be just a part of the object's chunks."""
+
+_HITS_MAX = 100_000
+"""The bookmark stays where it is once it has this number of references (chosen: about 20 MB)."""
+
+
+class _Traced(msgspec.Struct):
+    """The bookmark of a search for `places`. `hits` are the references before `cursor` that have some of them."""
+
+    places: set[Place]
+    cursor: bytes | None = b""
+    hits: list[Reference] = []
+
+
+async def trace(
+    meta: MetaCalls,
+    places: AbstractSet[Place],
+    on_object: OnObject,
+    progress: Meter | None = None,
+    bookmarks: Bookmarks | None = None,
+) -> None:
+    """Find all versions and uploads that reference one of these chunks. Raises the errors of the metadata client."""
+    if not places:
+        return
+    last: Reference | None = None
+    found: set[Place] = set()
+    unreferenced = {*places}
+
+    def take(reference: Reference) -> Reference | None:
+        """Returns the reference with only the searched chunks, if any. An object may have many consecutive ones."""
+        nonlocal last, found
+        if not (hit := {(reference.scheme, chunk_id) for chunk_id in reference.chunk_ids} & places):
+            return None
+        if last is not None and object_of(last) != object_of(reference):
+            on_object(last, found)
+            found = set()
+        last = reference
+        found |= hit
+        unreferenced.difference_update(hit)
+        return msgspec.structs.replace(reference, chunk_ids=tuple(chunk_id for _, chunk_id in hit))
+
+    progress, bookmarks = progress or Meter(None), bookmarks or Bookmarks()
+    stored = bookmarks.load("trace", _Traced)
+    traced = stored if stored and places <= stored.places else _Traced(set())
+    traced.places, traced.hits = {*places}, [*filter(None, map(take, traced.hits))]
+    progress.start("references searched for affected objects", None)
+    if traced.cursor is not None:
+        async for page in meta.pages(ListReferences(traced.cursor), throttled):
+            progress.add(len(page.references))
+            hits = [*filter(None, map(take, page.references))]
+            if len(traced.hits) < _HITS_MAX:
+                traced.cursor = page.cursor
+                traced.hits += hits
+                bookmarks.note("trace", traced)
+    if last is not None:
+        on_object(last, found)
+    if traced is stored:  # during the interruption, a rename may have moved a reference before the cursor
+        await trace(meta, unreferenced, on_object, progress)
+
+
+def version_of(reference: Reference) -> str:
+    """The id of the version; empty for an upload."""
+    return "" if reference.upload_id else id_of(reference)
+
+
+def object_of(reference: Reference) -> tuple[str, str, int, bytes]:
+    """A value that is equal for all references of one version or upload."""
+    return reference.bucket, reference.key, reference.revision, reference.upload_id

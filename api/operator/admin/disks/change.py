@@ -1,0 +1,113 @@
+"""Changes the weight, the zone or the capacity of a disk, or drains it."""
+
+import sys
+
+import trio
+from msgspec.structs import replace
+
+from api.core.data.space import disks_in_use, disks_of_node
+from api.operator.admin.action import Admin, Plan, Risk
+from api.operator.admin.disks.movement import Movement, leaving, loses_coding, why_needed, zone_warnings
+from chunkd.protocol.client import ChunkClient
+from cluster.config import Config
+from cluster.errors import Refused, Unavailable
+from cluster.limits import CHUNK_BYTES
+from cluster.text import human_bytes
+from metaraft.protocol.commands.disks import ChangeDisk
+from metaraft.protocol.model import Disk, SpaceInfo
+
+COUNT_S = 600.0
+"""How long a daemon may take to sum up the sizes of its files (chosen)."""
+
+
+_ADVICE = "Add a disk first, or use --force"
+
+
+class Change(Plan, frozen=True):
+    """The plan to change a disk. `disk` is the result of `command`, which is None if only the `capacity` changes.
+    `moved` is what leaves a disk that is to be emptied."""
+
+    disk: Disk
+    command: ChangeDisk | None
+    moved: Movement
+    capacity: int | None = None
+
+
+async def plan_change(
+    admin: Admin, name: str, *, weight: int | None = None, zone: str | None = None, capacity: int | None = None
+) -> Change:
+    """Plan to set these values. Raises Refused if the name fits no disk or several (UnknownNode, WhichDisk) or the
+    capacity is below the reserve (CapacityTooSmall), and Unavailable if its daemon is down (NotConnected)."""
+    info = await admin.space()
+    disk = find_disk(info, name, admin.config)
+    changed = replace(disk, weight=disk.weight if weight is None else weight, zone=disk.zone if zone is None else zone)
+    if capacity is not None:
+        _daemon_for(admin, disk, capacity)
+    moved, risk = await _emptying(admin, disk) if weight == 0 else (Movement(), None)
+    if risk is None and zone is not None and (reason := await loses_coding(admin, info.disks, changed)):
+        risk = Risk("CodingNotCarried", reason, _ADVICE)
+    warnings = () if zone is None else tuple(zone_warnings(admin.config, info.disks, changed))
+    command = None if weight is None and zone is None else ChangeDisk(disk.disk_id, weight=weight, zone=zone)
+    return Change(changed, command, moved, capacity, risk=risk, warnings=warnings)
+
+
+async def plan_drain(admin: Admin, name: str, *, cancel: bool = False) -> Change:
+    """Plan to begin or to cancel a drain. Raises Refused (UnknownNode, WhichDisk) unless the name fits one disk."""
+    disk = find_disk(await admin.space(), name, admin.config)
+    moved, risk = (Movement(), None) if cancel else await _emptying(admin, disk)
+    command = ChangeDisk(disk.disk_id, state="active" if cancel else "draining")
+    return Change(replace(disk, state=command.state), command, moved, risk=risk)
+
+
+async def apply_change(admin: Admin, plan: Change, *, force: bool = False) -> None:
+    """Change the disk. Raises Refused (CannotDrain, CodingNotCarried) without `force`; Unavailable (NotConnected)."""
+    plan.refuse_risk(accepted=force)
+    if plan.capacity is not None:
+        node = _daemon_for(admin, plan.disk, plan.capacity)
+        capacity = min(plan.capacity, sys.maxsize)
+        if (await admin.space()).level >= Disk.added["capacity"]:  # first, because the steward follows the metadata
+            await admin.meta.commit(ChangeDisk(plan.disk.disk_id, capacity=capacity))
+        await node.set_capacity(capacity, deadline=trio.current_time() + COUNT_S)
+    if plan.command is not None:
+        await admin.meta.commit(plan.command)
+
+
+def first_disk(config: Config, name: str) -> bytes:
+    """The configured disk of a node; empty if the node is not configured."""
+    return next((bytes.fromhex(node.disk_id) for node in config.chunkd if node.name == name), b"")
+
+
+def find_disk(info: SpaceInfo, name: str, config: Config) -> Disk:
+    """Find the disk of a node. An adopted disk may be registered under another name, and is then found by its
+    configured id. Raises Refused (UnknownNode, WhichDisk)."""
+    found = disks_of_node(info, name, first_disk(config, name))
+    if not found:
+        known = ", ".join(sorted(disk.node for disk in disks_in_use(info)))
+        raise Refused("UnknownNode", f"no disk in use is called {name}; there are: {known}")
+    if len(found) > 1:
+        several = ", ".join(disk.disk_id.hex() for disk in found)
+        raise Refused("WhichDisk", f"several disks are registered under {name}: {several}")
+    return found[0]
+
+
+async def _emptying(admin: Admin, disk: Disk) -> tuple[Movement, Risk | None]:
+    moved = await leaving(admin, disk.disk_id)
+    reason = await why_needed(admin, disk, moved.bytes)
+    return moved, None if reason is None else Risk("CannotDrain", reason, _ADVICE)
+
+
+def _daemon_for(admin: Admin, disk: Disk, capacity: int) -> ChunkClient:
+    """The daemon that stores a disk's capacity. Raises Refused (CapacityTooSmall), Unavailable (NotConnected)."""
+    least = admin.config.limits.disk_reserve_bytes + 2 * CHUNK_BYTES
+    if 0 < capacity < least:
+        raise Refused(
+            "CapacityTooSmall",
+            f"a capacity is at least {human_bytes(least)}, not {human_bytes(capacity)}: limits.disk_reserve_bytes "
+            "of it stay free",
+        )
+    node = admin.nodes.node(disk.disk_id)
+    if node is None or not node.connected:
+        raise Unavailable(
+            "NotConnected", f"{disk.node} stores its capacity on its disk, and does not respond: start it"
+        )
+    return node

@@ -1,0 +1,78 @@
+"""Finds the chunks that need a disk, and restores a removed disk if chunks have no replica without it.
+
+A check before the removal cannot rule this out. An upload that began earlier may finish with a replica on that disk
+alone, and the steward may drop a replica that the check found on another disk. So the chunk rows are read again after
+the removal, and also when an interrupted command is repeated.
+
+A disk that still serves is also restored if a chunk would not survive the loss of a zone without it. A lost disk is
+not, because it protects nothing, and its removal starts the repair.
+"""
+
+from collections.abc import Callable, Iterable
+
+from api.core.data.chunk_rows import Place, batches, read_rows
+from api.operator.admin.action import Admin
+from api.operator.admin.check.consistency import Report, check_consistency
+from api.runtime.workers.throttle import throttled
+from metaraft.protocol.calls import MetaCalls
+from metaraft.protocol.commands.disks import RemoveDisk
+from metaraft.protocol.model import SpaceInfo
+from metaraft.protocol.queries.chunks import ListChunks, ListedChunk
+from metaraft.protocol.redundancy import redundancy
+
+
+async def look_elsewhere(admin: Admin, disk_id: bytes, name: str) -> tuple[Report, tuple[bytes, ...]]:
+    """Look for the chunks of daemon `name`'s disk on the other disks. Also returns the ids of these disks."""
+    others = tuple(node.disk_id for node in admin.nodes.up() if node.disk_id != disk_id)
+    report = await check_consistency(admin, without=disk_id)
+    report.silent = [other for other in report.silent if other != name]
+    return report, others
+
+
+def removed_disks(info: SpaceInfo, node: str, first: bytes) -> list[bytes]:
+    """The removed and replaced disks of a node. `first` is the id of the disk in the node's configuration."""
+    removed = [disk for disk in info.disks if disk.state == "removed"]
+    return [disk.disk_id for disk in removed if disk.disk_id == first or disk.node == node]
+
+
+def has_replica(chunk: ListedChunk) -> bool:
+    """Whether the registered disks have a replica of the chunk, or enough fragments."""
+    return redundancy(chunk.scheme, chunk.file_holders).state != "lost"
+
+
+async def restore_if_needed(
+    meta: MetaCalls,
+    disks: Iterable[bytes],
+    others: tuple[bytes, ...] = (),
+    is_safe: Callable[[ListedChunk], bool] = has_replica,
+) -> bytes | None:
+    """Restore the first of these removed disks with a replica of a chunk that is not safe. Returns its id, or None.
+
+    The restored disk is in the state "draining". `others` is passed to `RemoveDisk`.
+    """
+    disks = tuple(disks)
+    lost_before: set[Place] = set()
+    while disks and (lost := await _unsafe(meta, disks, is_safe, lost_before)):
+        for disk_id in disks:
+            await meta.commit(RemoveDisk(disk_id, restore=True))
+            if await _holds_any(meta, disk_id, lost):
+                return disk_id
+            await meta.commit(RemoveDisk(disk_id, others))
+        lost_before.update(lost)
+    return None
+
+
+async def _unsafe(
+    meta: MetaCalls, disks: tuple[bytes, ...], is_safe: Callable[[ListedChunk], bool], but: set[Place]
+) -> list[Place]:
+    """The chunks of these disks that are not safe."""
+    pages = meta.pages(ListChunks(disks=disks), throttled)
+    return [chunk.place async for page in pages for chunk in page.chunks if not (is_safe(chunk) or chunk.place in but)]
+
+
+async def _holds_any(meta: MetaCalls, disk_id: bytes, chunks: Iterable[Place]) -> bool:
+    """Whether the metadata names the disk for one of the chunks."""
+    for scheme, chunk_ids in batches(chunks):
+        if any(disk_id in chunk.holders for chunk in await read_rows(meta, scheme, chunk_ids)):
+            return True
+    return False

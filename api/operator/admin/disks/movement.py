@@ -1,0 +1,177 @@
+"""What a change of disks costs: the data that moves, and the protection that is lost."""
+
+import math
+from collections.abc import Callable, Collection, Iterable, Iterator
+
+import msgspec
+
+from api.core.data.chunk_sample import read_sample
+from api.core.data.coding.bucket_schemes import buckets_by_scheme, schemes_in_use
+from api.core.data.coding.placement import not_carried
+from api.core.data.layout import Layout, Site
+from api.operator.admin.action import Admin
+from api.steward.host_zones import merged_disks
+from api.steward.repair.replica_plan import DiskSet
+from cluster.config import Config, address
+from cluster.ports import host_of
+from cluster.text import human_bytes, human_seconds, plural
+from metaraft.protocol.classes import CLASS_NAMES, new_shortage, taking_disks
+from metaraft.protocol.model import Coded, Disk, Replicated, SpaceInfo, scheme_for
+from metaraft.protocol.queries.chunks import ListChunks, ListedChunk
+from metaraft.protocol.zones import ZONES_MIN, Zones
+
+
+class Movement(msgspec.Struct):
+    """Replicas to be made on other disks, and their bytes."""
+
+    replicas: int = 0
+    bytes: int = 0
+    is_estimate: bool = False
+
+    def describe(self, config: Config) -> str:
+        """The movement as text, with the time that a ceiling of the repair allows."""
+        if not self.replicas:
+            return "no replicas are copied"
+        about, verb = "about " if self.is_estimate else "", "is" if self.replicas == 1 else "are"
+        text = f"{about}{plural(self.replicas, 'replica')} with {human_bytes(self.bytes)} {verb} copied"
+        if (ceiling := config.limits.repair_bytes_per_s) is None:
+            return text
+        return f"{text}, in about {human_seconds(max(60, self.bytes / max(1, ceiling)))} at limits.repair_bytes_per_s"
+
+
+async def leaving(admin: Admin, disk_id: bytes) -> Movement:
+    """The replicas that must be copied before a disk can be removed, which are all replicas on that disk."""
+    query = ListChunks(disks=(disk_id,))
+    return await _sum(admin, query, lambda chunk: sum(disk_id in file.holders for file in chunk.files))
+
+
+async def rebalancing(admin: Admin, *changed: Disk) -> Movement:
+    """The replicas that must be made for new or changed disks, by each chunk's placement before and after."""
+    before = (await admin.space()).disks
+    old, new = (DiskSet.of(disks, 0, math.inf) for disks in (before, _after(before, *changed)))
+
+    def moves(chunk: ListedChunk) -> int:
+        now, then = ({*disks.order(chunk, disks.zones.by_disk.keys())[: chunk.scheme.disks]} for disks in (old, new))
+        return len(then - now - {*chunk.holders})
+
+    return await _sum(admin, ListChunks(), moves)
+
+
+async def _sum(admin: Admin, query: ListChunks, moves: Callable[[ListedChunk], int]) -> Movement:
+    admin.progress.start("chunks", None)
+    sample = await read_sample(admin.meta, query)
+    admin.progress.add(len(sample))
+    moved = [(weight * moves(chunk), chunk.files[0].size) for chunk, weight in sample]
+    return Movement(
+        round(sum(replicas for replicas, _ in moved)),
+        round(sum(replicas * size for replicas, size in moved)),
+        is_estimate=any(weight > 1 for _, weight in sample),
+    )
+
+
+def _after(disks: Iterable[Disk], *changed: Disk) -> list[Disk]:
+    return [*{disk.disk_id: disk for disk in (*disks, *changed)}.values()]
+
+
+async def why_needed(admin: Admin, disk: Disk, size: int) -> str | None:
+    """Why the other disks cannot take over from this one, which has `size` bytes; None if they can."""
+    info = await admin.space()
+    others = {each.disk_id: each.node for each in taking_disks(info.disks, disk.pool)}
+    others.pop(disk.disk_id, None)
+    copies, bucket = (0, "") if disk.pool else await copies_needed(admin)
+    if len(others) < copies:
+        disks = plural(len(others), "other disk takes", "other disks take")
+        return f"{disks} chunks, and bucket {bucket} has {plural(copies, 'copy', 'copies')} of each"
+    if copies > 1 and (reason := loses_zone(info, disk)):
+        return reason
+    if reason := await loses_coding(admin, info.disks, msgspec.structs.replace(disk, weight=0)):
+        return reason
+    working = {
+        state.disk_id: state.status.bytes_free
+        for state in admin.nodes.status()
+        if state.connected and state.status is not None and state.status.state == "ok"
+    }
+    free = [max(0, working[other] - admin.config.limits.disk_reserve_bytes) for other in others if other in working]
+    if sum(free) < size:
+        return f"the other disks have {human_bytes(sum(free))} free, and {human_bytes(size)} must be moved"
+    scheme, subject = Replicated(max(1, copies)), f"bucket {bucket}"
+    if disk.pool:
+        own = info.classes[CLASS_NAMES[disk.pool]].storage_class
+        scheme, subject = Replicated(scheme_for(own.scheme, 0).disks), f"the class {own.name}"
+    if disk.disk_id in working and not Zones.of(info.disks).is_durable(scheme, others.keys() & working):
+        idle = ", ".join(sorted(name for other, name in others.items() if other not in working))
+        needs = f"{plural(scheme.write_quorum, 'disk')}, and {plural(len(free), 'other works', 'others work')}"
+        if len(free) >= scheme.write_quorum:
+            needs = "disks in more than one zone"
+        return f"a write to {subject} needs {needs}: {idle} take no chunks"
+    return None
+
+
+def loses_zone(info: SpaceInfo, disk: Disk) -> str | None:
+    """Why a write would no longer survive the loss of a zone once the disk and all drained disks are removed, or None.
+
+    Nothing is lost if each remaining zone has a single disk, because any two disks are then in different zones.
+    """
+    left = Zones.of(
+        each for each in info.disks if each.state == "active" and each.weight and each.disk_id != disk.disk_id
+    )
+    if Zones.of(info.disks).count < ZONES_MIN or disk.zone in left.by_disk.values():
+        return None
+    if left.count >= min(ZONES_MIN, len(left.by_disk)):
+        return None
+    return (
+        f"no other disk of zone {disk.zone} takes chunks, and with fewer than {ZONES_MIN} zones a write may be "
+        "stored in one zone alone"
+    )
+
+
+def zone_warnings(config: Config, disks: Iterable[Disk], changed: Disk) -> Iterator[str]:
+    """What the zone of a new or changed disk costs in protection. `disks` are those before the change."""
+    before = [disk for disk in disks if disk.state != "removed"]
+    after = [*(disk for disk in before if disk.disk_id != changed.disk_id), changed]
+    configured = {node.name: node.dial or node.listen for node in config.chunkd}
+    sites = []
+    for disk in after:
+        place = configured.get(disk.node, disk.address)
+        sites.append(Site(disk.node, disk.disk_id, disk.zone, place and host_of(address(place, config.base))))
+    for wrong in Layout(sites).wrong_zones(config.copies):
+        if changed.node in (wrong.name, wrong.beside):
+            yield wrong.describe(config.base)
+    for merged in merged_disks(after):
+        if merged.disk_id == changed.disk_id:
+            yield f"{changed.zone} is a default name, so the steward may change it to {merged.zone}; choose another"
+    if Zones.of(after).count < ZONES_MIN <= Zones.of(before).count:
+        yield (
+            f"this leaves fewer than {ZONES_MIN} zones, so a write may be stored in one zone alone and be lost with it"
+        )
+
+
+async def copies_needed(admin: Admin) -> tuple[int, str]:
+    """The largest number of copies that a bucket has, and the name of that bucket. Coded buckets have copies of their
+    small objects."""
+    buckets = await buckets_by_scheme(admin.meta)
+    return max(((scheme_for(scheme, 0).disks, names[-1]) for scheme, names in buckets.items()), default=(0, ""))
+
+
+async def loses_coding(admin: Admin, disks: Collection[Disk], changed: Disk) -> str | None:
+    """Why the disks would not carry the coding of a bucket or the scheme of a class after the change of one of them,
+    or None. A change that leaves as much room is harmless, so a layout that is too small can be corrected in steps."""
+    after = _after(disks, changed)
+
+    def room(scheme: Coded, some: Collection[Disk]) -> int:
+        return Zones.of(some).fragments_max(scheme, [disk.disk_id for disk in taking_disks(some, 0)])
+
+    for scheme, names in (await schemes_in_use(admin.meta)).items():
+        if (
+            isinstance(scheme, Coded)
+            and (reason := not_carried(scheme, after))
+            and room(scheme, after) < room(scheme, disks)
+        ):
+            if not names:
+                return f"objects that await their rewrite would lose their protection: {reason}"
+            return f"bucket {names[0]} would lose its protection: {reason}"
+    classes = (await admin.space()).classes.values()
+    schemes = [one.storage_class.scheme for one in classes]
+    # Without classes STANDARD has all zones of the cluster, and `loses_zone` checks them.
+    reason = new_shortage([*schemes, Replicated(admin.config.copies)], disks, after) if schemes else None
+    return reason and f"a class would lose its protection: {reason}"

@@ -1,0 +1,122 @@
+"""Takes a drained or lost disk out of the cluster.
+
+Rules:
+* The removal is refused if a chunk would lose its last good replica, as in `trilith disk replace`. It is also refused
+  if a drain of the node would be refused.
+* The disk is restored if a chunk turns out to need it after the removal (`api.operator.admin.disks.last_replicas`).
+* The disk's folder is left unchanged, so `trilith disk add` can bring the node back.
+"""
+
+from msgspec.structs import replace
+
+from api.core.data.space import disks_of_node
+from api.operator.admin.action import Admin, Plan, Risk
+from api.operator.admin.check.consistency import Report
+from api.operator.admin.disks.change import find_disk, first_disk
+from api.operator.admin.disks.last_replicas import has_replica, look_elsewhere, removed_disks, restore_if_needed
+from api.operator.admin.disks.movement import loses_coding, loses_zone, why_needed
+from cluster.errors import Refused
+from cluster.text import plural
+from metaraft.protocol.commands.disks import RemoveDisk
+from metaraft.protocol.model import Disk
+from metaraft.protocol.queries.chunks import ListedChunk
+from metaraft.protocol.zones import Zones
+
+
+class Removal(Plan, frozen=True):
+    """The plan to remove `disk`, which is None if it was removed before.
+
+    `report` is the result of looking for its chunks on the `others`. A disk that `serves` can be drained, and `needed`
+    says why a drain would be refused.
+    """
+
+    name: str
+    disk: Disk | None
+    report: Report
+    others: tuple[bytes, ...] = ()
+    serves: bool = False
+    needed: str | None = None
+
+    def describe(self) -> str:
+        """What the removal would do."""
+        report, name = self.report, self.name
+        if self.disk is None:
+            return f"{name} was removed before"
+        if not report.chunks:
+            return f"{name} has no chunks left, {f'but {self.needed}' if self.needed else 'and can be removed'}"
+        risk = f"{report.missing} of them are on no other disk that responds"
+        if self.serves:
+            return f"{name} has {plural(report.chunks, 'chunk')}, and must be drained first; {risk}"
+        return f"{plural(report.chunks, 'chunk')} would lose the replica on {name}; {risk}"
+
+
+async def plan_removal(admin: Admin, name: str) -> Removal:
+    """Plan the removal of a daemon's disk. Raises Refused (UnknownNode, WhichDisk) unless the name fits one disk."""
+    info, first = await admin.space(), first_disk(admin.config, name)
+    if not disks_of_node(info, name, first) and (first or removed_disks(info, name, first)):
+        return Removal(name, None, Report())
+    return await plan_removal_of(admin, find_disk(info, name, admin.config))
+
+
+async def plan_removal_of(admin: Admin, disk: Disk) -> Removal:
+    """Plan the removal of a disk in use."""
+    report, others = await look_elsewhere(admin, disk.disk_id, disk.node)
+    info, serves = await admin.space(), _serves(admin, disk)
+    # For a draining disk or one with weight 0, the command that drained it has already checked the other disks.
+    needed = await why_needed(admin, disk, 0) if serves and disk.state == "active" and disk.weight else None
+    warning = loses_zone(info, disk) or await loses_coding(admin, info.disks, replace(disk, state="removed"))
+    if not warning and not serves and report.chunks and (reason := await why_needed(admin, disk, 0)):
+        warning = f"its replicas cannot all be made again until a disk is added: {reason}"
+    plan = Removal(disk.node, disk, report, others, serves, needed, warnings=(warning,) if warning else ())
+    return replace(plan, risk=_risk(plan))
+
+
+async def apply_removal(admin: Admin, plan: Removal, *, lose_chunks: bool = False) -> None:
+    """Remove the disk, or complete an interrupted removal. Raises Refused (DisksChanged; without `lose_chunks`,
+    NotDrained and LastCopies)."""
+    plan.refuse_risk(accepted=lose_chunks)
+    info, disk = await admin.space(), plan.disk
+    removed = removed_disks(info, plan.name, first_disk(admin.config, plan.name)) if disk is None else [disk.disk_id]
+    zones = Zones.of(other for other in info.disks if other.disk_id not in removed)
+
+    def is_durable(chunk: ListedChunk) -> bool:
+        return zones.keeps(chunk.scheme, chunk.file_holders)
+
+    is_safe = is_durable if disk is not None and _serves(admin, disk) else has_replica
+    if disk is not None:
+        await admin.meta.commit(RemoveDisk(disk.disk_id, plan.others))
+    if not lose_chunks and await restore_if_needed(admin.meta, removed, plan.others, is_safe):
+        raise last_replicas(plan.name)
+
+
+def last_replicas(name: str) -> Refused:
+    """The error for a disk that had to be restored."""
+    return Refused(
+        "LastCopies",
+        f"an upload ended meanwhile whose chunks are on {name} alone, or on too few other disks. It is part of the "
+        "cluster again, and the steward moves them; run this again later, or accept the loss with --lose-chunks",
+    )
+
+
+def _serves(admin: Admin, disk: Disk) -> bool:
+    """Whether the daemon responds and its disk has not failed."""
+    states = [state for state in admin.nodes.status() if state.disk_id == disk.disk_id and state.connected]
+    return any(state.status is not None and state.status.state != "failed" for state in states)
+
+
+def _risk(plan: Removal) -> Risk | None:
+    report, name = plan.report, plan.name
+    if report.chunks and plan.serves:
+        is_draining = plan.disk is not None and plan.disk.state == "draining"
+        step = "It is being drained" if is_draining else f"`trilith disk drain {name}` moves them to other disks"
+        advice = f"{step}, and `trilith disk list` shows when that is done"
+        return Risk("NotDrained", f"{name} has {plural(report.chunks, 'chunk')}", advice)
+    if plan.needed is not None:
+        advice = f"Add a disk first, or use `trilith disk drain {name} --force`"
+        return Risk("NotDrained", f"{name} is needed: {plan.needed}", advice)
+    if report.objects_missing or report.untraced:
+        down = f"; {', '.join(report.silent)} did not respond, and may have some" if report.silent else ""
+        objects = plural(report.objects_missing, "object or upload has", "objects or uploads have")
+        reason = f"{objects} chunks whose last good replica is on {name}{down}"
+        return Risk("LastCopies", reason, "Start it again and drain it, or accept the loss with --lose-chunks")
+    return None

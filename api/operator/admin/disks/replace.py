@@ -1,0 +1,114 @@
+"""Replaces the disk of a chunk daemon.
+
+Rules:
+* The new disk is either empty, or a disk that was replaced earlier and has returned.
+* The replacement is refused if a chunk would lose its last good replica. A replica on another disk counts if that
+  disk's daemon confirms it during the check. The replacement is also refused if one of those disks is replaced after
+  the check.
+* The old disk is restored if a chunk has no other replica after the replacement
+  (`api.operator.admin.disks.last_replicas`). The new disk stays in use, because it may already have chunks. Repeating
+  the command then removes the old disk.
+"""
+
+import msgspec
+
+from api.core.data.space import disks_in_use, disks_of_node
+from api.operator.admin.action import Admin, Plan, Risk
+from api.operator.admin.check.consistency import Report
+from api.operator.admin.disks.last_replicas import look_elsewhere, removed_disks, restore_if_needed
+from cluster.config import ChunkdConfig
+from cluster.errors import Refused
+from cluster.local.hints import make_copies
+from cluster.text import plural
+from metaraft.protocol.commands.disks import RemoveDisk, ReplaceDisk
+from metaraft.protocol.model import Disk
+
+
+class Replacement(Plan, frozen=True):
+    """The plan to replace the `old` disk of the daemon `name`.
+
+    `found` is the id of the disk that the daemon runs on, or None if the daemon is not running. `report` is the result
+    of looking for the old disk's chunks on the `others`.
+    """
+
+    name: str
+    old: Disk
+    found: bytes | None
+    report: Report
+    others: tuple[bytes, ...]
+
+
+async def plan_replacement(admin: Admin, node: ChunkdConfig, disk_id: str | None = None) -> Replacement:
+    """Compare the disk that a daemon runs on with its registered disk. Raises Refused (NoSuchDisk, WhichDisk)."""
+    known = disks_of_node(await admin.space(), node.name, bytes.fromhex(node.disk_id))
+    if disk_id is not None:
+        known = [disk for disk in known if disk.disk_id.hex() == disk_id.lower()]
+    if not known:
+        raise Refused("NoSuchDisk", f"{node.name} has no such disk; its first one is registered without this command")
+    if len(known) > 1:
+        several = ", ".join(disk.disk_id.hex() for disk in known)
+        message = f"several disks are registered under {node.name}: {several}; choose one with --disk-id"
+        raise Refused("WhichDisk", message)
+    (old,) = known
+    found = running_disk(admin, node.name)
+    report, others = (Report(), ()) if found == old.disk_id else await look_elsewhere(admin, old.disk_id, node.name)
+    return Replacement(node.name, old, found, report, others, risk=_risk(report, node.name, old, admin.config.base))
+
+
+async def apply_replacement(admin: Admin, plan: Replacement, disk_id: bytes, *, lose_chunks: bool = False) -> None:
+    """Register a disk in place of the old one. Raises Refused (DiskInUse, DiskExists, DisksChanged, LastCopies)."""
+    plan.refuse_risk(accepted=lose_chunks)
+    old = plan.old.disk_id
+    if disk_id == old:
+        raise Refused("DiskInUse", f"{plan.name} runs on its disk {old.hex()}")
+    if any(disk.disk_id == disk_id and disk.node == plan.name for disk in disks_in_use(await admin.space())):
+        # The new disk is already registered, and the old disk was restored after an earlier attempt.
+        await admin.meta.commit(RemoveDisk(old, plan.others))
+    else:
+        new = msgspec.structs.replace(plan.old, disk_id=disk_id, node=plan.name, state="active")
+        await admin.meta.commit(ReplaceDisk(old, new, plan.others))
+    if not lose_chunks:
+        await _refuse_last_replicas(admin, plan.name, [old], plan.others)
+
+
+async def complete_replacement(admin: Admin, node: ChunkdConfig) -> None:
+    """Complete a replacement that may have been interrupted after its commit. Raises Refused (LastCopies)."""
+    replaced = removed_disks(await admin.space(), node.name, bytes.fromhex(node.disk_id))
+    await _refuse_last_replicas(admin, node.name, replaced, ())
+
+
+def running_disk(admin: Admin, name: str) -> bytes | None:
+    """The id of the disk that a daemon runs on, or None if it does not respond."""
+    state = next(state for state in admin.nodes.status() if state.name == name)
+    return state.status.disk_id if state.connected and state.status is not None else None
+
+
+def describe_loss(report: Report) -> str:
+    """What is lost with the old disk."""
+    objects = plural(report.objects_missing, "object or upload has", "objects or uploads have")
+    return f"{objects} chunks whose last good replica is on the old disk"
+
+
+def _risk(report: Report, name: str, old: Disk, folder: str) -> Risk | None:
+    if not report.objects_missing and not report.untraced:
+        return None
+    down = f"{', '.join(report.silent)} did not respond, and may have replicas: start them. " if report.silent else ""
+    return Risk(
+        "LastCopies",
+        f"{describe_loss(report)} of {name}, {old.disk_id.hex()}",
+        f"{down}Mount the old disk again, or a copy of it, and run this again if {name} does not start by itself; "
+        f"then {make_copies(folder)} makes replicas of them, and the disk can be replaced. Or accept the loss with "
+        "--lose-chunks",
+    )
+
+
+async def _refuse_last_replicas(admin: Admin, name: str, replaced: list[bytes], others: tuple[bytes, ...]) -> None:
+    """Raises Refused (LastCopies) if a replaced disk had to be restored."""
+    restored = await restore_if_needed(admin.meta, replaced, others)
+    if restored is not None:
+        raise Refused(
+            "LastCopies",
+            f"the metadata names only the old disk of {name}, {restored.hex()}, for some chunks, so that disk counts "
+            f"again. {make_copies(admin.config.base)} looks for them on the other disks; then run this again. Or "
+            "accept the loss with --lose-chunks",
+        )

@@ -1,0 +1,80 @@
+"""Carries out an operator's request about a disk, and says what it did or would do."""
+
+from collections.abc import Awaitable, Callable
+
+import trio
+
+from api.operator.admin.action import Admin, Plan
+from api.operator.admin.disks.change import apply_change, plan_change, plan_drain
+from api.operator.admin.disks.movement import leaving, rebalancing
+from api.operator.admin.disks.remove import apply_removal, plan_removal
+from api.operator.admin.schema import DiskDrain, DiskOutcome, DiskRemoval, DiskRequest, DiskSetting
+from cluster.errors import Refused
+from cluster.text import human_bytes
+
+type OnPlan = Callable[[Plan], Awaitable[None]]
+
+
+async def carry_out(admin: Admin, name: str, request: DiskRequest, on_plan: OnPlan) -> DiskOutcome:
+    """Plan the request, call `on_plan`, and apply the plan unless only the plan is wanted. Raises what these raise."""
+    match request:
+        case DiskSetting():
+            return await _set(admin, name, request, on_plan)
+        case DiskDrain():
+            return await _drain(admin, name, request, on_plan)
+        case DiskRemoval():
+            return await _remove(admin, name, request, on_plan)
+
+
+async def _set(admin: Admin, name: str, request: DiskSetting, on_plan: OnPlan) -> DiskOutcome:
+    capacity = request.capacity
+    if request.weight is None and request.zone is None and capacity is None:
+        raise Refused("InvalidArgument", "give a weight, a zone or a capacity")
+    planned = await plan_change(admin, name, weight=request.weight, zone=request.zone, capacity=capacity)
+    await on_plan(planned)
+    if not request.plan:
+        await apply_change(admin, planned, force=request.force)
+    disk, has = planned.disk, "would have" if request.plan else "has"
+    what = f"a capacity of {human_bytes(capacity)}" if capacity else "the capacity of its disk"
+    lines = [] if capacity is None else [f"{name} {has} {what}"]
+    if planned.command is not None:
+        moved = f"; {(await rebalancing(admin, disk)).describe(admin.config)}" if request.plan else ""
+        lines.append(f"{name} {has} weight {disk.weight} and zone {disk.zone}{moved}")
+    return _outcome(planned, *lines)
+
+
+async def _drain(admin: Admin, name: str, request: DiskDrain, on_plan: OnPlan) -> DiskOutcome:
+    planned = await plan_drain(admin, name, cancel=request.cancel)
+    await on_plan(planned)
+    if not request.plan:
+        await apply_change(admin, planned, force=request.force)
+    if request.cancel:
+        return _outcome(planned, f"{name} {'would get' if request.plan else 'gets'} new chunks again")
+    moved = planned.moved.describe(admin.config)
+    return _outcome(planned, moved if request.plan else f"{name} is being drained: {moved}")
+
+
+async def _remove(admin: Admin, name: str, request: DiskRemoval, on_plan: OnPlan) -> DiskOutcome:
+    planned = await plan_removal(admin, name)
+    await on_plan(planned)
+    if not request.plan:
+        # A client that goes away must not end the search for last replicas, which follows the commit. Each call of that
+        # search has a deadline.
+        with trio.CancelScope(shield=True):
+            await apply_removal(admin, planned, lose_chunks=request.lose_chunks)
+        return _outcome(planned, planned.describe() if planned.disk is None else f"{name} was removed")
+    if planned.disk is None or not planned.report.chunks:
+        return _outcome(planned, planned.describe())
+    return _outcome(planned, planned.describe(), (await leaving(admin, planned.disk.disk_id)).describe(admin.config))
+
+
+def _outcome(plan: Plan, *lines: str) -> DiskOutcome:
+    return DiskOutcome(lines, risk=plan.risk, warnings=plan.warnings)
+
+
+def report_outcome(outcome: DiskOutcome, request: DiskRequest, report: Callable[[str], None]) -> None:
+    """Report the lines of an outcome, and the risk of a plan."""
+    for line in outcome.lines:
+        report(line)
+    if request.plan and outcome.risk and not isinstance(request, DiskRemoval):  # a removal's lines have its risk
+        report(f"at risk: {outcome.risk.reason}")

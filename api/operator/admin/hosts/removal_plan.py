@@ -1,0 +1,124 @@
+"""Decides whether a host can leave the cluster, and where its members go. Pure."""
+
+from collections.abc import Collection, Mapping, Sequence
+
+import msgspec
+
+from api.core.data.layout import name_order
+from api.core.data.space import host_of_disk
+from api.operator.admin.hosts.locations import MemberPlace, require_own_keys
+from cluster.config import TcpAddress
+from cluster.errors import Refused
+from cluster.node_keys.registry import Registry
+from cluster.ports import HOST_PORT, HOST_PORTS, INVITATION_PORT
+from cluster.text import plural
+from metaraft.protocol.model import Disk
+from metaraft.protocol.zones import ZONES_MIN, Zones
+
+_MEMBERS_MIN = 3
+"""The fewest members that survive the loss of one."""
+
+
+class RemovalPlan(msgspec.Struct, frozen=True):
+    """What the removal of a host takes.
+
+    `disks` are its disks in use, and `chunkds` the names of all that it ever had. `members` has for each of its members
+    the address of the member that takes over, or None if the cluster has enough without it.
+    """
+
+    host: str
+    disks: tuple[Disk, ...]
+    chunkds: tuple[str, ...]
+    members: dict[str, TcpAddress | None]
+
+
+def plan_removal(
+    name: str,
+    members: Sequence[MemberPlace],
+    disks: Sequence[Disk],
+    working: Collection[bytes],
+    copies: int,
+    registry: Registry,
+) -> RemovalPlan:
+    """Plan the removal of the host with this address or zone. `disks` include the removed ones, and `working` has the
+    ids of those that work. `copies` is the largest number that a bucket has. Raises Refused (UnknownHost, HostNeeded).
+    """
+    in_use = [disk for disk in disks if disk.state != "removed"]
+    host = _find(name, members, in_use, disks, registry)
+    own = [disk for disk in in_use if host_of_disk(disk) == host]
+    is_up = any(disk.disk_id in working for disk in own) or any(one.up and one.host == host for one in members)
+    advice = "Add a host first, with `trilith host add`" if is_up else f"Run `trilith host replace {host}` instead"
+    staying = [disk for disk in in_use if disk not in own and disk.state == "active" and disk.weight]
+    successors = _successors(host, members, in_use, [disk for disk in staying if disk.disk_id in working])
+    reason = _disks_needed(own, staying, copies) or _members_needed(members, successors)
+    if reason is not None:
+        raise Refused("HostNeeded", f"without {host}, {reason}. {advice}")
+    require_own_keys(registry, members, [host])
+    return RemovalPlan(host, tuple(own), tuple(disk.node for disk in disks if host_of_disk(disk) == host), successors)
+
+
+def _find(
+    name: str, members: Sequence[MemberPlace], in_use: Sequence[Disk], disks: Sequence[Disk], registry: Registry
+) -> str:
+    """The address of a host. Its removed disks identify a host whose removal was interrupted at the end. Only the
+    registry knows a host that has neither disk nor member, such as one that has begun to join."""
+
+    def in_zone(some: Sequence[Disk]) -> set[str]:
+        return {host_of_disk(disk) for disk in some if disk.zone == name} - {""}
+
+    chunkds = {disk.node for disk in in_use}
+    # The registry may have another name for a host with a disk or a member. That name must not skip their move.
+    serving = {entry.host for entry in registry.active if entry.key.name in chunkds} | {one.name for one in members}
+    registered = {entry.host for entry in registry.active} - serving
+    known = {*map(host_of_disk, in_use), *(member.host for member in members), *registered} - {""}
+    gone = {*map(host_of_disk, disks), *registry.withdrawn_hosts} - {""}
+    found = {name} & (known | gone) or in_zone(in_use) or in_zone(disks)
+    if len(found) == 1:
+        return found.pop()
+    others = f"there are: {', '.join(sorted(known, key=name_order))}" if known else "the cluster runs on one machine"
+    raise Refused("UnknownHost", f"no host is called {name}; {others}")
+
+
+def _disks_needed(own: Sequence[Disk], staying: Sequence[Disk], copies: int) -> str | None:
+    if not own:
+        return None
+    standard = [disk for disk in staying if not disk.pool]
+    hosts = {host_of_disk(disk) for disk in standard}
+    if len(hosts) < ZONES_MIN:
+        return f"only {plural(len(hosts), 'host')} would store data, and surviving the loss of one takes {ZONES_MIN}"
+    if Zones.of(standard).count < ZONES_MIN <= Zones.of([*standard, *own]).count:
+        return f"fewer than {ZONES_MIN} zones would remain, so a write could be lost with one of them"
+    if len(standard) < copies:
+        return f"only {plural(len(standard), 'disk')} would remain, and a bucket has {copies} copies"
+    return None
+
+
+def _successors(
+    host: str, members: Sequence[MemberPlace], in_use: Sequence[Disk], working: Collection[Disk]
+) -> dict[str, TcpAddress | None]:
+    """Members that are joining take over first, then new ones on the hosts that have none."""
+    places = [
+        one.address for one in members if one.joining and one.host != host and isinstance(one.address, TcpAddress)
+    ]
+    taken = {disk.address for disk in in_use}
+    for spare in sorted({*map(host_of_disk, working)} - {"", *(member.host for member in members)}, key=name_order):
+        possible = (
+            TcpAddress(spare, port) for port in range(HOST_PORT, HOST_PORT + HOST_PORTS) if port != INVITATION_PORT
+        )
+        places += [place for place in possible if str(place) not in taken][:1]
+    counted = sum(not member.joining for member in members)
+    found: dict[str, TcpAddress | None] = {}
+    for member in members:
+        if member.host == host:
+            is_surplus = member.joining or counted == _MEMBERS_MIN + 1  # its successor may have been promoted already
+            found[member.name] = None if is_surplus or not places else places.pop(0)
+            counted -= not member.joining and found[member.name] is None
+    return found
+
+
+def _members_needed(members: Sequence[MemberPlace], successors: Mapping[str, TcpAddress | None]) -> str | None:
+    before = [member for member in members if not member.joining]
+    after = sum(member.name not in successors or successors[member.name] is not None for member in before)
+    if after < min(len(before), _MEMBERS_MIN):
+        return f"only {plural(after, 'member')} would keep the metadata, because no running host is free to take one"
+    return None

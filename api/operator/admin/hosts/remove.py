@@ -1,0 +1,124 @@
+"""Takes a host out of the cluster, whether it runs or is lost.
+
+Each run plans anew from what the metadata has, so a repeated command continues an interrupted one. The steps:
+
+1. Begin to drain the host's disks.
+2. Add a member on another host, which the steward of that host creates (`api.steward.new_members`). Then remove the
+   host's member.
+3. Remove each disk when it is drained or does not respond, with the checks of `trilith disk remove`.
+4. Withdraw the host's keys.
+"""
+
+from collections.abc import Awaitable, Callable, Sequence
+
+import msgspec
+import trio
+
+from api.core.data.nodes import NodeState
+from api.operator.admin.action import Admin
+from api.operator.admin.disks.last_replicas import restore_if_needed
+from api.operator.admin.disks.movement import copies_needed, leaving, loses_coding
+from api.operator.admin.disks.remove import apply_removal, last_replicas, plan_removal_of
+from api.operator.admin.hosts.locations import MemberPlace
+from api.operator.admin.hosts.removal_plan import RemovalPlan, plan_removal
+from api.steward.host_sync.registration import read_registry, withdraw_host
+from cluster.config import TcpAddress
+from cluster.errors import Refused
+from cluster.text import human_bytes, plural
+from metaraft.protocol.classes import taking_disks
+from metaraft.protocol.commands.disks import ChangeDisk
+from metaraft.protocol.model import Disk
+
+POLL_S = 1.0
+"""Pause between two looks at a drain."""
+
+REPORT_S = 10.0
+"""Pause between two lines about a drain."""
+
+
+type HandOver = Callable[[str, TcpAddress | None], Awaitable[None]]
+"""Removes a member, once its successor at the address has caught up."""
+
+
+async def plan_host_removal(admin: Admin, host: str, members: Sequence[MemberPlace]) -> RemovalPlan:
+    """Plan the removal of the host with this address or zone. Raises Refused (UnknownHost, HostNeeded)."""
+    info = await admin.space()
+    free = {
+        state.disk_id: max(0, state.status.bytes_free - admin.config.limits.disk_reserve_bytes)
+        for state in admin.nodes.status()
+        if state.status is not None and _works(state)
+    }
+    copies, _ = await copies_needed(admin)
+    registry = await read_registry(admin.config, admin.meta.client)
+    plan = plan_removal(host, members, info.disks, free.keys(), copies, registry)
+    disks = list(info.disks)
+    for disk in plan.disks:
+        closed = msgspec.structs.replace(disk, weight=0)
+        if reason := await loses_coding(admin, disks, closed):
+            raise Refused("HostNeeded", f"without {plan.host}, {reason}. Add a host first, or replace this one")
+        disks[disks.index(disk)] = closed
+    for pool in {disk.pool for disk in plan.disks}:
+        own = [disk for disk in plan.disks if disk.pool == pool]
+        size = sum([(await leaving(admin, disk.disk_id)).bytes for disk in own])
+        if (room := sum(free.get(disk.disk_id, 0) for disk in taking_disks(disks, pool))) < size:
+            reason = f"the other disks would have to take {human_bytes(size)}, and have {human_bytes(room)} free"
+            raise Refused("HostNeeded", f"without {plan.host}, {reason}. Add a disk or a host first")
+    return plan
+
+
+async def apply_host_removal(
+    admin: Admin, plan: RemovalPlan, hand_over: HandOver, report: Callable[[str], object], *, lose_chunks: bool = False
+) -> bool:
+    """Remove the host, and return whether it is locked out. `report` gets a line for each step of a drain. Raises
+    Refused if a disk has the last replica of a chunk, Unavailable without a quorum, and the errors of `hand_over`."""
+    for disk in plan.disks:
+        if not _serves(admin, disk):
+            (await plan_removal_of(admin, disk)).refuse_risk(accepted=lose_chunks)  # before anything changes
+    for disk in plan.disks:
+        if disk.state == "active":
+            await admin.meta.commit(ChangeDisk(disk.disk_id, state="draining"))
+    for name, place in plan.members.items():
+        await hand_over(name, place)
+    for disk in plan.disks:
+        await _remove_disk(admin, disk, report, lose_chunks=lose_chunks)
+    # An earlier run may have ended between the removal of a disk and this check.
+    removed = {disk.disk_id: disk.node for disk in (await admin.space()).disks if disk.node in plan.chunkds}
+    earlier = removed.keys() - {disk.disk_id for disk in plan.disks}
+    if not lose_chunks and (restored := await restore_if_needed(admin.meta, sorted(earlier))) is not None:
+        raise last_replicas(removed[restored])
+    # Without the disks that are withdrawn already, the keys of a successor that never finished joining go too.
+    counting = {entry.key.name for entry in (await read_registry(admin.config, admin.meta.client)).active}
+    return await withdraw_host(
+        admin.config, admin.meta.client, [plan.host, *plan.members], counting.intersection(plan.chunkds)
+    )
+
+
+async def _remove_disk(admin: Admin, disk: Disk, report: Callable[[str], object], *, lose_chunks: bool) -> None:
+    """Wait until a disk is drained or does not respond, and remove it."""
+    report_at = 0.0
+    while True:
+        info = await admin.space()
+        left = None if info.repair is None else info.repair.draining.get(disk.disk_id)
+        serves = _serves(admin, disk)
+        if left == 0 or not serves:
+            try:
+                removal = await plan_removal_of(admin, msgspec.structs.replace(disk, state="draining"))
+                await apply_removal(admin, removal, lose_chunks=lose_chunks and not serves)
+            except Refused:
+                if not serves:  # otherwise a late upload has added a chunk, which is moved too
+                    raise
+            else:
+                report(f"{disk.node} is removed")
+                return
+        if trio.current_time() >= report_at:
+            report_at = trio.current_time() + REPORT_S
+            report(f"draining {disk.node}{f': {plural(left, "chunk")} left' if left else ''}")
+        await trio.sleep(POLL_S)
+
+
+def _serves(admin: Admin, disk: Disk) -> bool:
+    return any(state.disk_id == disk.disk_id and _works(state) for state in admin.nodes.status())
+
+
+def _works(state: NodeState) -> bool:
+    return state.connected and not state.silent and state.status is not None and state.status.state != "failed"

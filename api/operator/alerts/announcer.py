@@ -1,0 +1,96 @@
+"""Reads the status in one API process of each host, and sends the alerts that `api.operator.alerts.ledger` gives to
+it."""
+
+import os
+import time
+from collections.abc import Awaitable, Callable
+from contextlib import ExitStack, suppress
+
+import msgspec
+import trio
+
+from api.core.data.nodes import Nodes
+from api.core.data.worker_reports import publish_workers, read_workers
+from api.operator.alerts.ledger import Entry, Ledger, News, Published
+from api.operator.alerts.webhook import post
+from api.operator.kept_file import KeptFile
+from api.operator.schema import StatusFacts
+from api.operator.status.report import STARTING_S
+from cluster.config import Config
+from cluster.disk import lock_folder
+from cluster.errors import UNDECODABLE, Refused, Unavailable
+from cluster.idle import doze
+from cluster.log import get_logger
+
+STEP_S = 5.0
+IDLE_STEP_S = 10.0
+"""The pauses between two readings (chosen: an alert then leaves within a minute of its cause)."""
+
+_log = get_logger("api")
+
+
+async def announce(
+    config: Config, nodes: Nodes, read: Callable[[], Awaitable[StatusFacts]], joined: trio.Event
+) -> None:
+    """Send alerts until cancelled. `joined` is set when this process has first reached a quorum."""
+    with trio.move_on_after(STARTING_S):
+        await joined.wait()
+    with ExitStack() as stack:
+        while not _take_turn(config, stack):  # noqa: ASYNC110 - another process has the lock
+            await trio.sleep(STEP_S)
+        file = KeptFile(config, "alerts.json", dict[str, Entry])
+        announcer = _Announcer(config, nodes, ledger := Ledger(nodes.me.name, await file.read() or {}))
+        while True:
+            await announcer.step(await read())
+            await file.write(ledger.own.entries)
+            with trio.move_on_after(STEP_S if ledger.own.sees else IDLE_STEP_S):
+                await doze(STEP_S)
+
+
+def _take_turn(config: Config, stack: ExitStack) -> bool:
+    """Whether this process announces for its host. If locks do not work, all do, and the ledger chooses among them."""
+    try:
+        stack.callback(os.close, lock_folder(config.place(config.run)))
+    except (OSError, Refused) as error:
+        return not isinstance(error, BlockingIOError)
+    return True
+
+
+class _Announcer:
+    def __init__(self, config: Config, nodes: Nodes, ledger: Ledger) -> None:
+        self._config = config
+        self._nodes = nodes
+        self._ledger = ledger
+        self._worker = nodes.workers.add("alerts")
+
+    async def step(self, facts: StatusFacts) -> None:
+        reported = await read_workers(self._nodes)
+        for former in filter(None, map(_decode, reported.former_alerts)):
+            self._ledger.merge(former.entries)
+        others = {name: one for name, encoded in reported.alerts.items() if (one := _decode(encoded))}
+        news = self._ledger.decide(facts, others, trio.current_time())
+        if news.begun or news.ended:
+            await self._send(facts.state, news)
+        if not self._ledger.own.failures:
+            self._worker.note_success()
+        if (encoded := msgspec.msgpack.encode(self._ledger.own)) != self._nodes.workers.alerts:
+            self._nodes.workers.alerts = encoded
+            await publish_workers(self._nodes)
+
+    async def _send(self, state: str, news: News) -> None:
+        try:
+            await post(self._config, state, news)
+        except Unavailable as error:
+            if not self._worker.failures:
+                _log.warning("alert_not_sent", reason=error.message)
+            self._worker.note_error(error.message)
+            self._ledger.own.failures += 1
+        else:
+            self._ledger.note_sent(news, int(1000 * time.time()))
+            _log.info("alert_sent", **{name: [one.text for one in some.values()] for name, some in vars(news).items()})
+
+
+def _decode(encoded: bytes) -> Published | None:
+    with suppress(*UNDECODABLE):
+        return msgspec.msgpack.decode(encoded, type=Published)
+    return None

@@ -1,0 +1,45 @@
+"""The message of an alert, and its delivery."""
+
+import re
+
+import msgspec
+
+from api.operator.alerts.ledger import News
+from api.runtime.outbound.http import Service
+from cluster.config import Config
+from cluster.errors import Unavailable
+
+SILENCE_S = 10.0
+
+CONTENT_CHARACTERS_MAX = 2000
+"""The limit of a message in Discord."""
+
+_MARKUP = re.compile(r"[@<\]]")
+"""These characters make mentions and links in chats. A finding may quote the key of an object."""
+
+
+async def post(config: Config, state: str, news: News) -> None:
+    """Send one message. Raises Unavailable (TargetFailed), whose message has no part of the URL."""
+    body, remedy = _encode(config, state, news), "repair the webhook, or correct the setting alerts.webhook"
+    try:
+        async with Service(SILENCE_S, uses_proxy=True) as service:
+            headers = {"content-type": "application/json"}
+            status, _, _ = await service.exchange(config.alerts.webhook.rstrip(), headers, body, reads_body=False)
+    except OSError as error:
+        raise Unavailable("TargetFailed", f"{error}; {remedy}") from None
+    if not 200 <= status < 300:
+        raise Unavailable("TargetFailed", f"the response has status {status}; {remedy}")
+
+
+def _encode(config: Config, state: str, news: News) -> bytes:
+    lines = [f"Trilith {config.cluster_id[:8]} {config.s3.public_url}".rstrip() + f": {state}"]
+    for one in news.begun.values():
+        lines += [f"Problem: {one.line}", *(f"- {detail}" for detail in one.details)]
+    lines += [f"Ended: {one.text.partition('. ')[0]}" for one in news.ended.values()]
+    text = _MARKUP.sub("\\g<0>\N{ZERO WIDTH SPACE}", "\n".join(" ".join(line.splitlines()) for line in lines))
+    chats = {"text": text, "content": text[:CONTENT_CHARACTERS_MAX]}
+    changes = {
+        name: [{"id": key, **msgspec.structs.asdict(one)} for key, one in some.items()]
+        for name, some in vars(news).items()
+    }
+    return msgspec.json.encode({**chats, "cluster_id": config.cluster_id, "state": state, **changes})

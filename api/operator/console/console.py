@@ -1,0 +1,224 @@
+"""The web console at `/console/` on the operator port.
+
+`/console/api/` needs the header `x-console`. Browsers send it for a page of another origin only if a preflight request
+allows it, and none is ever allowed, so other sites cannot use a session (cross-site request forgery). Another port of
+this host is another origin, but the same site: the cookie's SameSite is not enough.
+
+The console's own pages run only its own scripts, and its origin serves the content of users only inside a zip file
+or in the sandbox of `relay`.
+"""
+
+from collections.abc import Iterable
+from copy import replace
+from urllib.parse import quote
+
+from hypercorn.typing import HTTPScope
+from quart import Blueprint, ResponseReturnValue, g
+from werkzeug import datastructures
+
+from api.operator.adapter import ANY_METHOD, OperatorResponse, request, to_quart
+from api.operator.console.files import file_response
+from api.operator.console.gate import Gate
+from api.operator.console.issuers import IssuerSignIn
+from api.operator.console.links import Links
+from api.operator.console.passwords import PasswordSignIn
+from api.operator.console.relay import RELAY_PATH, relay
+from api.operator.console.sessions import Sessions
+from api.protocols.rest.errors import error_response
+from api.runtime.http.messages import Headers, Response
+from cluster.errors import Refused, TrilithError
+
+
+def is_console(path: bytes) -> bool:
+    """Whether a path is the console's, or redirects there. `console_blueprint` has a route for every such path."""
+    return path in (b"/", b"/login", b"/oauth_callback") or path.startswith((b"/console", b"/browser"))
+
+
+def console_blueprint(
+    sessions: Sessions, issuers: IssuerSignIn, ldap: PasswordSignIn, gate: Gate, links: Links
+) -> Blueprint:
+    """All routes of the console. Its pages are public, and its calls are authenticated by sessions."""
+    blueprint = Blueprint("console", __name__)
+    blueprint.register_blueprint(_api_blueprint(sessions, issuers, ldap, gate, links), url_prefix="/console/api")
+
+    @blueprint.route("/", methods=ANY_METHOD)
+    @blueprint.route("/console", methods=ANY_METHOD)
+    @blueprint.route("/login", methods=ANY_METHOD)
+    async def redirect() -> ResponseReturnValue:
+        return "", 302, {"location": sessions.address.location(request.message)}
+
+    @blueprint.route("/browser<rest:path>", methods=ANY_METHOD)
+    async def follow_bookmark(path: str) -> ResponseReturnValue:
+        """MinIO's console has a bucket at `/browser/BUCKET`."""
+        bucket = quote(path.lstrip("/").partition("/")[0])
+        return "", 302, {"location": f"{sessions.address.location(request.message)}#/buckets/{bucket}"}
+
+    @blueprint.route("/oauth_callback", methods=ANY_METHOD)
+    async def come_back() -> ResponseReturnValue:
+        """The address that MinIO's users have registered at their issuers."""
+        return "", 302, {"location": f"console/?{quote(request.message.query, safe='%&=+')}"}
+
+    @blueprint.post("/console/zip")
+    async def download_zip() -> ResponseReturnValue:
+        return to_quart(await gate.zip(request.message, await sessions.key(request.message)))
+
+    @blueprint.get(f"{RELAY_PATH}/<rest:_path>")
+    async def relayed(_path: str) -> ResponseReturnValue:
+        return to_quart(await relay(gate.s3_api, request.message))
+
+    @blueprint.route("/console<rest:_path>", methods=ANY_METHOD)
+    async def page(_path: str) -> ResponseReturnValue:
+        return to_quart(file_response(request.message, request.path.removeprefix("/console/")))
+
+    @blueprint.after_request
+    async def protect(response: OperatorResponse) -> OperatorResponse:
+        objects = " ".join(links.origins(request.message))
+        response.headers = datastructures.Headers(_protected(response.headers, objects))
+        return response
+
+    return blueprint
+
+
+def _api_blueprint(
+    sessions: Sessions, issuers: IssuerSignIn, ldap: PasswordSignIn, gate: Gate, links: Links
+) -> Blueprint:
+    """The routes below `/console/api`, which only the console's own pages may call."""
+    blueprint = Blueprint("api", __name__)
+    blueprint.register_blueprint(_gate_blueprint(sessions, gate, links))
+
+    @blueprint.before_request
+    async def refuse_other_origins() -> None:
+        if "x-console" not in request.headers or request.headers.get("sec-fetch-site", "same-origin") != "same-origin":
+            raise Refused("AccessDenied", "only pages of the console may send this request")
+
+    @blueprint.get("/issuers")
+    async def list_issuers() -> ResponseReturnValue:
+        return to_quart(issuers.offered())
+
+    @blueprint.post("/issuers/begin")
+    async def begin_sign_in() -> ResponseReturnValue:
+        return to_quart(await issuers.begin(request.message))
+
+    @blueprint.post("/issuers/finish")
+    async def finish_sign_in() -> ResponseReturnValue:
+        return to_quart(await issuers.finish(request.message))
+
+    @blueprint.get("/ldap")
+    async def offer_ldap() -> ResponseReturnValue:
+        return {"offered": ldap.users.is_configured}
+
+    @blueprint.post("/ldap")
+    async def sign_in_by_ldap() -> ResponseReturnValue:
+        return to_quart(await ldap.sign_in(request.message))
+
+    @blueprint.post("/session<subpath:_ignored>")
+    async def sign_in(_ignored: str) -> ResponseReturnValue:
+        return to_quart(await sessions.sign_in(request.message))
+
+    @blueprint.get("/session<subpath:_ignored>")
+    async def show_session(_ignored: str) -> ResponseReturnValue:
+        return to_quart(await sessions.get(request.message))
+
+    @blueprint.delete("/session<subpath:_ignored>")
+    async def sign_out(_ignored: str) -> ResponseReturnValue:
+        return to_quart(await sessions.sign_out(request.message))
+
+    @blueprint.route("/session<subpath:_ignored>", methods=ANY_METHOD)
+    async def wrong_method(_ignored: str) -> ResponseReturnValue:
+        raise Refused("MethodNotAllowed", "allowed: DELETE, GET, POST", detail={"allow": "DELETE, GET, POST"})
+
+    return blueprint
+
+
+def _gate_blueprint(sessions: Sessions, gate: Gate, links: Links) -> Blueprint:
+    """The routes that need a session. `g.key` is the key of the session."""
+    blueprint = Blueprint("gate", __name__)
+
+    @blueprint.before_request
+    async def open_session() -> None:
+        g.key = await sessions.key(request.message)
+
+    @blueprint.route("/rest<subpath:path>", methods=ANY_METHOD)
+    async def rest(path: str) -> ResponseReturnValue:
+        return to_quart(await gate.rest(request.message, path.encode("latin-1"), g.key))
+
+    @blueprint.route("/operator<subpath:path>", methods=ANY_METHOD)
+    async def operator(path: str) -> ResponseReturnValue:
+        return to_quart(await gate.operator(request.message, path.encode("latin-1"), g.key))
+
+    @blueprint.route("/s3<subpath:path>", methods=ANY_METHOD)
+    async def s3(path: str) -> ResponseReturnValue:
+        return to_quart(await gate.s3(request.message, path.encode("latin-1"), g.key))
+
+    @blueprint.post("/iam<subpath:_ignored>")
+    async def iam(_ignored: str) -> ResponseReturnValue:
+        return to_quart(await gate.iam(request.message, g.key))
+
+    @blueprint.post("/links<subpath:_ignored>")
+    async def link(_ignored: str) -> ResponseReturnValue:
+        return to_quart(await links.post(request.message, g.key))
+
+    @blueprint.get("/credentials")
+    async def temporary_credentials() -> ResponseReturnValue:
+        if not g.key.token:  # a stolen session must not yield a key that outlasts it
+            raise Refused("AccessDenied", "only a session from an issuer has temporary credentials")
+        return {"access_key": g.key.access_key, "secret_key": g.key.secret_key, "session_token": g.key.token}
+
+    @blueprint.post("/zip")
+    async def plan_zip() -> ResponseReturnValue:
+        return to_quart(await gate.plan_zip(request.message, g.key))
+
+    @blueprint.get("/offers")
+    async def offers() -> ResponseReturnValue:
+        return to_quart(await gate.offered(request.message, g.key))
+
+    @blueprint.get("/endpoint")
+    async def endpoint() -> ResponseReturnValue:
+        return links.describe(request.message)
+
+    @blueprint.route("/<rest:_path>", methods=ANY_METHOD)
+    async def unknown(_path: str) -> ResponseReturnValue:
+        raise Refused("NoSuchPath", "the console has no such call")
+
+    return blueprint
+
+
+def port_error(error: TrilithError, request_id: str, scope: HTTPScope) -> Response:
+    """The operator port's response to an error outside of Quart. It protects the console's origin too."""
+    response = error_response(error, request_id)
+    return replace(response, headers=_protected(response.headers, "")) if is_console(scope["raw_path"]) else response
+
+
+def _protected(headers: Iterable[tuple[str, str]], objects: str) -> Headers:
+    """The headers of a response, and those of `_protection` that it lacks."""
+    # A challenge would make browsers ask for a password in a window of their own.
+    kept = [header for header in headers if header[0] != "www-authenticate"]
+    names = {name for name, _ in kept}
+    return (*kept, *(header for header in _protection(objects) if header[0] not in names))
+
+
+def _protection(objects: str) -> Headers:
+    """The headers of each response. `objects` has the origins of the object port, from which previews come."""
+    content = (
+        "default-src 'none'",
+        "script-src 'self'",
+        "style-src 'self'",
+        f"connect-src 'self' {objects}".rstrip(),
+        f"img-src 'self' data: {objects}".rstrip(),
+        f"media-src 'self' {objects}".rstrip(),
+        f"frame-src 'self' {objects}".rstrip(),
+        "base-uri 'none'",
+        "form-action 'self'",
+        "frame-ancestors 'none'",
+        "require-trusted-types-for 'script'",
+        "trusted-types 'none'",
+    )
+    return (
+        ("content-security-policy", "; ".join(content)),
+        ("x-content-type-options", "nosniff"),
+        ("x-frame-options", "DENY"),
+        ("referrer-policy", "no-referrer"),
+        ("cross-origin-opener-policy", "same-origin"),
+        ("cross-origin-resource-policy", "same-origin"),
+        ("cache-control", "no-store"),
+    )

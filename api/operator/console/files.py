@@ -1,0 +1,52 @@
+"""The static files of the console, compressed, each with an ETag that browsers check at each use."""
+
+import gzip
+import hashlib
+from collections.abc import Mapping
+from functools import cache
+from pathlib import Path
+
+from api.runtime.http.messages import Headers, Request, Response
+from cluster.errors import Refused
+
+_FOLDER = Path(__file__).parent / "static"
+
+_TYPES: Mapping[str, str] = {
+    ".css": "text/css; charset=utf-8",
+    ".html": "text/html; charset=utf-8",
+    ".js": "text/javascript; charset=utf-8",
+    ".svg": "image/svg+xml",
+    ".txt": "text/plain; charset=utf-8",
+}
+
+
+def file_response(request: Request, path: str) -> Response:
+    """The file at a path below `/console/`. Raises Refused (NoSuchPath, MethodNotAllowed)."""
+    known = _files()
+    if path not in known:
+        raise Refused("NoSuchPath", "the console has no such page")
+    if request.method not in ("GET", "HEAD"):
+        message = f"{request.method} is not possible on a page of the console"
+        raise Refused("MethodNotAllowed", message, detail={"allow": "GET, HEAD"})
+    body, etag = _compressed(known[path])
+    headers: Headers = (("cache-control", "no-cache"), ("etag", etag), ("vary", "Accept-Encoding"))
+    if request.headers.get("if-none-match", "").removeprefix("W/") == etag:  # a proxy that compresses weakens it
+        return Response(304, headers)
+    headers += (("content-type", _TYPES[known[path].suffix]),)
+    if "gzip" in request.headers.get("accept-encoding", ""):
+        return Response(200, (*headers, ("content-encoding", "gzip")), body, length=len(body))
+    plain = gzip.decompress(body)
+    return Response(200, headers, plain, length=len(plain))
+
+
+@cache
+def _files() -> Mapping[str, Path]:
+    """All files by path. Requests name one of these, and never a path in the file system."""
+    found = {file.relative_to(_FOLDER).as_posix(): file for file in _FOLDER.rglob("*") if file.suffix in _TYPES}
+    return {"": found["index.html"], **found}
+
+
+@cache
+def _compressed(file: Path) -> tuple[bytes, str]:
+    content = file.read_bytes()
+    return gzip.compress(content, 6, mtime=0), f'"{hashlib.sha256(content).hexdigest()[:32]}"'

@@ -1,0 +1,144 @@
+"""Passes requests of a signed-in browser on to the APIs of this process, with the key of the session.
+
+| path below `/console/api` | goes to |
+|---|---|
+| `/rest/buckets...` | the REST API; the content of objects is refused |
+| `/operator/traffic`, `/operator/events` | the samples for charts, and the recent events |
+| `/operator/...`, such as `/operator/status` | the operator port |
+| `/operator/targets...`, `/operator/notifications/...` | the operator port |
+| `/s3/BUCKET?cors`, `/s3/BUCKET/KEY?tagging` and the other `_DOCUMENTS` | S3, with JSON for its XML |
+| `/iam` | IAM, with JSON for the parameters and the XML |
+
+All of them authenticate and decide as if the browser had sent the key itself.
+"""
+
+import time
+from collections.abc import Mapping
+from copy import replace
+from dataclasses import dataclass
+from typing import Any
+from urllib.parse import urlencode
+
+import msgspec
+
+from api.core.access.bearer import SESSION_HEADER
+from api.operator.console.documents import to_json, to_xml
+from api.operator.console.offers import Offers
+from api.operator.console.signing import SessionKey, signed
+from api.operator.console.zips.downloads import Zips
+from api.protocols.iam.dialect import BODY_BYTES_MAX
+from api.protocols.iam.protocol.responses import VERSIONS
+from api.protocols.rest.bodies import json_response, read_whole
+from api.protocols.rest.routes import match_path
+from api.protocols.rest.schema import ErrorBody
+from api.protocols.s3.protocol import xml
+from api.runtime.http.messages import Handler, Request, Response, parse_query
+from cluster.errors import Refused
+from cluster.limits import MIB
+from cluster.text import decode_json
+
+_S3_BODY_BYTES_MAX = 4 * MIB
+"""1,000 keys of 1,024 bytes to delete, and some of them escaped in JSON."""
+
+_NOT_PASSED = frozenset({"authorization", "cache-control", "cookie", "origin", "referer", SESSION_HEADER})
+"""Browsers add `cache-control` to a conditional request, and an upload would store it with its object."""
+
+_DOCUMENTS = {
+    "cors": ("CORSConfiguration", "CORSConfiguration"),
+    "delete": ("Delete", "DeleteResult"),
+    "ownershipControls": ("OwnershipControls", "OwnershipControls"),
+    "publicAccessBlock": ("PublicAccessBlockConfiguration", "PublicAccessBlockConfiguration"),
+    "tagging": ("Tagging", "Tagging"),
+}
+"""The parts of the S3 API that the REST API lacks: root elements of request and response, by query parameter."""
+
+
+@dataclass(frozen=True, slots=True)
+class Gate:
+    """Passes requests on to the handlers of this process's APIs."""
+
+    rest_api: Handler
+    operator_api: Handler
+    s3_api: Handler
+    iam_api: Handler
+    zips: Zips
+    offers: Offers
+
+    async def rest(self, request: Request, path: bytes, key: SessionKey) -> Response:
+        """A request to the REST API. Raises Refused (InvalidArgument)."""
+        route = match_path(path)
+        is_content = request.method == "GET" and route is not None and route.target == "object"
+        if is_content and "metadata" not in parse_query(request.query):
+            raise Refused("InvalidArgument", "the console does not return the content of objects; create a link")
+        return await self.rest_api(_with_key(request, path, key))
+
+    async def offered(self, request: Request, key: SessionKey) -> Response:
+        """The pages of a bucket that the session may use."""
+        return await self.offers.get(_with_key(request, request.path, key))
+
+    async def plan_zip(self, request: Request, key: SessionKey) -> Response:
+        """What a zip file of a selection would have."""
+        return await self.zips.plan(_with_key(request, request.path, key))
+
+    async def zip(self, request: Request, key: SessionKey) -> Response:
+        """The zip file of a plan."""
+        return await self.zips.download(_with_key(request, request.path, key))
+
+    async def operator(self, request: Request, path: bytes, key: SessionKey) -> Response:
+        """A request to the operator port."""
+        return await self.operator_api(_with_key(request, path, key))
+
+    async def s3(self, request: Request, path: bytes, key: SessionKey) -> Response:
+        """A request to S3 with JSON. Raises Refused (NoSuchPath, MalformedJSON, EntityTooLarge)."""
+        part = next((name for name in parse_query(request.query) if name in _DOCUMENTS), None)
+        if part is None:
+            raise Refused("NoSuchPath", f"the console passes on requests for {', '.join(_DOCUMENTS)} only")
+        sent, returned = _DOCUMENTS[part]
+        body = b""
+        if request.method in ("POST", "PUT"):
+            given = await _body(request, _S3_BODY_BYTES_MAX)
+            body = xml.document(sent, [to_xml(name, value) for name, value in given.items()])
+        response = await self.s3_api(signed(replace(request, path=path), key, "s3", body, time.time()))
+        if response.status >= 400:
+            return _error(response, "Error", request.request_id)
+        return json_response(200, to_json(xml.parse(response.body, returned)) if response.body else None)
+
+    async def iam(self, request: Request, key: SessionKey) -> Response:
+        """A request to IAM: an object with the action and its parameters. Raises Refused (MalformedJSON,
+        EntityTooLarge)."""
+        given = await _body(request, BODY_BYTES_MAX)
+        action = given.get("Action")
+        if not all(isinstance(value, str) for value in (action, *given.values())):
+            raise Refused("MalformedJSON", "the body must be an object with an Action and its parameters, all text")
+        form = urlencode({"Version": VERSIONS["iam"], **given}).encode()
+        post = replace(request, method="POST", path=b"/", query=b"")
+        response = await self.iam_api(signed(post, key, "iam", form, time.time()))
+        if response.status >= 400:
+            return _error(response, "ErrorResponse", request.request_id)
+        result = xml.parse(response.body, f"{action}Response").find(f"{action}Result")
+        return json_response(200, None if result is None else to_json(result))
+
+
+def _with_key(request: Request, path: bytes, key: SessionKey) -> Request:
+    headers: Mapping[str, str] = {name: value for name, value in request.headers.items() if name not in _NOT_PASSED}
+    authorization = f"Bearer {key.access_key}:{key.secret_key}"
+    return replace(request, path=path, headers={**headers, **key.headers, "authorization": authorization})
+
+
+async def _body(request: Request, bytes_max: int) -> dict[str, Any]:
+    """The body, which is an object. Raises Refused (MalformedJSON, EntityTooLarge)."""
+    body = await read_whole(request, bytes_max)
+    try:
+        return decode_json(body, dict[str, Any])
+    except ValueError as error:
+        raise Refused("MalformedJSON", f"the body is not a JSON object ({error})") from None
+
+
+def _error(response: Response, root: str, request_id: str) -> Response:
+    """An error in XML as that of the REST API."""
+    found = xml.parse(response.body, root)
+    error = found.find("Error") or found
+    code = error.value("Code") or response.error_code
+    body = msgspec.json.encode(ErrorBody(code, error.value("Message") or "", request_id))
+    headers = (("content-type", "application/json"), ("x-error-code", code))
+    return Response(response.status, headers, body, length=len(body), error_code=response.error_code)

@@ -1,0 +1,305 @@
+"""Sign-in by an OpenID Connect issuer: the code flow with PKCE (OpenID Connect Core 1.0, 3.1; RFC 7636; RFC 9700).
+
+1. The page calls `begin` with its own address. It gets the issuer's URL and an encrypted attempt, which it keeps in the
+   storage of its tab. Unlike a cookie, that storage cannot be written by pages from the object port.
+2. The issuer leads the browser back to the page, which calls `finish` with the attempt, the state and the code.
+3. `finish` exchanges the code for an ID token, asks UserInfo for the claims that the token lacks, and calls
+   AssumeRoleWithWebIdentity for each configured role. An issuer that gives policies needs no role.
+
+So no process keeps anything between the steps, and none needs to know the address of a proxy. The issuer accepts only
+the addresses that are registered there.
+"""
+
+import base64
+import hashlib
+import hmac
+import re
+import secrets
+import ssl
+import time
+from collections.abc import Awaitable, Callable
+from copy import replace
+from pathlib import Path
+from typing import TYPE_CHECKING
+from urllib.parse import quote_plus, urlencode, urljoin, urlsplit
+
+import msgspec
+import trio
+
+from api.core.access.policies.condition_keys import Claim
+from api.operator.console.roles import Roles
+from api.operator.console.sessions import Sessions
+from api.protocols.iam.sts.web_identity import (
+    FETCH_S,
+    Discovery,
+    Issuers,
+    discover,
+    exchange,
+    fetch,
+    is_named,
+    secure_url,
+    user_info,
+)
+from api.protocols.rest.bodies import json_response, read_json
+from api.runtime.http.messages import Request, Response
+from cluster.errors import Corrupt, Refused, Unavailable
+from cluster.limits import KIB
+from cluster.log import get_logger
+from cluster.oidc import OidcConfig
+from cluster.sealing import Sealer
+from cluster.typed_files import read_secret
+
+if TYPE_CHECKING:
+    from api.protocols.iam.sts.tokens import Identity
+
+ATTEMPT_S = 900
+"""How long a user may take at the issuer (chosen)."""
+
+DISCOVERY_S = 300.0
+"""How long a discovery document is used (chosen)."""
+
+CALLS_MAX = 8
+"""Requests to issuers at a time (chosen). Anybody can cause them."""
+
+_BOUND_TO = "console sign-in"
+_BODY_BYTES_MAX = 16 * KIB
+_PAGE = re.compile(r"https?://[A-Za-z0-9.:\[\]-]{1,260}(/[A-Za-z0-9._~-]{1,100}){0,10}/console/")
+
+_log = get_logger("console")
+
+
+class Beginning(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The body of a request that begins a sign-in. `page` is the console's address as the browser has it."""
+
+    issuer: str
+    page: str
+
+
+class Ending(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The body of a request that finishes a sign-in: the attempt, and the parameters from the issuer."""
+
+    attempt: str
+    state: str
+    code: str
+    iss: str | None = None
+
+
+class _Attempt(msgspec.Struct, frozen=True, array_like=True):
+    issuer: str
+    page: str
+    state: str
+    nonce: str
+    verifier: str
+    expires_s: int
+
+
+class _Tokens(msgspec.Struct, frozen=True):
+    id_token: str | None = None
+    access_token: str | None = None
+    error: str | None = None
+    error_description: str | None = None
+
+
+class IssuerSignIn:
+    """Signs users in by the issuers that have a `client_id`."""
+
+    def __init__(self, issuers: tuple[OidcConfig, ...], roles: Roles, sessions: Sessions, sealer: Sealer) -> None:
+        self._configs: dict[str, OidcConfig] = {}
+        for each in issuers:
+            if each.client_id:  # one issuer may have several clients
+                self._configs[f"{each.issuer} {each.client_id}" if each.issuer in self._configs else each.issuer] = each
+        self._issuers = Issuers(issuers)
+        self._roles = roles
+        self._sessions = sessions
+        self._sealer = sealer
+        self._discovered: dict[OidcConfig, tuple[float, Discovery]] = {}
+        self._calls = trio.CapacityLimiter(CALLS_MAX)
+
+    def offered(self) -> Response:
+        """The issuers for the sign-in page."""
+        found = [{"issuer": name, "label": _label(each)} for name, each in self._configs.items()]
+        return json_response(200, {"issuers": found})
+
+    async def begin(self, request: Request) -> Response:
+        """Where the browser goes, and what it keeps. Raises Refused (MalformedJSON, SignInFailed), Unavailable."""
+        given = await _body(request, Beginning)
+        if not _PAGE.fullmatch(given.page):
+            raise _failed(f"the console's address must end in /console/, but is {given.page[:200]!r}")
+        config = self._config(given.issuer)
+        found = await self._discovery(config)
+        state, nonce, verifier = (secrets.token_urlsafe(32) for _ in range(3))
+        back = urljoin(given.page, config.redirect_url) if config.redirect_url else given.page
+        scopes = config.scopes or (config.discovery_url and found.scopes_supported) or ()
+        attempt = _Attempt(given.issuer, back, state, nonce, verifier, int(time.time()) + ATTEMPT_S)
+        url = _with_query(
+            found.authorization_endpoint,
+            response_type="code",
+            client_id=config.client_id,
+            redirect_uri=back,
+            scope=" ".join(dict.fromkeys(("openid", *scopes))),
+            state=state,
+            nonce=nonce,
+            code_challenge=base64.urlsafe_b64encode(hashlib.sha256(verifier.encode()).digest()).decode().rstrip("="),
+            code_challenge_method="S256",
+        )
+        sealed = base64.b64encode(self._sealer.seal(msgspec.json.encode(attempt).decode(), _BOUND_TO)).decode()
+        end = found.end_session_endpoint
+        sign_out_url = _with_query(end, client_id=config.client_id) if end else None
+        return json_response(200, {"url": url, "attempt": sealed, "sign_out_url": sign_out_url})
+
+    async def finish(self, request: Request) -> Response:
+        """Begin the session. Raises Refused (MalformedJSON, SignInFailed, AccessDenied), Unavailable."""
+        request.notes.action = "sts:AssumeRoleWithWebIdentity"
+        given, began = await _body(request, Ending), trio.current_time()
+        attempt = self._attempt(given)
+        config = self._config(attempt.issuer)
+        found = await self._discovery(config)
+        if given.iss is not None and not is_named(config, found.issuer, given.iss):  # RFC 9207
+            raise _failed(f"the response is not from {config.issuer}; try again")
+        token, access = await self._call(
+            config, "get a token from", lambda: _tokens(config, found, attempt, given.code)
+        )
+        identity = await self._verified(config, token, attempt)
+        failure = ""
+        more: tuple[Claim, ...] = ()
+        try:
+            if config.roles or config.user_info:
+                more = await self._call(config, "ask UserInfo of", lambda: user_info(config, found, access, identity))
+        except Unavailable as error:  # the ID token may suffice
+            if config.user_info:
+                raise
+            failure = f". Claims may be missing, because {error.message}"
+        request = replace(request, deadline=request.deadline + trio.current_time() - began)
+        try:
+            session = await self._roles.assume(request, config, token, identity, more, self._sessions.lasts_s)
+        except Refused as error:
+            raise Refused(error.code, error.message + failure) from None
+        if failure and (needed := await self._roles.needed_claims(request, session, identity)):
+            message = f"your role depends on claims that the ID token lacks ({', '.join(needed)})"
+            request.notes.refuse(message)
+            raise Unavailable("IssuerUnavailable", message + failure)
+        return await self._sessions.begin(request, session)
+
+    def _config(self, issuer: str) -> OidcConfig:
+        if issuer not in self._configs:
+            raise _failed(f"this host has no oidc.client_id for {issuer[:200]!r}; all hosts need the same [[oidc]]")
+        return self._configs[issuer]
+
+    def _attempt(self, given: Ending) -> _Attempt:
+        try:
+            text = self._sealer.unseal(base64.b64decode(given.attempt, validate=True), _BOUND_TO)
+            attempt = msgspec.json.decode(text, type=_Attempt)
+        except (ValueError, Corrupt):
+            raise _failed("this sign-in was not begun by this cluster; try again") from None
+        if not hmac.compare_digest(given.state.encode(), attempt.state.encode()):
+            raise _failed("the issuer's response belongs to another sign-in; try again")
+        if time.time() >= attempt.expires_s:
+            raise _failed(f"the sign-in took more than {ATTEMPT_S // 60} minutes; try again")
+        return attempt
+
+    async def _verified(self, config: OidcConfig, token: str, attempt: _Attempt) -> "Identity":
+        try:
+            identity = await self._issuers.verify(token, time.time(), config)
+        except Refused as error:
+            remedy = {
+                "ExpiredTokenException": "; compare the clocks of this host and the issuer",
+                "IDPCommunicationError": "; the log has the reason as oidc_keys_unavailable",
+            }
+            raise _failed(error.message + remedy.get(error.code, "")) from None
+        claims = dict(identity.claims)
+        audiences = named if isinstance(named := claims.get("oaud"), tuple) else (named,)
+        is_ours = config.client_id in audiences and claims.get("azp", config.client_id) == config.client_id
+        if not is_ours:
+            raise _failed(f"the ID token is not one of {config.issuer} for the client {config.client_id!r}")
+        if claims.get("nonce") != attempt.nonce:
+            raise _failed("the ID token lacks the nonce of this sign-in")
+        return identity
+
+    async def _discovery(self, config: OidcConfig) -> Discovery:
+        known = self._discovered.get(config)
+        if known is None or trio.current_time() >= known[0]:
+            found = await self._call(config, "read the discovery document of", lambda: _endpoints(config))
+            known = self._discovered[config] = trio.current_time() + DISCOVERY_S, found
+        return known[1]
+
+    async def _call[T](self, config: OidcConfig, what: str, call: Callable[[], Awaitable[T]]) -> T:
+        """Call an issuer. Raises Refused (SignInFailed), Unavailable (IssuerUnavailable)."""
+        reason = "it did not respond in time"
+        try:
+            with trio.move_on_after(2 * FETCH_S):
+                async with self._calls:
+                    return await call()
+        except (OSError, ValueError, RecursionError) as error:
+            reason = str(error)
+            if isinstance(error, ssl.SSLCertVerificationError):
+                reason += "; oidc.ca_file names the authority of a private issuer"
+        _log.warning("oidc_sign_in_failed", issuer=config.issuer, reason=reason)
+        raise Unavailable("IssuerUnavailable", f"the server could not {what} {config.issuer}: {reason}")
+
+
+async def _endpoints(config: OidcConfig) -> Discovery:
+    """The discovery document, with checked addresses. Raises as `fetch`."""
+    found = await discover(fetch, config)
+    secure_url(config, "authorization_endpoint", found.authorization_endpoint)
+    secure_url(config, "token_endpoint", found.token_endpoint)
+    if found.end_session_endpoint:
+        secure_url(config, "end_session_endpoint", found.end_session_endpoint)
+    return found
+
+
+async def _tokens(config: OidcConfig, found: Discovery, attempt: _Attempt, code: str) -> tuple[str, str]:
+    """Exchange the code for the ID token and the access token. Raises Refused (SignInFailed), and as `fetch`."""
+    form = {"grant_type": "authorization_code", "code": code, "redirect_uri": attempt.page}
+    form |= {"client_id": config.client_id, "code_verifier": attempt.verifier}
+    headers = {"Accept": "application/json", "Content-Type": "application/x-www-form-urlencoded"}
+    said = ""
+    for in_headers, in_form in await trio.to_thread.run_sync(_client_proofs, config):
+        sent = urlencode(form | in_form).encode()
+        status, body = await exchange(found.token_endpoint, config.ca_file, headers | in_headers, sent)
+        try:
+            tokens = msgspec.json.decode(body, type=_Tokens)
+        except ValueError:
+            tokens = _Tokens()
+        if status == 200 and tokens.id_token:
+            return tokens.id_token, tokens.access_token or ""
+        if status == 200:
+            raise _failed("the issuer sent no ID token; it must allow the client the scope openid")
+        reason = ": ".join(text[:200] for text in (tokens.error, tokens.error_description) if text)
+        said = f"the issuer refused to give a token ({reason or f'status {status}'})"
+        if tokens.error == "invalid_grant":
+            raise _failed(f"{said}; the code was used already or has expired, so try again")
+        if status not in (401, 403) and tokens.error not in ("invalid_client", "unauthorized_client"):
+            raise _failed(said)
+    raise _failed(f"{said}; check oidc.client_id, and oidc.client_secret_file if the client is confidential")
+
+
+def _client_proofs(config: OidcConfig) -> list[tuple[dict[str, str], dict[str, str]]]:
+    """The headers and fields that authenticate the client, in both ways of RFC 6749, 2.3.1. Many issuers accept only
+    one way for each client, and do not publish which."""
+    if not (config.client_secret_file or config.client_secret):
+        return [({}, {})]
+    try:
+        secret = config.client_secret or read_secret(Path(config.client_secret_file))
+    except OSError as error:
+        raise _failed(f"this host cannot read its oidc.client_secret_file: {error.strerror}") from None
+    pair = base64.b64encode(f"{quote_plus(config.client_id)}:{quote_plus(secret)}".encode()).decode()
+    return [({"Authorization": f"Basic {pair}"}, {}), ({}, {"client_secret": secret})]
+
+
+async def _body[T](request: Request, shape: type[T]) -> T:
+    given = await read_json(request, shape, _BODY_BYTES_MAX, what="a sign-in")
+    if given is None:
+        raise Refused("MalformedJSON", "the body is empty")
+    return given
+
+
+def _label(config: OidcConfig) -> str:
+    return config.label or urlsplit(config.issuer).hostname or config.issuer
+
+
+def _with_query(url: str, **parameters: str) -> str:
+    return f"{url}{'&' if '?' in url else '?'}{urlencode(parameters)}"
+
+
+def _failed(why: str) -> Refused:
+    return Refused("SignInFailed", why)

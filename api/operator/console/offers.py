@@ -1,0 +1,46 @@
+"""The pages of a bucket that a session may use. Trying each page instead would fill the audit log with refusals."""
+
+import time
+from dataclasses import dataclass
+
+from api.core.access.authorizer import Authorizer
+from api.core.access.bearer import Authenticator
+from api.core.access.call import Call
+from api.core.access.policies.actions import READ_SNAPSHOTS
+from api.core.access.principal import Context, common_facts
+from api.protocols.rest.bodies import json_response
+from api.runtime.http.messages import Request, Response, parse_query
+from metaraft.protocol.envelope import ObjectName
+
+_SETTINGS = """
+    BucketPolicy BucketVersioning BucketCORS BucketTagging BucketWebsite BucketObjectLockConfiguration
+    EncryptionConfiguration InventoryConfiguration LifecycleConfiguration ReplicationConfiguration
+"""
+_NEEDS_ONE_OF = {
+    "search": ("s3:ListBucket",),
+    "changes": ("s3:ListBucket",),
+    "deleted": ("s3:ListBucketVersions",),
+    "timeline": (READ_SNAPSHOTS,),
+    "settings": tuple(f"s3:Get{name}" for name in _SETTINGS.split()),
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Offers:
+    """Requests must have the `authorization` of their session."""
+
+    authenticator: Authenticator
+    authorizer: Authorizer
+
+    async def get(self, request: Request) -> Response:
+        """The pages for the `bucket` and the `prefix` in the query. Raises Refused (NoSuchBucket), Unavailable."""
+        query, pages = parse_query(request.query), []
+        call = Call((await self.authenticator.sender(request))[0], request.deadline, request.request_id)
+        facts = common_facts(request, time.time()) | {"s3:prefix": query.get("prefix", "")}
+        bucket, context = ObjectName(query.get("bucket", ""), ""), Context(request.client, lambda: facts)
+        for page, actions in _NEEDS_ONE_OF.items():
+            for action in actions:
+                if await self.authorizer.allows(action, bucket, call, context):
+                    pages.append(page)
+                    break
+        return json_response(200, {"pages": pages})

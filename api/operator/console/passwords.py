@@ -1,0 +1,43 @@
+"""Sign-in to the console with the name and the password of a user of the LDAP directory."""
+
+import time
+from copy import replace
+from dataclasses import dataclass
+
+import msgspec
+import trio
+
+from api.core.access.sessions import Session, new_credentials
+from api.operator.console.sessions import Sessions
+from api.protocols.iam.ldap.users import ACTION, LdapUsers
+from api.protocols.rest.bodies import read_json
+from api.runtime.http.messages import Request, Response
+from cluster.errors import Refused
+from cluster.limits import KIB
+
+
+class _Given(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    name: str
+    password: str
+
+    def __repr__(self) -> str:
+        return "[hidden]"
+
+
+@dataclass(frozen=True, slots=True)
+class PasswordSignIn:
+    """Begins the sessions of the directory's users."""
+
+    users: LdapUsers
+    sessions: Sessions
+
+    async def sign_in(self, request: Request) -> Response:
+        """Check a password and set the cookie. Raises Refused (MalformedJSON, AccessDenied), Unavailable."""
+        request.notes.action = f"sts:{ACTION}"
+        given, began = await read_json(request, _Given, 8 * KIB, what="a sign-in"), trio.current_time()
+        if given is None:
+            raise Refused("MalformedJSON", "the body must have name and password")
+        user = await self.users.sign_in(given.name, given.password, request.notes)
+        request, now = replace(request, deadline=request.deadline + trio.current_time() - began), int(time.time())
+        session = Session(new_credentials().secret_key, now, now + self.sessions.lasts_s, name=user.name, ldap=user)
+        return await self.sessions.begin(request, session)

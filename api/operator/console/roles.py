@@ -1,0 +1,129 @@
+"""Gives the user of an issuer a role. It calls AssumeRoleWithWebIdentity of this process, as any client could."""
+
+import re
+import time
+from copy import replace
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+from urllib.parse import urlencode
+
+import msgspec
+
+from api.core.access.external import LEVEL
+from api.core.access.identities import compiled
+from api.core.access.policies.condition_keys import SESSION_CLAIMS, Claim
+from api.core.access.sessions import Session, new_credentials, open_session
+from api.protocols.iam.external.permissions import Rights
+from api.protocols.iam.protocol.arns import arn_of
+from api.protocols.iam.protocol.responses import VERSIONS
+from api.protocols.iam.sts.claims import USER_INFO, restricting_claims, seal_claims
+from api.protocols.s3.protocol import xml
+from api.runtime.http.messages import Handler, Request, WholeBody
+from cluster.errors import Refused, Unavailable, suppress_refused
+from cluster.oidc import OidcConfig
+from cluster.sealing import Sealer
+from metaraft.protocol.client import AccessMetadata
+from metaraft.protocol.iam.model import Entity, Role
+from metaraft.protocol.iam.queries import GetEntity, GetRoleIdentity
+
+if TYPE_CHECKING:
+    from api.protocols.iam.sts.tokens import Identity
+
+_ACTION = "AssumeRoleWithWebIdentity"
+_SHOWN_CLAIMS = ("sub", "email", "email_verified", "groups", "roles")
+
+
+@dataclass(frozen=True, slots=True)
+class Roles:
+    """The roles of `account`, which is root's."""
+
+    meta: AccessMetadata
+    iam_api: Handler
+    sealer: Sealer
+    account: str
+
+    async def assume(
+        self,
+        request: Request,
+        config: OidcConfig,
+        token: str,
+        identity: "Identity",
+        user_info: tuple[Claim, ...],
+        lasts_s: int,
+    ) -> Session:
+        """A session of at most `lasts_s`, with the issuer's policies or the first configured role that trusts the
+        bearer of a token. Raises Refused (AccessDenied, SignInFailed), Unavailable."""
+        identity = replace(identity, claims=identity.claims + user_info)
+        if config.gives_policies:
+            return await self._by_policies(request, config, identity, lasts_s)
+        reasons, name = [], _session_name(identity)
+        given = {
+            "RoleSessionName": name,
+            "WebIdentityToken": token,
+            USER_INFO: seal_claims(self.sealer, token, user_info),
+        }
+        for role_name in config.roles:
+            if (role := await self._find(request, role_name)) is None:
+                reasons.append(f"{role_name} does not exist")
+            elif (session := await self._assume(request, role, given)) is not None:
+                return msgspec.structs.replace(session, expires_s=min(session.expires_s, session.issued_s + lasts_s))
+            else:
+                reasons.append(f"{role_name} does not trust this user ({request.notes.decision})")
+        request.notes.user = name
+        shown = "; ".join(
+            f"{claim} = {value if isinstance(value, str) else ', '.join(value)}"
+            for claim, value in identity.claims
+            if claim in _SHOWN_CLAIMS
+        )
+        raise Refused(
+            "AccessDenied", f"there is no role for you: {', '.join(reasons)}. The issuer sent: {shown[:1000]}"
+        )
+
+    async def needed_claims(self, request: Request, session: Session, identity: "Identity") -> list[str]:
+        """The claims that an ID token lacks, and by which the role of its session might refuse or restrict the user."""
+        query = GetRoleIdentity(session.role_id)
+        found = await self.meta.read(query, deadline=request.deadline, trace_id=request.request_id)
+        names = restricting_claims(compiled(found.role.trust_policy, "trust"), identity.provider, identity.claims)
+        for policy in filter(None, (*found.policies, found.boundary)):
+            tested = restricting_claims(compiled(policy.document, "identity"), identity.provider, identity.claims)
+            names |= tested.intersection(SESSION_CLAIMS)
+        return sorted(names)
+
+    async def _by_policies(self, request: Request, config: OidcConfig, identity: "Identity", lasts_s: int) -> Session:
+        from api.protocols.iam.external.web import sign_in  # most clusters have no issuer
+
+        await self.meta.require_level(LEVEL, "Policies from an issuer")
+        request.notes.user, now = _session_name(identity), int(time.time())
+        user = await sign_in(Rights(self.meta, self.account, request.deadline), config, identity.claims)
+        return Session(new_credentials().secret_key, now, now + lasts_s, name=user.name, web=user)
+
+    async def _find(self, request: Request, name: str) -> Role | None:
+        query = GetEntity(Entity("role", self.account, name))
+        with suppress_refused("NoSuchEntity"):
+            return (await self.meta.read(query, deadline=request.deadline, trace_id=request.request_id)).role
+        return None
+
+    async def _assume(self, request: Request, role: Role, given: dict[str, str]) -> Session | None:
+        action = {"Action": _ACTION, "Version": VERSIONS["sts"], "RoleArn": arn_of(role)}
+        form = urlencode(action | given | {"DurationSeconds": role.session_s_max}).encode()
+        request.notes.resource = ""  # the logs name the last role that was tried
+        post = replace(request, method="POST", path=b"/", query=b"", body=WholeBody(form), length=len(form))
+        response = await self.iam_api(post)
+        if response.error_code == "AccessDenied":
+            return None
+        if response.status != 200:
+            error = xml.parse(response.body, "ErrorResponse").find("Error")
+            message = f"the role {role.name} could not be assumed: {'' if error is None else error.value('Message')}"
+            raise (Unavailable if response.status >= 500 else Refused)("SignInFailed", message)
+        result = xml.parse(response.body, f"{_ACTION}Response").find(f"{_ACTION}Result")
+        made = None if result is None else result.find("Credentials")
+        assert made is not None, "the action returns credentials"
+        return open_session(self.sealer, made.value("AccessKeyId") or "", made.value("SessionToken") or "", time.time())
+
+
+def _session_name(identity: "Identity") -> str:
+    """How the console and the logs name the user. A user may be able to choose it at the issuer."""
+    claims = dict(identity.claims)
+    named = (claims.get(claim) for claim in ("email", "preferred_username"))
+    name = next((text for text in named if isinstance(text, str) and text), identity.subject)
+    return re.sub(r"[^A-Za-z0-9_+=,.@-]", "_", name)[:64].ljust(2, "_")

@@ -1,0 +1,266 @@
+"""Sessions of the console: an encrypted cookie that stands for an access key, an assumed role or an external user.
+
+A session has no rights of its own. Each request gets the key of the session and is then decided like any other, so a
+session ends when its key is removed, deactivated or gets another secret, when its role is deleted, and after a limited
+time. No process stores anything, so each request of a browser may go to another host. From level 4 on, the metadata has
+the sessions that were signed out, and each request reads that.
+"""
+
+import secrets
+import time
+from collections.abc import Awaitable
+from copy import replace
+
+import msgspec
+import trio
+from blake3 import blake3
+
+from api.core.access.administrators import Administrators
+from api.core.access.bearer import Authenticator
+from api.core.access.keyring import Keyring
+from api.core.access.permissions import rights_in
+from api.core.access.principal import Context, Principal, common_facts
+from api.core.access.sessions import Session, open_session, seal_session
+from api.operator.console.address import ConsoleAddress
+from api.operator.console.signing import SessionKey
+from api.protocols.rest.bodies import json_response, read_json
+from api.protocols.rest.errors import error_response
+from api.runtime.http.messages import Request, Response
+from cluster.errors import OutcomeUnknown, Refused, Unavailable, suppress_refused
+from cluster.limits import KIB
+from cluster.sealing import Sealer
+from metaraft.protocol.calls import MetaCalls
+from metaraft.protocol.client import AccessMetadata
+from metaraft.protocol.commands.sign_outs import ID_BYTES, SignOut
+from metaraft.protocol.iam.model import Entity
+from metaraft.protocol.iam.queries import ListAccessKeys
+from metaraft.protocol.queries.sign_outs import GetSignOuts, SignOuts
+
+_BOUND_TO = "console cookie"
+"""Stands for the access key in the token. No access key has a space, so no token of temporary credentials, which can be
+seen in presigned URLs, is a session of the console."""
+
+_BODY_BYTES_MAX = 4 * KIB
+
+_COOKIE_BYTES_MAX = 4000
+"""Browsers keep 4,096 bytes of name and value (RFC 6265, 6.1)."""
+
+_OF_OUTAGES = frozenset(
+    b"/console/api/" + path for path in (b"session", b"operator/status", b"operator/events", b"operator/traffic")
+)
+"""What an operator reads to understand an outage. Only this is served while the sign-outs cannot be read."""
+
+_OUTAGE_S = 1.0
+"""How long such a request waits for the metadata (chosen)."""
+
+
+class SignIn(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The body of a request that signs in."""
+
+    access_key: str
+    secret_key: str
+
+    def __repr__(self) -> str:
+        return f"SignIn({self.access_key!r}, [hidden])"
+
+
+class SessionFacts(msgspec.Struct, omit_defaults=True):
+    """What the console shows of its user. `places`: the buckets, or prefixes in them, that its rights name; None if it
+    can have any. `actions`: what it may do as an administrator. `role`: the role that the user of an issuer has.
+    `dn`: the entry of a user of the LDAP directory. `issuer`: who has given the user policies without a role."""
+
+    name: str
+    access_key: str
+    root: bool
+    places: tuple[str, ...] | None
+    expires_s: int
+    actions: list[str]
+    arn: str
+    role: str | None
+    dn: str = ""
+    issuer: str = ""
+
+
+class Sessions:
+    """Creates and opens sessions. `lasts_s` is how long a session lasts at most."""
+
+    def __init__(
+        self,
+        meta: AccessMetadata,
+        keyring: Keyring,
+        administrators: Administrators,
+        sealer: Sealer,
+        cluster_id: str,
+        lasts_s: float,
+        address: ConsoleAddress,
+    ) -> None:
+        self.address = address
+        self._meta = meta
+        self._keyring = keyring
+        self._administrators = administrators
+        self._authenticator = Authenticator(keyring)
+        self._sealer = sealer
+        self._cookie = f"trilith-{cluster_id[:8]}"  # browsers send a cookie to all ports of a host
+        self.lasts_s = int(lasts_s)
+
+    async def sign_in(self, request: Request) -> Response:
+        """Check a key and set the cookie. Raises Refused (InvalidCredentials, MalformedJSON), Unavailable."""
+        given = await read_json(request, SignIn, _BODY_BYTES_MAX, what="a key")
+        if given is None:
+            raise Refused("MalformedJSON", "the body must have access_key and secret_key")
+        principal = await self._authenticate(request, given)
+        parent, mark = self._keyring.mark(principal)
+        now = int(time.time())
+        nonce = secrets.token_hex(8)  # tells two sessions of one second apart
+        return await self.begin(request, Session(nonce, now, now + self.lasts_s, parent, mark))
+
+    async def _authenticate(self, request: Request, given: SignIn) -> Principal:
+        """The name of a user stands for whichever of its keys has the secret."""
+
+        def by_key(access_key: str) -> Awaitable[Principal]:
+            pair, deadline, trace_id = f"Bearer {access_key}:{given.secret_key}", request.deadline, request.request_id
+            return self._authenticator.authenticate(pair, deadline=deadline, trace_id=trace_id, notes=request.notes)
+
+        try:
+            return await by_key(given.access_key)
+        except Refused as refusal:
+            query = ListAccessKeys(Entity("user", "", given.access_key[:128]))
+            with suppress_refused("NoSuchEntity", "BadQuery"):
+                for key in (await self._meta.read(query, deadline=request.deadline)).keys:
+                    with suppress_refused("InvalidCredentials"):
+                        return await by_key(key.access_key)
+            raise refusal from None
+
+    async def begin(self, request: Request, session: Session) -> Response:
+        """Set the cookie of a session. Raises Refused (Unauthorized, SignInFailed), Unavailable."""
+        token = seal_session(self._sealer, _BOUND_TO, session)
+        if len(token) > _COOKIE_BYTES_MAX:
+            message = f"the session needs {len(token)} bytes, and browsers keep {_COOKIE_BYTES_MAX}"
+            raise Refused("SignInFailed", f"{message}; the issuer must send fewer session tags or groups")
+        facts = await self._facts(request, session)
+        request.notes.user, request.notes.access_key = facts.name, facts.access_key
+        cookie = self._header(request, token, session.expires_s - session.issued_s)
+        return json_response(200, facts, ("set-cookie", cookie))
+
+    async def sign_out(self, request: Request) -> Response:
+        """End the session on all hosts. The cookie is removed even if that fails."""
+        response = Response(204)
+        try:
+            with suppress_refused("Unauthorized", "LevelTooLow"):
+                ending = _ending(await self._valid(request))
+                await self._meta.require_level(ending.level_min, "signing out")
+                await self._meta.commit(ending, deadline=request.deadline)
+        except (Unavailable, OutcomeUnknown) as error:
+            message = f"this browser is signed out, but a copy of its cookie may stay valid: {error.message}"
+            response = error_response(Unavailable(error.code, message), request.request_id)
+        return replace(response, headers=(*response.headers, ("set-cookie", self._header(request, "", 0))))
+
+    async def get(self, request: Request) -> Response:
+        """Who is signed in. Raises Refused (Unauthorized)."""
+        return json_response(200, await self._facts(request, await self._valid(request)))
+
+    async def key(self, request: Request) -> SessionKey:
+        """The key of the session, also noted for the logs. Raises Refused (Unauthorized), Unavailable, Corrupt."""
+        key, principal = await self._find(request, await self._valid(request))
+        principal.note(request.notes)
+        request.notes.access_key = key.access_key
+        return key
+
+    async def _valid(self, request: Request) -> Session:
+        """The session of a request, unless it was signed out."""
+        session = self._open(request)
+        ending, is_diagnosis = _ending(session), request.method == "GET" and request.path in _OF_OUTAGES
+        until = trio.current_time() + _OUTAGE_S if is_diagnosis else request.deadline
+        try:
+            found = await MetaCalls(self._meta, until=until).read_or(GetSignOuts(ending.owner), SignOuts())
+        except Unavailable:
+            if is_diagnosis:
+                return session
+            raise
+        if found.has(ending.session, ending.expires_s) or found.has_all_issued_at(session.issued_s):
+            raise Refused("Unauthorized", "the session was signed out; sign in again")
+        return session
+
+    def _open(self, request: Request) -> Session:
+        token = self._token(request.headers.get("cookie", ""))
+        if not token:
+            raise Refused("Unauthorized", "sign in with an access key and its secret key")
+        try:
+            return open_session(self._sealer, _BOUND_TO, token, time.time())
+        except Refused:
+            raise Refused("Unauthorized", "the session has ended; sign in again") from None
+
+    async def _find(self, request: Request, session: Session) -> tuple[SessionKey, Principal]:
+        deadline, trace_id = request.deadline, request.request_id
+        if session.has_own_rights:
+            access_key = "ASIA" + self._sealer.mark(session.secret).hex()[:16].upper()
+            key = SessionKey(access_key, session.secret, seal_session(self._sealer, access_key, session))
+            try:
+                role = await self._keyring.open_session(access_key, key.token, deadline=deadline, trace_id=trace_id)
+            except Refused as error:
+                reason = error.message if session.external else "the role of this session was deleted"
+                raise Refused("Unauthorized", f"{reason}; sign in again") from None
+            return key, role.principal
+
+        def matches(secret: str) -> bool:
+            return self._sealer.has_mark(secret, session.mark)
+
+        known = await self._keyring.match(session.parent, matches, deadline=deadline, trace_id=trace_id)
+        if known is None:
+            raise Refused("Unauthorized", "the access key of this session is no longer valid; sign in with another one")
+        return SessionKey(session.parent, known.secret), known.principal
+
+    async def _facts(self, request: Request, session: Session) -> SessionFacts:
+        key, found = await self._find(request, session)
+        principal = await self._keyring.in_force(
+            found, deadline=request.deadline, trace_id=request.request_id, fresh=True
+        )
+        is_root, caller = principal.kind == "root", principal.caller
+        context = Context(request.client, lambda: common_facts(request, time.time()))
+        return SessionFacts(
+            name=session.name or principal.display_name or principal.name,
+            access_key=key.access_key,
+            root=is_root,
+            places=None if is_root else _places(principal),
+            expires_s=session.expires_s,
+            actions=self._administrators.actions(principal, context),
+            arn=caller.arn,
+            role=caller.parent_arn.rpartition("/")[2] if session.role_id else None,
+            dn=session.ldap.dn if session.ldap else "",
+            issuer=session.web.issuer if session.web else "",
+        )
+
+    def _token(self, cookies: str) -> str:
+        for cookie in cookies.split(";"):
+            name, _, value = cookie.strip().partition("=")
+            if name == self._cookie:
+                return value
+        return ""
+
+    def _header(self, request: Request, token: str, age_s: int) -> str:
+        has_tls = request.scheme == "https" or request.headers.get("origin", "").startswith("https:")  # to a proxy
+        path, secure = self.address.path(request), "; Secure" if has_tls else ""
+        return f"{self._cookie}={token}; Path={path}; Max-Age={age_s}; HttpOnly; SameSite=Strict{secure}"
+
+
+def _ending(session: Session) -> SignOut:
+    """The command that ends a session. Its hashes use only fields that every release has."""
+    owner = (session.parent, session.role_id, session.name)
+    hashes = (blake3(msgspec.json.encode(one)).digest(ID_BYTES) for one in (owner, (session.secret, session.issued_s)))
+    return SignOut(next(hashes), next(hashes), session.expires_s)
+
+
+def _places(principal: Principal) -> tuple[str, ...] | None:
+    """What the rights of a user, or of its key, name. None if one of its policies is not from
+    `api.core.access.permissions`."""
+    caller = principal.caller
+    if caller.key_policy is not None:
+        policies = [caller.key_policy]
+    elif caller.kind == "root":
+        return None
+    else:
+        policies = [attached.policy for attached in caller.identity_policies]
+    found = [rights_in(policy.text) for policy in policies]
+    if None in found:
+        return None
+    return tuple(dict.fromkeys(place for rights in found if rights is not None for place in rights.places))

@@ -1,0 +1,36 @@
+"""Signs requests to the S3 and IAM dialects of this process with the key of a session (Signature Version 4)."""
+
+import base64
+import hashlib
+from copy import replace
+from dataclasses import dataclass, field
+
+from api.core.access.bearer import SESSION_HEADER
+from api.protocols.s3.auth.canonical_request import as_sent, canonical_paths
+from api.protocols.s3.auth.payload import HEADER
+from api.protocols.s3.auth.signer import sign_headers
+from api.runtime.http.messages import Request, WholeBody
+
+
+@dataclass(frozen=True, slots=True)
+class SessionKey:
+    """The key that a session acts with. It has a `token` if it consists of temporary credentials."""
+
+    access_key: str
+    secret_key: str = field(repr=False)
+    token: str = field(default="", repr=False)
+
+    @property
+    def headers(self) -> dict[str, str]:
+        """What a request needs beside its Authorization."""
+        return {SESSION_HEADER: self.token} if self.token else {}
+
+
+def signed(request: Request, key: SessionKey, service: str, body: bytes, now: float) -> Request:
+    """The request with another body and a signature for a service. Of its headers, only User-Agent remains."""
+    md5 = base64.b64encode(hashlib.md5(body, usedforsecurity=False).digest()).decode()
+    headers = {"content-md5": md5, "host": "localhost", HEADER: hashlib.sha256(body).hexdigest(), **key.headers}
+    target = f"{canonical_paths(request.path)[0]}?{as_sent(request.query)}"
+    headers |= sign_headers(key, request.method, target, headers, now, service)
+    agent = {name: value for name, value in request.headers.items() if name == "user-agent"}
+    return replace(request, headers=agent | headers, body=WholeBody(body), length=len(body))

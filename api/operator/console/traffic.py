@@ -1,0 +1,129 @@
+"""What the console's charts show: requests, bytes and response times of this API process, and the space on disks.
+
+Every `STEP_S` seconds the increase of the counters, which the metrics have too, becomes one sample. The samples of
+`KEPT_S` are kept, so a chart is full as soon as it opens. Requests to the operator port are left out: the console sends
+them itself.
+"""
+
+import time
+from collections import deque
+from collections.abc import Sequence
+from itertools import accumulate
+from operator import sub
+
+import msgspec
+import trio
+from quart import Blueprint, ResponseReturnValue
+
+from api.core.data.layout import capacity_of
+from api.core.data.nodes import Nodes
+from api.operator.adapter import request
+from api.runtime.http.counters import DURATIONS_S, UNKNOWN, RequestCounters
+from api.runtime.openapi.operations import described
+from cluster.errors import Refused
+
+STEP_S = 5
+KEPT_S = 1800
+
+
+class Sample(msgspec.Struct, frozen=True):
+    """One step that ended at `at_s` (Unix seconds). Rates are per second; response times are 0 without requests."""
+
+    at_s: int
+    requests: float
+    errors: float
+    received_bytes: float
+    sent_bytes: float
+    median_ms: float
+    p99_ms: float
+    used_bytes: int
+    total_bytes: int
+
+
+class Traffic:
+    """Takes and keeps the samples."""
+
+    def __init__(self, counters: RequestCounters, nodes: Nodes) -> None:
+        self._counters = counters
+        self._nodes = nodes
+        self._samples: deque[Sample] = deque(maxlen=KEPT_S // STEP_S)
+        self._before = self._totals()
+
+    def _totals(self) -> list[int]:
+        """Requests, failed requests, received bytes, sent bytes; then the response times by bucket."""
+        counters = self._counters
+        requests = [
+            (status, count)
+            for (name, status, _), count in counters.requests.items()
+            if _is_shown(name) or (name == UNKNOWN and status >= 500)  # refused at once, when there are too many
+        ]
+        failed = sum(count for status, count in requests if status >= 500)
+        times = [histogram.counts for name, histogram in counters.first_bytes.items() if _is_shown(name)]
+        by_bucket = map(sum, zip([0] * (len(DURATIONS_S) + 1), *times, strict=True))
+        total = sum(count for _, count in requests)
+        return [total, failed, counters.received_bytes, counters.sent_bytes, *by_bucket]
+
+    def since(self, at_s: int) -> list[Sample]:
+        """The samples after a time, the oldest first."""
+        return [sample for sample in self._samples if sample.at_s > at_s]
+
+    def sample(self, seconds: float) -> None:
+        """End a step that took this long."""
+        totals = self._totals()
+        requests, errors, received, sent, *times = map(sub, totals, self._before)
+        self._before = totals
+        space = capacity_of(self._nodes)
+        sample = Sample(
+            at_s=int(time.time()),
+            requests=round(requests / seconds, 2),
+            errors=round(errors / seconds, 2),
+            received_bytes=round(received / seconds, 2),
+            sent_bytes=round(sent / seconds, 2),
+            median_ms=round(1000 * quantile(times, 0.5), 2),
+            p99_ms=round(1000 * quantile(times, 0.99), 2),
+            used_bytes=space.bytes_total - space.bytes_free,
+            total_bytes=space.bytes_total,
+        )
+        self._samples.append(sample)
+
+    async def run(self) -> None:
+        """Sample until cancelled."""
+        began = trio.current_time()
+        while True:
+            await trio.sleep_until(began + STEP_S)
+            ended = trio.current_time()
+            self.sample(ended - began)
+            began = ended
+
+
+def traffic_blueprint(traffic: Traffic, process: str) -> Blueprint:
+    """The route of the samples after `?since=`, in Unix seconds. `process` is the name of this API process."""
+    blueprint = Blueprint("traffic", __name__)
+
+    @blueprint.get("/traffic<subpath:_ignored>")
+    @described(action="trilith:ReadStatus")
+    async def samples(_ignored: str) -> ResponseReturnValue:
+        since = request.parameters("since").get("since", "0")
+        if not (since.isascii() and since.isdigit() and len(since) < 20):
+            raise Refused("InvalidArgument", f"since is {since[:40]!r}; it must be a time in Unix seconds")
+        return {"process": process, "step_s": STEP_S, "samples": traffic.since(int(since))}
+
+    return blueprint
+
+
+def _is_shown(operation: str) -> bool:
+    return operation not in (UNKNOWN, "EdgePoll") and not operation.startswith("operator:")
+
+
+def quantile(counts: Sequence[int], share: float) -> float:
+    """The duration that this share of the requests stays below, 0 without requests. Within a bucket it is interpolated,
+    as Prometheus does."""
+    sums = list(accumulate(counts))
+    rank = share * sums[-1]
+    if not rank:
+        return 0.0
+    bucket = next(index for index, below in enumerate(sums) if below >= rank)
+    if bucket == len(DURATIONS_S):
+        return DURATIONS_S[-1]
+    low = DURATIONS_S[bucket - 1] if bucket else 0.0
+    return low + (DURATIONS_S[bucket] - low) * (rank - sums[bucket] + counts[bucket]) / counts[bucket]

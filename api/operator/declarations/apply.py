@@ -1,0 +1,158 @@
+"""Makes a cluster match a file.
+
+The whole file is first applied to a `Rehearsal`, so it meets the checks of the operations and of the state machine
+before anything is committed. Each part is read before and after its write there. Only the writes that made a difference
+are then repeated on the cluster, so no spelling in the file, such as `1024MiB` for `1GiB`, counts as a change.
+"""
+
+import dataclasses
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any, NamedTuple
+
+import msgspec
+import trio
+from msgspec.structs import replace
+
+from api.core.operations.buckets import CACHE_S
+from api.operator.declarations.buckets import BUCKETS
+from api.operator.declarations.dry_run import Rehearsal
+from api.operator.declarations.identities import GROUPS, POLICIES, ROLES, USERS
+from api.operator.declarations.keys import KEYS
+from api.operator.declarations.kinds import Fields, Kind, Part, Write
+from api.operator.declarations.schema import (
+    SECRETS,
+    STORED,
+    Applied,
+    Change,
+    Declaration,
+    Table,
+    TextSource,
+    refuse_problems,
+)
+from api.operator.declarations.site import Site
+from api.operator.declarations.targets import TARGETS
+from cluster.errors import Refused, TrilithError, suppress_refused
+from cluster.text import plural
+from metaraft.protocol.iam.model import Entity
+from metaraft.protocol.iam.queries import ListAccessKeys
+
+
+class _Entry(NamedTuple):
+    """One table of the file."""
+
+    kind: Kind[Any]
+    name: str
+    table: Table
+
+    def __str__(self) -> str:
+        return f"{self.kind.name}.{self.name}"
+
+
+async def apply(site: Site, declaration: Declaration, *, plan: bool) -> Applied:
+    """Apply a file, or with `plan` only find out what that would change.
+
+    Raises Refused (InvalidDeclaration, LevelTooLow) before any change. Other errors may leave a part of the changes.
+    """
+    await site.meta.require_level(4, "`trilith apply`")
+    planner = _Planner(dataclasses.replace(site, meta=Rehearsal(site.meta), warnings=[]))
+    await planner.run(declaration)
+    refuse_problems(planner.problems)
+    if plan:
+        return planner.found
+    for done, (write, entry) in enumerate(planner.steps):
+        try:
+            await write(site, entry.name, entry.table)
+        except TrilithError as error:
+            progress = (
+                f"{done} of {plural(len(planner.steps), 'step')} were done, and applying the file again does the rest"
+            )
+            raise type(error)(error.code, f"{entry}: {error.message}; {progress}") from error
+    if any(change.field.startswith(("copies", "coded", "compress", "encrypt")) for change in planner.found.changes):
+        await trio.sleep(CACHE_S)  # as `Buckets.set_encryption` does
+    return planner.found
+
+
+class _Planner:
+    """Applies a file to a rehearsal, and notes the `steps` that change something, and all `problems`."""
+
+    def __init__(self, site: Site) -> None:
+        self._site = site
+        self._new: set[str] = set()
+        self.steps: list[tuple[Write[Any], _Entry]] = []
+        self.problems: list[str] = []
+        self.found = Applied()
+
+    async def run(self, declaration: Declaration) -> None:
+        """Things are created before any is set up, because settings name other things. Keys come last, so that an
+        application finds everything set up once its key works."""
+
+        def entries(*kinds: Kind[Any]) -> list[_Entry]:
+            return [_Entry(kind, *named) for kind in kinds for named in getattr(declaration, kind.name).items()]
+
+        users = sorted(entries(USERS), key=lambda user: declaration.user[user.name].account != user.name)
+        for stage in ([*users, *entries(POLICIES, GROUPS, ROLES, TARGETS, BUCKETS)], entries(KEYS)):
+            for entry in [entry for entry in stage if await self._create(entry)]:
+                for part in entry.kind.parts:
+                    with self._noting_problems(str(entry)):
+                        await self._set(entry, part)
+        self.found.warnings += dict.fromkeys(self._site.warnings)
+        for name in declaration.user if not self.problems else ():
+            keys = (await self._site.read(ListAccessKeys(Entity("user", "", name)))).keys
+            self.found.undeclared += (f"key.{key.access_key}" for key in keys if key.access_key not in declaration.key)
+
+    async def _create(self, entry: _Entry) -> bool:
+        """Create a thing unless it exists, and return whether it exists then."""
+        kind, name, table = entry
+        with self._noting_problems(str(entry)):
+            with suppress_refused(kind.missing):
+                await kind.parts[0].read(self._site, name)
+                return True
+            _without_sources(table.given(), {})
+            await kind.create(self._site, name, table)
+            self._new.add(str(entry))
+            self.steps.append((kind.create, entry))
+            self.found.changes.append(Change(kind.name, name))
+            return True
+        return False
+
+    async def _set(self, entry: _Entry, part: Part[Any]) -> None:
+        kind, name, table = entry
+        before = await part.read(self._site, name)
+        given = _without_sources({field: value for field, value in table.given().items() if field in before}, before)
+        after = before
+        if differing := [field for field, value in given.items() if value != before[field]]:
+            with self._noting_problems(f"{entry}.{differing[0]}" if len(differing) == 1 else str(entry)):
+                if part.write is None:
+                    message = f"the {differing[0]} of a {kind.name} cannot be changed; it is {before[differing[0]]!r}"
+                    raise Refused("InvalidArgument", message)
+                wanted = replace(table, **(given if part.only_given else before | given))
+                await part.write(self._site, name, wanted)
+                if (after := await part.read(self._site, name)) != before:
+                    self.steps.append((part.write, entry._replace(table=wanted)))
+        if given and part.check is not None:
+            await part.check(self._site, name, table)
+        is_new = str(entry) in self._new
+        for field, value in after.items():
+            if value != before[field] or (is_new and field in given):
+                values = (None, None) if field in SECRETS else (None if is_new else before[field], value)
+                self.found.changes.append(Change(kind.name, name, field, *msgspec.to_builtins(values)))
+        if not is_new and part.write is not None and not (given and part.only_given):
+            others = kind.without_defaults(self._site, name, after)
+            self.found.undeclared += (f"{entry}.{field}" for field in others if field not in given)
+
+    @contextmanager
+    def _noting_problems(self, place: str) -> Iterator[None]:
+        try:
+            yield
+        except Refused as error:
+            self.problems.append(f"{place}: {error.message}")
+
+
+def _without_sources(given: Fields, present: Fields) -> Fields:
+    """The fields, with the present value for each that is `stored`. Raises Refused (InvalidArgument)."""
+    for field, value in given.items():
+        if isinstance(value, TextSource) and not (value == STORED and present.get(field)):
+            remedy = 'give it by { file = "PATH" } or { env = "NAME" }; `trilith export --secrets` writes such files'
+            raise Refused("InvalidArgument", f"this cluster has no stored {field} for it; {remedy}")
+    return {field: present[field] if value == STORED else value for field, value in given.items()}

@@ -1,0 +1,127 @@
+"""The access rules in the table of a bucket: public access block, ownership, ACL, access mode and policy.
+
+A block refuses only new public rules, so a bucket can have both. A table that has the block itself may declare that.
+"""
+
+from dataclasses import replace
+from typing import get_args
+
+from msgspec.structs import astuple
+
+from api.core.access.identities import bucket_rules, encode_setting, stored_policy
+from api.core.access.policies.decision import Bucket as Rules
+from api.core.access.policies.document import Policy, parse
+from api.core.operations.permissions.access_modes import report, split_policy, with_mode
+from api.core.operations.permissions.bucket_access import accept_acl, accept_policy
+from api.operator.declarations.kinds import Fields, Part
+from api.operator.declarations.schema import Blocked, BucketTable
+from api.operator.declarations.site import ROOT, Site
+from cluster.errors import Refused
+from metaraft.protocol.commands.buckets import SetBucketSetting
+from metaraft.protocol.iam import model
+from metaraft.protocol.iam.model import Grant, Permission, PublicAccessBlock
+
+_FLAGS: tuple[Blocked, ...] = get_args(Blocked.__value__)
+_GROUPS = {"*": model.ALL_USERS, "*users": model.AUTHENTICATED_USERS, "*logs": model.LOG_DELIVERY}
+"""No user has a name with a star."""
+
+
+async def _rules(site: Site, name: str) -> Rules:
+    return bucket_rules(await site.buckets.access(name, site.call()))
+
+
+def _block(flags: list[Blocked]) -> PublicAccessBlock:
+    return PublicAccessBlock(*(flag in flags for flag in _FLAGS))
+
+
+def _for_new_rules(rules: Rules, table: BucketTable) -> Rules:
+    return rules if table.block_public is None else replace(rules, block=_block([]))
+
+
+async def _read_block(site: Site, name: str) -> Fields:
+    block = astuple((await _rules(site, name)).block)
+    return {"block_public": [flag for flag, is_set in zip(_FLAGS, block, strict=True) if is_set]}
+
+
+async def _write_block(site: Site, name: str, table: BucketTable) -> None:
+    value = encode_setting(_block(table.block_public or []))
+    await site.commit(SetBucketSetting(name, model.BUCKET_PUBLIC_ACCESS_BLOCK, value))
+
+
+async def _read_acl(site: Site, name: str) -> Fields:
+    rules, acl = await _rules(site, name), dict[str, list[Permission]]()
+    names = {uri: group for group, uri in _GROUPS.items()} | {site.root: "*root"}
+    for grant in () if rules.ownership == "BucketOwnerEnforced" else rules.acl:
+        if grant.grantee != rules.owner and (who := names.get(grant.grantee) or await site.account_name(grant.grantee)):
+            acl.setdefault(who, []).append(grant.permission)
+    return {"ownership": rules.ownership, "acl": acl}
+
+
+async def _write_acl(site: Site, name: str, table: BucketTable) -> None:
+    rules = await _rules(site, name)
+    ownership, grants = table.ownership or rules.ownership, [Grant(rules.owner, "FULL_CONTROL")]
+    for who, permissions in (table.acl or {}).items():
+        grantee = _GROUPS.get(who) or await site.account(ROOT if who == "*root" else who)
+        grants += (Grant(grantee, permission) for permission in permissions)
+    if len(grants) > model.GRANTS_MAX:
+        raise Refused("InvalidArgument", f"an ACL has at most {model.GRANTS_MAX} grants")
+    accept_acl(replace(_for_new_rules(rules, table), ownership=ownership), tuple(grants))
+    await site.commit(SetBucketSetting(name, model.BUCKET_ACL, encode_setting(tuple(grants))))
+    await site.commit(SetBucketSetting(name, model.BUCKET_OWNERSHIP, encode_setting(ownership)))
+
+
+async def _read_policy(site: Site, name: str) -> Fields:
+    policy = (await _rules(site, name)).policy
+    if policy is None:
+        return {"access": "private", "policy": None}
+    mode, written = split_policy(policy.text, name)[0], await site.written_bound_policy(policy, "bucket", name)
+    if written == site.written_policy(with_mode(None, name, mode) or ""):
+        return {"access": mode, "policy": None}
+    return {"access": None, "policy": written}
+
+
+async def _write_policy(site: Site, name: str, table: BucketTable) -> None:
+    rules = await _rules(site, name)
+    policy = rules.policy
+    if table.policy is not None:
+        policy = await site.parse_policy(table.policy, "bucket", name) if table.policy else None
+    if table.access is not None:
+        policy = _with_document(policy, with_mode(None if policy is None else policy.text, name, table.access), name)
+    if policy is not None and (table.policy or table.access != "private"):
+        accept_policy(policy, _for_new_rules(rules, table))
+    stored = None if policy is None else stored_policy(policy.text, policy.incarnations).encode()
+    await site.commit(SetBucketSetting(name, model.BUCKET_POLICY, stored))
+
+
+async def _check_mode(site: Site, name: str, table: BucketTable) -> None:
+    """Refuse an access mode that other rules defeat. An export can have such a rule beside a mode other than private,
+    so that gets only a warning."""
+    rules = await _rules(site, name)
+    exposures = [one.by for one in report(rules, name).still_public if one.certain]
+    if table.access in ("private", "authenticated-read") and exposures:
+        reason = f"it stays public by {' and '.join(exposures)}"
+        remedy = 'declare `policy` or `acl` without that; `policy = ""` and `acl = {}` remove them'
+        is_declared = table.access != "private" and bool(table.policy or table.acl)
+    elif table.access not in (None, "private") and rules.block.restrict_buckets:
+        reason, remedy = "its block_public has `policies`", "declare `block_public` without that"
+        is_declared = table.block_public is not None
+    else:
+        return
+    message = f"the bucket {name} is not {table.access}, because {reason}"
+    if not is_declared:
+        raise Refused("InvalidArgument", f"{message}; {remedy}")
+    site.warnings.append(message)
+
+
+def _with_document(before: Policy | None, document: str | None, name: str) -> Policy | None:
+    """A policy with another access mode. It stays bound to the same users."""
+    if document is None:
+        return None
+    return parse(document, "bucket", name).bind(() if before is None else before.incarnations)
+
+
+PARTS = [
+    Part(_read_block, _write_block),
+    Part(_read_acl, _write_acl),
+    Part(_read_policy, _write_policy, only_given=True, check=_check_mode),
+]

@@ -1,0 +1,96 @@
+"""Applies a file at the operator port, and prints the changes. `trilith apply` and a starting host do that."""
+
+import difflib
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import Any
+
+from api.client.endpoint import Access
+from api.client.http import Client, decode
+from api.client.progress import shown
+from api.client.terminal import print_json, print_line, say
+from api.operator.declarations.file.reading import read_declaration
+from api.operator.declarations.file.writing import one_line
+from api.operator.declarations.schema import APPLY_S_MAX, SECRETS, Applied, Change
+from cluster.errors import Refused
+from cluster.exit_codes import CommandExit
+
+_TIMEOUT_S = APPLY_S_MAX + 30
+
+
+def apply_file(file: str, find_port: Callable[[], Access], *, plan: bool = False, as_json: bool = False) -> None:
+    """Read a file, apply it at the operator port, and print the outcome. Exits if the file is refused."""
+    try:
+        declaration, path = read_declaration(file), "/declaration/plan" if plan else "/declaration"
+        with patient_client(find_port()) as client:
+            try:
+                applied = decode(client.send_json("POST", path, declaration), Applied)
+            except KeyboardInterrupt:
+                if not plan:
+                    say("interrupted, but the cluster may go on to apply the file; --plan shows what is left")
+                raise
+    except Refused as error:
+        if error.code != "InvalidDeclaration" or as_json:
+            raise
+        for problem in error.message.split("\n"):
+            say(f"trilith: {error.code}: {shown(problem)}")
+        say("nothing was changed")
+        sys.exit(CommandExit.REFUSED)
+    print_json(applied) if as_json else _print(applied, plan=plan)
+
+
+@contextmanager
+def patient_client(access: Access) -> Iterator[Client]:
+    """A client of the operator port that waits as long as a declaration may take."""
+    try:
+        with Client(access, timeout_s=_TIMEOUT_S) as client:
+            yield client
+    except Refused as error:
+        if error.code == "AccessDenied":
+            error.message += "; this command needs the root key"
+        raise
+
+
+def _print(applied: Applied, *, plan: bool) -> None:
+    by_table: dict[str, list[Change]] = {}
+    for change in applied.changes:
+        by_table.setdefault(f"{change.kind} {change.name}", []).append(change)
+    for table, changes in by_table.items():
+        print_line(shown(f"{'change' if changes[0].field else 'add'} {table}"))
+        for line in (line for change in changes if change.field for line in _lines(change)):
+            print_line(shown(f"  {line}"))
+    for warning in applied.warnings:
+        say(f"warning: {shown(warning)}")
+    if applied.undeclared:
+        say(f"note: the file does not name these, so they stay: {shown(', '.join(applied.undeclared))}")
+    print_line(_summary(applied, plan=plan))
+
+
+def _summary(applied: Applied, *, plan: bool) -> str:
+    """One line that counts the things that were added and changed."""
+    added = sum(not change.field for change in applied.changes)
+    changed = len({(change.kind, change.name) for change in applied.changes}) - added
+    if not applied.changes:
+        return "nothing to change"
+    return f"{added} to add, {changed} to change; nothing was changed" if plan else f"{added} added, {changed} changed"
+
+
+def _lines(change: Change) -> Iterator[str]:
+    before, after = _as_lines(change.before), _as_lines(change.after)
+    if change.field in SECRETS:
+        yield f"{change.field} = [hidden]"
+    elif len(after) == 1 >= len(before):
+        yield f"{change.field} = {after[0]}" + (f" (was {before[0]})" if before else "")
+    elif before or after:
+        yield f"{change.field}:"
+        yield from (f"  {line}" for line in [*difflib.unified_diff(before, after, lineterm="")][2:] if line[0] != "@")
+
+
+def _as_lines(value: Any) -> list[str]:
+    """A policy has its own lines, and a list of rules has a line for each rule."""
+    if isinstance(value, str) and "\n" in value:
+        return value.splitlines()
+    if isinstance(value, list) and len(value) > 1 and isinstance(value[0], dict):
+        return [one_line(rule) for rule in value]
+    return [] if value is None else [one_line(value)]

@@ -1,0 +1,94 @@
+"""Reads the TOML file of `trilith apply`, with the files and variables that it names."""
+
+import os
+import re
+import tomllib
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import msgspec
+
+from api.client.progress import shown
+from api.client.terminal import say
+from api.client.value_warnings import has_placeholder, prefix_warning, rights_warning, size_warning, suffix_warning
+from api.operator.declarations.schema import SECRETS, Declaration, Table, TextSource, parse, refuse_problems
+from cluster.errors import Refused
+from cluster.typed_files import name_of, read_required, read_secret, read_text
+
+_SIGNING_IN = SECRETS | {"url", "login"}
+_PLACE = re.compile(r"env:\w+\Z|file:[./]|/run/secrets/|\{ *(env|file) *=")
+"""How other programs say where a secret is."""
+
+
+def read_declaration(file: str) -> Declaration:
+    """The declaration in a file, or on standard input (-). Raises Refused (InvalidDeclaration, EmptyFile), OSError."""
+    text, problems = read_required(read_text, file, "declaration"), list[str]()
+    try:
+        values = msgspec.to_builtins(tomllib.loads(text))  # which turns dates into text
+    except (tomllib.TOMLDecodeError, RecursionError) as error:
+        raise Refused("InvalidDeclaration", f"{name_of(file)} is not TOML: {error}") from None
+
+    def resolved(value: Any, *path: str) -> Any:
+        if isinstance(value, TextSource) and not value.stored:
+            try:
+                return _text_of(value, Path(file).parent, is_line=path[2] in SECRETS - {"certificate"})
+            except (OSError, ValueError) as error:
+                problems.append(f"{'.'.join(path)}: {error}")
+        elif isinstance(value, str) and path[2] in _SIGNING_IN and (has_placeholder(value) or _PLACE.match(value)):
+            remedy = 'write { env = "NAME" } or { file = "PATH" }, without quotes around the braces'
+            problems.append(f"{'.'.join(path)}: this text itself would be the {path[2]}; {remedy}")
+        elif isinstance(value, Table):
+            return msgspec.structs.replace(value, **resolved(value.given(), *path))
+        elif isinstance(value, dict):
+            return {name: resolved(inner, *path, name) for name, inner in value.items()}
+        return value
+
+    declaration: Declaration = resolved(parse(values))
+    refuse_problems(problems)
+    for warning in _warnings(values):
+        say(f"warning: {shown(warning)}")
+    return declaration
+
+
+def _warnings(value: Any, *path: str) -> Iterator[str]:
+    """Warnings about the values of a valid file."""
+    if isinstance(value, dict):
+        for name, inner in value.items():
+            yield from _warnings(name if path[2:] == ("rights",) else inner, *path, name)
+    elif isinstance(value, list):
+        for inner in value:
+            yield from _warnings(inner, *path)
+    elif path[2] not in SECRETS and (warning := _warning(str(value), path)):
+        yield f"{'.'.join(path)}: {warning}"
+
+
+def _warning(text: str, path: tuple[str, ...]) -> str:
+    if has_placeholder(text):
+        return "it has a variable, which is not replaced"
+    match path[2:]:
+        case ("rights", _):
+            return rights_warning(text)
+        case ("lifecycle" | "replication" | "notification" | "inventory", "prefix"):
+            return prefix_warning(text, path[1])
+        case ("notification", "suffix"):
+            return suffix_warning(text)
+        case ("quota" | "limit_bytes" | "bandwidth",) | ("lifecycle", "larger_than" | "smaller_than"):
+            return (
+                f"{text} has no unit, so it means bytes"
+                if re.fullmatch("[1-9][0-9]{0,2}", text)
+                else size_warning(text)
+            )
+    return ""
+
+
+def _text_of(source: TextSource, folder: Path, *, is_line: bool) -> str:
+    """Raises ValueError for an empty text, which would remove a password or a policy; OSError."""
+    if source.env:
+        if not (text := os.environ.get(source.env, "").strip()):
+            raise ValueError(f"the variable {source.env} is not set, or is empty")
+        if text != text.encode(errors="replace").decode():
+            raise ValueError(f"the variable {source.env} is not UTF-8")
+    elif not (text := (read_secret if is_line else read_text)(folder / source.file).strip()):
+        raise ValueError(f"{folder / source.file} is empty")
+    return text

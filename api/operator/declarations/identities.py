@@ -1,0 +1,295 @@
+"""The tables of users, groups, roles and named policies.
+
+The name of a group, role or policy outside the root key's account is `ACCOUNT/NAME`. User names are unique anyway.
+"""
+
+import secrets
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Any, NamedTuple
+
+from api.core.access.identities import compiled, stored_policy
+from api.core.access.permissions import POLICY_NAME
+from api.core.operations.users import invalid_user
+from api.operator.declarations.kinds import Fields, Kind, Part
+from api.operator.declarations.permissions import rights_document, written_rights
+from api.operator.declarations.quotas import quota_parts
+from api.operator.declarations.schema import GroupTable, PolicyTable, RoleTable, Table, UserTable
+from api.operator.declarations.site import ROOT, Site
+from api.operator.declarations.units import seconds_in, written_duration
+from api.protocols.iam.entities.aws_policies import DOCUMENTS, aws_policy
+from api.protocols.iam.protocol.arns import check_name, check_path, new_id
+from cluster.errors import Refused, suppress_refused
+from metaraft.protocol.iam import commands
+from metaraft.protocol.iam.model import (
+    AWS_ACCOUNT,
+    POLICY_VERSIONS_MAX,
+    SESSION_S_MIN,
+    Entity,
+    EntityKind,
+    Group,
+    ManagedPolicy,
+    Role,
+    User,
+)
+from metaraft.protocol.iam.queries import EntityFound, GetEntity, GetPolicyDocument, ListEntities
+
+_BUILT_IN = "arn:aws:iam::aws:policy/"
+"""Before the name of a built-in policy, if the account has its own policy of that name."""
+
+_TRUSTS_NOBODY = '{"Version":"2012-10-17","Statement":{"Effect":"Deny","Principal":"*","Action":"sts:AssumeRole"}}'
+"""The first trust policy of a role, because the declared one may name roles that do not exist yet."""
+
+
+async def _entity(kind: EntityKind, site: Site, name: str) -> Entity:
+    if kind == "user":
+        return Entity(kind, "", name)
+    account, _, own_name = name.rpartition("/")
+    return Entity(kind, await site.account(account), check_name("the name", own_name, kind))
+
+
+async def _names(kind: EntityKind, site: Site) -> list[str]:
+    users = [user async for user, _ in site.users()]
+    if kind == "user":
+        return [user.name for user in users]
+    names: list[str] = []
+    accounts = {"": site.root} | {f"{user.name}/": user.canonical_id for user in users if not user.account}
+    for prefix, account in accounts.items():
+        after: str | None = ""
+        while after is not None:
+            page = await site.read(ListEntities(kind, account, after=after))
+            names += (prefix + one.name for one in page.groups or page.roles or page.policies)
+            after = page.next_after
+    return names
+
+
+class _EntityPart(NamedTuple):
+    """A part whose functions get the entity as it is stored."""
+
+    read: Callable[[Site, Entity, EntityFound], Awaitable[Fields]]
+    write: Callable[[Site, Entity, EntityFound, Any], Awaitable[None]] | None = None
+
+    def for_kind(self, kind: EntityKind) -> Part[Any]:
+        async def call[R](function: Callable[..., Awaitable[R]], site: Site, name: str, *table: Table) -> R:
+            found = await site.read(GetEntity(await _entity(kind, site, name)))
+            return await function(site, Entity(kind, found.entity.account, found.entity.name), found, *table)
+
+        return Part(partial(call, self.read), None if self.write is None else partial(call, self.write))
+
+
+# ---- what several kinds have
+
+
+async def _read_path(_site: Site, _entity: Entity, found: EntityFound) -> Fields:
+    return {"path": found.entity.path}
+
+
+async def _read_tags(_site: Site, _entity: Entity, found: EntityFound) -> Fields:
+    assert not isinstance(found.entity, Group), "a group has no tags"
+    return {"tags": dict(sorted(found.entity.tags.items()))}
+
+
+async def _write_tags(
+    site: Site, entity: Entity, found: EntityFound, table: UserTable | RoleTable | PolicyTable
+) -> None:
+    await site.commit(
+        commands.TagEntity(entity, table.tags or {}, tuple((await _read_tags(site, entity, found))["tags"]))
+    )
+
+
+async def _read_inline(site: Site, entity: Entity, found: EntityFound) -> Fields:
+    documents = {name: (await site.read(GetPolicyDocument(entity, name))).document for name in found.inline}
+    if rights := written_rights(documents.get(POLICY_NAME, "")):
+        del documents[POLICY_NAME]
+    return {"rights": rights, "inline": {name: site.written_policy(text) for name, text in documents.items()}}
+
+
+async def _write_inline(site: Site, entity: Entity, found: EntityFound, table: GroupTable) -> None:
+    _require_member(entity)
+    documents = {
+        check_name("the name", name, "policy"): (await site.parse_policy(text, "identity")).text
+        for name, text in (table.inline or {}).items()
+    }
+    if table.rights:
+        documents[POLICY_NAME] = await rights_document(site, table.rights)
+        for place in table.rights:
+            if (await site.bucket(place.partition("/")[0])).owner != entity.account:
+                raise Refused("InvalidArgument", f"{place!r} belongs to another account than {entity.name!r}")
+    for name in sorted(set(found.inline) - documents.keys()):
+        await site.commit(commands.SetInlinePolicy(entity, name, None))
+    for name, document in documents.items():
+        await site.commit(commands.SetInlinePolicy(entity, name, document))
+
+
+def _require_member(entity: Entity) -> None:
+    if not entity.account:
+        message = f"{entity.name!r} may do everything in an account of its own; `trilith user set` ends that"
+        raise Refused("InvalidArgument", message)
+
+
+async def _own_policy(site: Site, account: str, name: str) -> Entity | None:
+    with suppress_refused("NoSuchEntity"):
+        return Entity("policy", account, (await site.read(GetEntity(Entity("policy", account, name)))).entity.name)
+    return None
+
+
+async def _policy_name(site: Site, holder: Entity, policy: ManagedPolicy) -> str:
+    is_hidden = policy.account == AWS_ACCOUNT and await _own_policy(site, holder.account, policy.name)
+    return _BUILT_IN + policy.name if is_hidden else policy.name
+
+
+async def _named_policy(site: Site, holder: Entity, name: str) -> Entity:
+    """The account's policy of that name, or else the built-in one, which is stored at its first use."""
+    _require_member(holder)
+    if (own := await _own_policy(site, holder.account, name)) is not None:
+        return own
+    if (built_in := aws_policy(name.removeprefix(_BUILT_IN))) is None:
+        raise Refused("NoSuchPolicy", f"there is no policy {name!r}; `trilith policy list` shows the policies")
+    with suppress_refused("EntityAlreadyExists"):
+        await site.commit(commands.CreatePolicy(built_in, DOCUMENTS[built_in.name][1]))
+    return Entity("policy", AWS_ACCOUNT, built_in.name)
+
+
+async def _read_attached(site: Site, entity: Entity, found: EntityFound) -> Fields:
+    return {"policies": sorted([await _policy_name(site, entity, policy) for policy in found.attached])}
+
+
+async def _write_attached(site: Site, entity: Entity, found: EntityFound, table: GroupTable) -> None:
+    wanted = [await _named_policy(site, entity, name) for name in table.policies or ()]
+    for policy in (Entity("policy", one.account, one.name) for one in found.attached):
+        if policy not in wanted:
+            await site.commit(commands.AttachPolicy(entity, policy, attached=False))
+    for policy in wanted:
+        await site.commit(commands.AttachPolicy(entity, policy))
+
+
+async def _read_boundary(site: Site, entity: Entity, found: EntityFound) -> Fields:
+    return {"boundary": "" if found.boundary is None else await _policy_name(site, entity, found.boundary)}
+
+
+async def _write_boundary(site: Site, entity: Entity, _found: EntityFound, table: UserTable | RoleTable) -> None:
+    policy = await _named_policy(site, entity, table.boundary) if table.boundary else None
+    await site.commit(commands.SetBoundary(entity, policy))
+
+
+# ---- users and groups
+
+
+async def _create_user(site: Site, name: str, table: UserTable) -> None:
+    account = "" if table.account == name else await site.account(table.account or ROOT)
+    canonical_id = table.id or (new_id("user") if account else secrets.token_hex(32))
+    path = check_path(table.path or "/")
+    user = User(name, canonical_id, table.display_name or name, table.email or "", account=account, path=path)
+    if table.id and (account or table.id == site.root):
+        raise Refused("InvalidArgument", "an id is for a user with an account of its own, and differs from root's")
+    if (reason := invalid_user(user)) is not None:
+        raise Refused("InvalidArgument", reason)
+    await site.commit(commands.CreateUser(user))
+
+
+async def _read_user(site: Site, _entity: Entity, found: EntityFound) -> Fields:
+    user = found.user
+    assert user is not None
+    account, own_id = await site.account_name(user.owner), "" if user.account else user.canonical_id
+    return {"account": account, "id": own_id, "display_name": user.display_name, "email": user.email}
+
+
+async def _read_groups(_site: Site, _entity: Entity, found: EntityFound) -> Fields:
+    return {"groups": sorted(group.name for group in found.groups)}
+
+
+async def _write_groups(site: Site, entity: Entity, found: EntityFound, table: UserTable) -> None:
+    _require_member(entity)
+    for group in sorted({group.name for group in found.groups}.difference(table.groups or ())):
+        await site.commit(commands.SetMembership(entity.account, group, entity.name, member=False))
+    for group in table.groups or ():
+        await site.commit(commands.SetMembership(entity.account, group, entity.name))
+
+
+async def _create_group(site: Site, name: str, table: GroupTable) -> None:
+    entity, path = await _entity("group", site, name), check_path(table.path or "/")
+    await site.commit(commands.CreateGroup(Group(new_id("group"), entity.account, entity.name, path)))
+
+
+# ---- roles
+
+
+async def _create_role(site: Site, name: str, table: RoleTable) -> None:
+    if not table.trust:
+        raise Refused("InvalidArgument", "a new role needs `trust`, the policy that says who may assume it")
+    entity, path = await _entity("role", site, name), check_path(table.path or "/")
+    await site.commit(commands.CreateRole(Role(new_id("role"), entity.account, entity.name, _TRUSTS_NOBODY, path)))
+
+
+async def _read_role(_site: Site, _entity: Entity, found: EntityFound) -> Fields:
+    assert found.role is not None
+    return {"description": found.role.description, "session": written_duration(found.role.session_s_max)}
+
+
+async def _write_role(site: Site, entity: Entity, _found: EntityFound, table: RoleTable) -> None:
+    await site.commit(
+        commands.ChangeRole(entity.account, entity.name, None, table.description, seconds_in(table.session))
+    )
+
+
+async def _read_trust(site: Site, entity: Entity, found: EntityFound) -> Fields:
+    assert found.role is not None
+    policy = compiled(found.role.trust_policy, "trust")
+    return {"trust": await site.written_bound_policy(policy, "trust", entity.name)}
+
+
+async def _write_trust(site: Site, entity: Entity, _found: EntityFound, table: RoleTable) -> None:
+    policy = await site.parse_policy(table.trust, "trust")
+    await site.commit(commands.ChangeRole(entity.account, entity.name, stored_policy(policy.text, policy.incarnations)))
+
+
+# ---- named policies
+
+
+async def _create_policy(site: Site, name: str, table: PolicyTable) -> None:
+    entity, path = await _entity("policy", site, name), check_path(table.path or "/")
+    policy = ManagedPolicy(new_id("policy"), entity.account, entity.name, path, table.description or "")
+    await site.commit(commands.CreatePolicy(policy, (await site.parse_policy(table.document, "identity")).text))
+
+
+async def _read_description(_site: Site, _entity: Entity, found: EntityFound) -> Fields:
+    assert found.policy is not None
+    return {"description": found.policy.description}
+
+
+async def _read_document(site: Site, entity: Entity, _found: EntityFound) -> Fields:
+    return {"document": site.written_policy((await site.read(GetPolicyDocument(entity))).document)}
+
+
+async def _write_document(site: Site, entity: Entity, found: EntityFound, table: PolicyTable) -> None:
+    document, policy = (await site.parse_policy(table.document, "identity")).text, found.policy
+    assert policy is not None
+    if len(policy.versions) >= POLICY_VERSIONS_MAX:
+        oldest = min(version.number for version in policy.versions if version.number != policy.default)
+        await site.commit(commands.ChangePolicyVersion(entity, oldest, delete=True))
+    await site.commit(commands.CreatePolicyVersion(entity, document, default=True))
+
+
+def _defaults(_site: Site, name: str) -> Fields:
+    return {"path": "/", "display_name": name, "session": written_duration(SESSION_S_MIN)}
+
+
+def _kind[T: Table](
+    kind: EntityKind, table: type[T], create: Callable[[Site, str, T], Awaitable[None]], *parts: Part[T] | _EntityPart
+) -> Kind[T]:
+    bound = [one.for_kind(kind) if isinstance(one, _EntityPart) else one for one in (_EntityPart(_read_path), *parts)]
+    return Kind(kind, table, "NoSuchEntity", partial(_names, kind), create, bound, _defaults)
+
+
+_TAGS = _EntityPart(_read_tags, _write_tags)
+_MEMBERSHIPS = _EntityPart(_read_groups, _write_groups)
+_TRUST = _EntityPart(_read_trust, _write_trust)
+_DOCUMENT = _EntityPart(_read_document, _write_document)
+_GRANTS = _EntityPart(_read_inline, _write_inline), _EntityPart(_read_attached, _write_attached)
+_RIGHTS = _EntityPart(_read_boundary, _write_boundary), _TAGS, *_GRANTS
+"""The parts that limit rights come before the parts that grant them."""
+
+USERS = _kind("user", UserTable, _create_user, _EntityPart(_read_user), *quota_parts("user"), *_RIGHTS, _MEMBERSHIPS)
+GROUPS = _kind("group", GroupTable, _create_group, *_GRANTS)
+ROLES = _kind("role", RoleTable, _create_role, _EntityPart(_read_role, _write_role), *_RIGHTS, _TRUST)
+POLICIES = _kind("policy", PolicyTable, _create_policy, _EntityPart(_read_description), _TAGS, _DOCUMENT)

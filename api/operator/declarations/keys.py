@@ -1,0 +1,110 @@
+"""The tables `[key.ACCESS_KEY]`."""
+
+from contextlib import suppress
+
+from api.core.access.external import is_stand_in
+from api.operator.declarations.kinds import Fields, Kind, Part
+from api.operator.declarations.permissions import rights_document, written_rights
+from api.operator.declarations.schema import KeyTable
+from api.operator.declarations.site import Site
+from api.runtime.http.timestamps import iso_time, parse_iso_ms
+from cluster.errors import Corrupt, Refused
+from cluster.identity import Credentials, invalid_key
+from metaraft.protocol.iam.commands import AddAccessKey, ChangeAccessKey
+from metaraft.protocol.iam.model import AccessKey
+from metaraft.protocol.iam.queries import GetIdentity
+
+
+async def _names(site: Site) -> list[str]:
+    """Without the keys of external users, whose rights no file can describe."""
+    return [key async for user, keys in site.users() if not is_stand_in(user.name) for key in sorted(keys)]
+
+
+async def _stored(site: Site, name: str) -> AccessKey:
+    return (await site.read(GetIdentity(name))).key
+
+
+async def _create(site: Site, name: str, table: KeyTable) -> None:
+    """One command stores the key with its restrictions, so that it never works without them."""
+    if not table.user or not table.secret:
+        raise Refused("InvalidArgument", "a new key needs a user and a secret")
+    if name in (site.root, site.root_key):
+        raise Refused("KeyExists", "this is the root key; `trilith key rotate-root` changes its secret")
+    key = AccessKey(
+        name,
+        table.user,
+        _sealed(site, name, table),
+        active=table.active is not False,
+        expires_ms=_expires_ms(table.expires),
+        description=table.description or "",
+        policy=await _policy(site, table),
+    )
+    await site.commit(AddAccessKey(key))
+
+
+def _sealed(site: Site, name: str, table: KeyTable) -> bytes:
+    if (reason := invalid_key(Credentials(name, str(table.secret)))) is not None:
+        raise Refused("InvalidArgument", reason)
+    return site.sealer.seal(str(table.secret), name)
+
+
+def _expires_ms(text: str | None) -> int:
+    if text is None or text == "none":
+        return 0
+    if (expires_ms := parse_iso_ms(text)) is None or expires_ms <= 0:
+        raise Refused("InvalidArgument", f'{text!r} is neither a time such as 2030-01-31T12:00:00Z nor "none"')
+    return expires_ms
+
+
+async def _policy(site: Site, table: KeyTable) -> str:
+    if table.rights is None:
+        return (await site.parse_policy(table.policy, "identity")).text if table.policy else ""
+    if table.policy is not None:
+        raise Refused("InvalidArgument", "a key has either rights or a policy")
+    return await rights_document(site, table.rights)  # which refuses no rights: the key would have all of its user's
+
+
+async def _read_user(site: Site, name: str) -> Fields:
+    return {"user": (await _stored(site, name)).user}
+
+
+async def _read_policy(site: Site, name: str) -> Fields:
+    policy = (await _stored(site, name)).policy
+    rights = written_rights(policy)
+    return {"rights": rights or None, "policy": None if rights else site.written_policy(policy)}
+
+
+async def _write_policy(site: Site, name: str, table: KeyTable) -> None:
+    await site.commit(ChangeAccessKey(name, policy=await _policy(site, table)))
+
+
+async def _read_secret(site: Site, name: str) -> Fields:
+    key = await _stored(site, name)
+    with suppress(Corrupt):
+        return {"secret": site.sealer.unseal(key.sealed_secret, name)}
+    site.warnings.append(f"the cluster key does not decrypt the stored secret of the key {name}")
+    return {"secret": ""}
+
+
+async def _write_secret(site: Site, name: str, table: KeyTable) -> None:
+    await site.commit(ChangeAccessKey(name, sealed_secret=_sealed(site, name, table)))
+
+
+async def _read_state(site: Site, name: str) -> Fields:
+    key = await _stored(site, name)
+    expires = iso_time(key.expires_ms) if key.expires_ms else "none"
+    return {"active": key.active, "expires": expires, "description": key.description}
+
+
+async def _write_state(site: Site, name: str, table: KeyTable) -> None:
+    await site.commit(ChangeAccessKey(name, table.active, _expires_ms(table.expires), table.description))
+
+
+_PARTS: list[Part[KeyTable]] = [
+    Part(_read_user),
+    Part(_read_policy, _write_policy, only_given=True),
+    Part(_read_secret, _write_secret),
+    Part(_read_state, _write_state),
+]
+
+KEYS = Kind("key", KeyTable, "NoSuchAccessKey", _names, _create, _PARTS, lambda _site, _name: {"active": True})

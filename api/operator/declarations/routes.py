@@ -1,0 +1,70 @@
+"""The routes of `trilith apply` and `trilith export` on the operator port.
+
+A file can give any right to anybody, so they need the root key. The rest of the package is imported at the first use.
+"""
+
+from typing import Any
+
+import trio
+from quart import Blueprint, jsonify
+from quart.typing import ResponseReturnValue
+
+from api.operator.adapter import NO_STORE, request
+from api.operator.users import begin
+from api.protocols.rest.bodies import read_json
+from api.runtime.openapi.operations import described
+from cluster.config import Config
+from cluster.errors import Refused
+from cluster.sealing import Sealer
+from cluster.typed_files import BYTES_MAX
+from metaraft.protocol.client import AccessMetadata
+
+
+def declarations_blueprint(meta: AccessMetadata, config: Config, sealer: Sealer, root: str, root_key: str) -> Blueprint:
+    """The routes. `root` is the canonical id of the root key's account."""
+    blueprint, one_at_a_time = Blueprint("declaration", __name__), trio.Lock()
+
+    @blueprint.get("/declaration")
+    @described(returns=dict[str, Any])
+    async def export_declaration() -> ResponseReturnValue:
+        """The file of `trilith export` as JSON, without secrets."""
+        from api.operator.declarations.export import export
+        from api.operator.declarations.site import Site
+
+        begin("admin:ExportDeclaration")
+        return jsonify(await export(Site(meta, config, sealer, root))), NO_STORE
+
+    @blueprint.post("/declaration")
+    @described(body=dict[str, Any], returns=dict[str, Any])
+    async def apply_declaration() -> ResponseReturnValue:
+        """Apply a file of `trilith apply`, given as JSON, and return the changes."""
+        begin("admin:ApplyDeclaration")
+        return await run(plan=False)
+
+    @blueprint.post("/declaration/plan")
+    @described(body=dict[str, Any], returns=dict[str, Any])
+    async def plan_declaration() -> ResponseReturnValue:
+        """Check such a file, and return what it would change."""
+        begin("admin:PlanDeclaration")
+        return await run(plan=True)
+
+    async def run(*, plan: bool) -> ResponseReturnValue:
+        from api.operator.declarations.apply import apply
+        from api.operator.declarations.schema import APPLY_S_MAX, parse
+        from api.operator.declarations.site import Site
+
+        message = request.message
+        values = await read_json(
+            message, dict[str, Any], BYTES_MAX, what="a declaration", limit="declaration_bytes_max"
+        )
+        with trio.move_on_after(APPLY_S_MAX):
+            async with one_at_a_time:
+                applied = await apply(
+                    Site(meta, config, sealer, root, root_key=root_key), parse(values or {}), plan=plan
+                )
+            changed = dict.fromkeys(f"{change.kind}.{change.name}" for change in applied.changes)
+            message.notes.resource = ",".join(changed)[:1000] or message.notes.resource
+            return jsonify(applied), NO_STORE
+        raise Refused("TooLarge", f"the file took over {APPLY_S_MAX:.0f} s, and may be applied in part; split it")
+
+    return blueprint

@@ -1,0 +1,314 @@
+"""The tables of the file, which are also the JSON of its routes. `docs/apply.md` explains each key.
+
+A field that is None is not in the file, and keeps the value that it has in the cluster.
+"""
+
+from typing import Any, Literal, get_args
+
+import msgspec
+
+from api.core.access.permissions import Right
+from api.core.operations.settings.website import Website
+from cluster.config import unknown_key
+from cluster.errors import Refused
+from metaraft.protocol.iam.model import Ownership, Permission
+from metaraft.protocol.targets import MessageFormat
+
+APPLY_S_MAX = 600.0
+"""How long the cluster may work on one file (chosen)."""
+
+SECRETS = frozenset({"secret", "password", "signing_secret", "session_token", "certificate"})
+"""The fields whose values no response has."""
+
+
+class Table(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
+    """A table of the file."""
+
+    def given(self) -> dict[str, Any]:
+        """The fields that are not None."""
+        return {name: value for name, value in msgspec.structs.asdict(self).items() if value is not None}
+
+    def __repr__(self) -> str:
+        return f"{type(self).__name__}([hidden])"
+
+
+class TextSource(Table, frozen=True):
+    """Where a text is: in a `file`, in a variable, or `stored` in the cluster. The command reads the first two."""
+
+    file: str = ""
+    env: str = ""
+    stored: bool = False
+
+    def __post_init__(self) -> None:
+        if bool(self.file) + bool(self.env) + self.stored != 1:
+            raise ValueError("give one of file, env and stored")
+
+
+STORED = TextSource(stored=True)
+
+type Text = str | TextSource
+type Count = int | Literal["none"]
+type Amount = int | str
+"""A number, a size such as `10GiB`, or `none`."""
+
+type Blocked = Literal["new-acls", "acls", "new-policies", "policies"]
+"""The flags of S3's public access block, in their order."""
+
+
+class Lock(Table, frozen=True):
+    mode: Literal["governance", "compliance"]
+    days: int = 0
+    years: int = 0
+
+
+class Snapshots(Table, frozen=True):
+    every: str
+    keep: int
+
+
+class Move(Table, frozen=True):
+    to: str
+    days: int | None = None
+    date: str | None = None
+
+
+class NoncurrentMove(Table, frozen=True):
+    to: str
+    days: int
+    keep_versions: int | None = None
+
+
+class LifecycleRule(Table, frozen=True):
+    id: str = ""
+    enabled: bool = True
+    prefix: str = ""
+    tags: dict[str, str] = {}
+    larger_than: Amount | None = None
+    smaller_than: Amount | None = None
+    expire_days: int | None = None
+    expire_date: str | None = None
+    expire_markers: bool | None = None
+    noncurrent_days: int | None = None
+    keep_versions: int | None = None
+    abort_uploads_days: int | None = None
+    move: list[Move] = []
+    move_noncurrent: list[NoncurrentMove] = []
+
+
+class ReplicationRule(Table, frozen=True):
+    target: str
+    id: str = ""
+    enabled: bool = True
+    prefix: str = ""
+    tags: dict[str, str] = {}
+    existing: bool = True
+    deletes: bool = True
+    kms: bool = True
+    storage_class: str = ""
+    kms_key: str = ""
+
+
+class NotificationRule(Table, frozen=True):
+    target: str
+    id: str = ""
+    events: tuple[str, ...] = ("created", "removed", "expired")
+    prefix: str = ""
+    suffix: str = ""
+
+
+class InventoryRule(Table, frozen=True):
+    id: str
+    to: str
+    enabled: bool = True
+    schedule: Literal["daily", "weekly"] = "daily"
+    prefix: str = ""
+    versions: bool = False
+    fields: tuple[str, ...] = ()
+    encrypt: bool | str = False
+
+
+class Cors(Table, frozen=True):
+    origins: tuple[str, ...]
+    methods: tuple[str, ...]
+    headers: tuple[str, ...] = ()
+    exposed: tuple[str, ...] = ()
+    max_age_s: int | None = None
+    id: str | None = None
+
+
+class BucketTable(Table, frozen=True):
+    owner: str | None = None
+    region: str | None = None
+    copies: int | None = None
+    coded: str | None = None
+    versioning: bool | Literal["suspended"] | None = None
+    lock: bool | Lock | None = None
+    history: str | None = None
+    snapshots: list[Snapshots] | None = None
+    quota: Amount | None = None
+    quota_objects: Count | None = None
+    limit_requests: Count | None = None
+    limit_bytes: Amount | None = None
+    encrypt: bool | str | None = None
+    encrypt_existing: bool | None = None
+    bucket_key: bool | None = None
+    block_customer_keys: bool | None = None
+    compress: bool | None = None
+    compress_encrypted: bool | None = None
+    compress_existing: bool | None = None
+    cache_control: str | None = None
+    edge_responses: bool | None = None
+    feed: bool | None = None
+    tags: dict[str, str] | None = None
+    requester_pays: bool | None = None
+    website: bool | Website | None = None
+    block_public: list[Blocked] | None = None
+    ownership: Ownership | None = None
+    acl: dict[str, list[Permission]] | None = None
+    access: Literal["private", "public-read", "authenticated-read"] | None = None
+    policy: Text | None = None
+    archive_small: bool | None = None
+    cors: list[Cors] | None = None
+    lifecycle: list[LifecycleRule] | None = None
+    notification: list[NotificationRule] | None = None
+    inventory: list[InventoryRule] | None = None
+    replication: list[ReplicationRule] | None = None
+
+
+class PolicyTable(Table, frozen=True):
+    path: str | None = None
+    description: str | None = None
+    tags: dict[str, str] | None = None
+    document: Text | None = None
+
+
+class GroupTable(Table, frozen=True):
+    """A group. Users and roles have its fields too."""
+
+    path: str | None = None
+    rights: dict[str, tuple[Right, ...]] | None = None
+    policies: list[str] | None = None
+    inline: dict[str, Text] | None = None
+
+
+class UserTable(GroupTable, frozen=True):
+    account: str | None = None
+    id: str | None = None
+    display_name: str | None = None
+    email: str | None = None
+    groups: list[str] | None = None
+    boundary: str | None = None
+    tags: dict[str, str] | None = None
+    quota: Amount | None = None
+    quota_objects: Count | None = None
+    limit_requests: Count | None = None
+    limit_bytes: Amount | None = None
+
+
+class RoleTable(GroupTable, frozen=True):
+    description: str | None = None
+    session: str | None = None
+    boundary: str | None = None
+    tags: dict[str, str] | None = None
+    trust: Text | None = None
+
+
+class KeyTable(Table, frozen=True):
+    user: str | None = None
+    secret: Text | None = None
+    active: bool | None = None
+    expires: str | None = None
+    description: str | None = None
+    rights: dict[str, tuple[Right, ...]] | None = None
+    policy: Text | None = None
+
+
+class TargetTable(Table, frozen=True):
+    url: Text | None = None
+    format: MessageFormat | None = None
+    login: Text | None = None
+    password: Text | None = None
+    signing_secret: Text | None = None
+    session_token: Text | None = None
+    certificate: Text | None = None
+    allow: tuple[str, ...] | None = None
+    block_writes: bool | None = None
+    region: str | None = None
+    bandwidth: Amount | None = None
+    addressing: Literal["path", "virtual"] | None = None
+    allow_loss: tuple[str, ...] | None = None
+    ca: Text | None = None
+
+
+class Declaration(Table, frozen=True):
+    """A whole file: the tables of each kind, by name."""
+
+    bucket: dict[str, BucketTable] = {}
+    user: dict[str, UserTable] = {}
+    key: dict[str, KeyTable] = {}
+    group: dict[str, GroupTable] = {}
+    role: dict[str, RoleTable] = {}
+    policy: dict[str, PolicyTable] = {}
+    target: dict[str, TargetTable] = {}
+
+
+class Change(msgspec.Struct, omit_defaults=True):
+    """A changed `field` of the table `kind.name`. Without a field, the thing itself is new. A secret has no values."""
+
+    kind: str
+    name: str
+    field: str = ""
+    before: Any = None
+    after: Any = None
+
+
+class Applied(msgspec.Struct):
+    """What was changed, or would be. `undeclared` names what the cluster has in the file's tables, and the file
+    lacks."""
+
+    changes: list[Change] = []
+    warnings: list[str] = []
+    undeclared: list[str] = []
+
+
+class Exported(msgspec.Struct):
+    """The file of a cluster, and what another cluster needs besides."""
+
+    declaration: Declaration
+    warnings: list[str]
+
+
+def parse(values: dict[str, Any]) -> Declaration:
+    """The declaration in the values of TOML or JSON. Raises as `refuse_problems`."""
+    kinds = {field.name: get_args(field.type)[1] for field in msgspec.structs.fields(Declaration)}
+    problems = [unknown_key(dict.fromkeys(values), Declaration, "")]
+    for kind, shape in kinds.items():
+        tables = values.get(kind, {})
+        if isinstance(tables, dict) and all(isinstance(table, dict) for table in tables.values()):
+            problems += (_invalid(f"{kind}.{name}", table, shape) for name, table in tables.items())
+        else:
+            problems.append(f"each {kind} is a table with its name, such as [{kind}.NAME]")
+    refuse_problems([problem for problem in problems if problem])
+    return msgspec.convert(values, Declaration)
+
+
+def refuse_problems(problems: list[str]) -> None:
+    """Raises Refused (InvalidDeclaration) unless the list is empty. The message has a line for each of the first 20."""
+    if problems:
+        more = [f"and {len(problems) - 20} more"] if len(problems) > 20 else []
+        raise Refused("InvalidDeclaration", "\n".join(problems[:20] + more))
+
+
+def _invalid(place: str, table: dict[str, Any], shape: type[Table]) -> str | None:
+    if len(table) == 1 and not table.keys() & shape.__struct_fields__ and isinstance(next(iter(table.values())), dict):
+        return f"{unknown_key(table, shape, f'{place}.')} (a name with a dot needs quotes)"
+    try:
+        msgspec.msgpack.encode(msgspec.convert(table, shape))
+    except OverflowError:
+        return f"{place}: a number is too large"
+    except msgspec.ValidationError as error:
+        reason, _, inner = str(error).replace(" | null", "").partition(" - at `$")
+        if inner.startswith(".rights[...]"):
+            inner, reason = ".rights", f"{reason}; each bucket takes a list of: {', '.join(get_args(Right.__value__))}"
+        return unknown_key(table, shape, f"{place}.") or f"{place}{inner.rstrip('`')}: {reason}"
+    return None

@@ -1,0 +1,122 @@
+"""The cluster that a file is applied to or exported from, as its root key sees it."""
+
+from collections.abc import AsyncIterator
+from contextlib import suppress
+from dataclasses import dataclass, field
+
+import msgspec
+import trio
+
+from api.core.access.call import Call
+from api.core.access.new_policies import parse_new
+from api.core.access.policies.document import Policy
+from api.core.access.policies.statements import Kind
+from api.core.access.principal import Principal, account_id
+from api.core.operations.buckets import Buckets
+from api.core.operations.permissions.accounts import Accounts
+from api.operator.declarations.schema import Text
+from cluster.config import Config
+from cluster.errors import UNDECODABLE, Refused, suppress_refused
+from cluster.limits import LIST_LIMIT_MAX
+from cluster.sealing import Sealer
+from metaraft.protocol.calls import MetaCalls
+from metaraft.protocol.client import AccessMetadata
+from metaraft.protocol.command_and_query import Command, Query
+from metaraft.protocol.iam.model import Entity, User
+from metaraft.protocol.iam.queries import GetEntity
+from metaraft.protocol.model import Bucket, Replicated
+from metaraft.protocol.queries.users import GetUser, ListUsers
+
+ROOT = ""
+"""The name of the root key's account. Every other account has the name of its user."""
+
+_ROOT_NUMBER = "${account}"
+"""Stands in policies for the number of the root key's account, which differs between clusters."""
+
+
+@dataclass(frozen=True, slots=True)
+class Site:
+    """`root` is the canonical id of root's account, and `root_key` its access key. `meta` may be a rehearsal."""
+
+    meta: AccessMetadata
+    config: Config
+    sealer: Sealer
+    root: str
+    warnings: list[str] = field(default_factory=list)
+    root_key: str = ""
+
+    @property
+    def calls(self) -> MetaCalls:
+        return MetaCalls(self.meta, self.config.timings)
+
+    @property
+    def buckets(self) -> Buckets:
+        config = self.config
+        key, scheme = config.s3.new_bucket_encryption, Replicated(config.copies)
+        return Buckets(self.meta, scheme, trio.current_time, key, config.coded, compress=config.compress)
+
+    def call(self, account: str = "") -> Call:
+        """The context of one operation, which has its own deadline. The `account` owns what the operation creates."""
+        return Call(Principal(account or self.root, "root", "root"), self.calls.deadline(), "")
+
+    async def read[A](self, query: Query[A]) -> A:
+        return await self.calls.read(query)
+
+    async def commit[R](self, command: Command[R]) -> R:
+        return await self.calls.commit(command)
+
+    async def bucket(self, name: str) -> Bucket:
+        """Raises Refused (NoSuchBucket), also for the alias of a snapshot."""
+        found = (await self.buckets.find(name, self.call())).bucket
+        if found.name != name:
+            raise Refused("NoSuchBucket", f"{name!r} is the alias of a snapshot")
+        return found
+
+    async def users(self) -> AsyncIterator[tuple[User, tuple[str, ...]]]:
+        """All users, each with its access keys."""
+        after, more = "", True
+        while more:
+            page = await self.read(ListUsers(after, LIST_LIMIT_MAX))
+            for user, keys in page.users:
+                after = user.name
+                yield user, keys
+            more = page.more
+
+    async def account(self, name: str) -> str:
+        """The canonical id of an account. Raises Refused (NoSuchEntity, InvalidArgument)."""
+        if name == ROOT:
+            return self.root
+        user = (await self.read(GetEntity(Entity("user", "", name)))).user
+        if user is None or user.account:
+            raise Refused("InvalidArgument", f"the user {name!r} has no account of its own")
+        return user.canonical_id
+
+    async def account_name(self, canonical_id: str) -> str | None:
+        """The name of an account; None if its user was removed."""
+        with suppress_refused("NoSuchUser"):
+            return ROOT if canonical_id == self.root else (await self.read(GetUser(canonical_id))).user.name
+        return None
+
+    async def parse_policy(self, text: Text | None, kind: Kind, bucket: str = "") -> Policy:
+        """A policy of the file, bound to the users and roles that it names. Raises Refused (MalformedPolicy)."""
+        if not text:
+            raise Refused("MalformedPolicy", "the policy document is missing")
+        document = str(text).replace(_ROOT_NUMBER, account_id(self.root))
+        with suppress(*UNDECODABLE):  # the parser names the line
+            document = msgspec.json.format(document, indent=-1)  # white space counts against the size limit
+        return await Accounts(self.meta, self.root).bind(
+            await parse_new(self.meta, document, kind, bucket), self.call()
+        )
+
+    def written_policy(self, stored: str) -> str:
+        """A stored policy as the file has it."""
+        return stored and msgspec.json.format(stored).replace(account_id(self.root), _ROOT_NUMBER) + "\n"
+
+    async def written_bound_policy(self, policy: Policy, kind: Kind, holder: str) -> str:
+        """The same for a policy with principals. If one of them was removed, the text ends in an empty line. It then
+        differs from a declared policy, which is stored anew for the users and roles that have those names."""
+        with suppress_refused("MalformedPolicy"):
+            if (await self.parse_policy(policy.text, kind, holder)).incarnations == policy.incarnations:
+                return self.written_policy(policy.text)
+        self.warnings.append(f"the stored policy of {holder} was made for a user or a role that was removed since")
+        return self.written_policy(policy.text) + "\n"

@@ -1,0 +1,272 @@
+"""The side of the first process: starts and ends the extra processes, and passes connections to them."""
+
+import math
+import socket
+import subprocess
+import time
+from collections.abc import Callable
+from contextlib import ExitStack, closing, suppress
+from copy import replace
+from dataclasses import dataclass, field
+from itertools import count
+from operator import attrgetter
+from pathlib import Path
+
+import trio
+
+from api.core.data.worker_reports import decode_workers
+from api.operator.extras.counts import Counts, add_gauges
+from api.operator.extras.load import ROUND_S, wait_until_busy
+from api.operator.extras.messages import OF_PORT, OF_PUBLIC_PORT, PASSED_MAX, Reply, Report, Setup, receive, send
+from api.operator.extras.sizing import PROCESS_BYTES, Demand, budget_of_each, processes_max, surpluses
+from api.operator.metrics.process import ProcessMetrics
+from api.operator.process import Process
+from api.runtime.server.public_port import closed_port
+from api.runtime.server.sockets import Arrival
+from api.runtime.workers.states import WorkerState, WorkerStates
+from cluster.config import FILE_NAME, ApiConfig, Config
+from cluster.identity import Credentials
+from cluster.installed import is_replaced
+from cluster.local.exits import End, describe_exit
+from cluster.local.supervisor import role_command
+from cluster.log import get_logger
+from cluster.machine import is_memory_used_up
+from cluster.memory import memory_budget
+from cluster.rpc.streams import Connection
+from cluster.tasks import cancel_after, open_tasks
+
+PAUSE_S = 10.0
+"""No process starts for this long after one has failed. Each further failure in a row adds as much (chosen)."""
+
+_SILENT_ROUNDS_MAX = 60
+"""A process that does not report for this many rounds is killed. Rounds do not pass while the whole host is paused."""
+
+_EMPTY_ROUNDS = 3
+"""A retired process outlasts its last connection by this many rounds, for its last replicas and traces (chosen)."""
+
+_STOP_SHARE = 0.8
+"""Share of `shutdown_s` after which an extra process is killed."""
+
+_log = get_logger("extras")
+
+
+@dataclass(eq=False)
+class _Extra:
+    number: int
+    scope: trio.CancelScope = field(default_factory=trio.CancelScope)  # its cancellation kills the process
+    ended: trio.Event = field(default_factory=trio.Event)
+    pid: int = 0
+    channel: socket.socket | None = None  # for connections
+    report: Report | None = None
+    workers: WorkerStates = field(default_factory=WorkerStates)
+    active: int = 0  # at the start of the round, plus the connections that it has got since
+    surplus: float | None = None  # for the next reply
+    silent_rounds: int = 0
+    empty_rounds: int = 0
+    stopping: trio.Event = field(default_factory=trio.Event)
+
+    def take(self, arrivals: list[Arrival], *, is_public: bool) -> bool:
+        """Pass connections to the process and close them here, or return False."""
+        self.active += len(arrivals)  # also after a failure, so that the other processes get their turn
+        if self.channel is None or self.report is None or (is_public and not self.report.has_public_certificate):
+            return False
+        origin = OF_PUBLIC_PORT if is_public else OF_PORT
+        try:
+            socket.send_fds(self.channel, [origin], [client.fileno() for client, _ in arrivals])
+        except OSError:  # the process has ended, or is far behind
+            return False
+        for client, _ in arrivals:
+            client.close()
+        return True
+
+
+@dataclass(eq=False)
+class Pool(trio.abc.AsyncResource):
+    """The extra processes. The arguments are parts of the first process."""
+
+    config: Config
+    node: ApiConfig
+    credentials: Credentials
+    cluster_key: bytes
+    process: Process
+    counts: Counts
+    workers: WorkerStates
+    own_metrics: Callable[[], ProcessMetrics]
+    on_crash: Callable[[], object]
+
+    def __post_init__(self) -> None:
+        self._connections = self.counts.connections
+        self._budget_bytes = memory_budget.own_bytes
+        self._most = self._wanted = 1
+        self._extras: list[_Extra] = []
+        self._takers: list[_Extra] = []
+        self._shown: list[WorkerState] = []
+        self._active = self._failures = 0
+        self._cpu_s = self._loop_cpu_s = 0.0  # of all extra processes so far
+        self._paused_until = -math.inf
+
+    async def run(self, cores: float) -> None:
+        """Follow the load until cancelled, which kills the extra processes. This process has just used `cores`."""
+        self._connections.pass_on = self._pass_on
+        async with trio.open_nursery() as nursery:
+            while True:
+                self._most, demand = processes_max(self.config.limits, self._budget_bytes), Demand()
+                self._end_round(demand, cores, nursery)
+                while self._extras:
+                    began, cpu_s = trio.current_time(), time.thread_time() + self._loop_cpu_s
+                    await trio.sleep(ROUND_S)
+                    cores = (time.thread_time() + self._loop_cpu_s - cpu_s) / (trio.current_time() - began)
+                    self._end_round(demand, cores, nursery)
+                memory_budget.own_bytes = self._budget_bytes
+                cores = await wait_until_busy(self._connections)
+
+    async def aclose(self) -> None:
+        """Let the extra processes complete their open requests, and wait for their end."""
+        self._paused_until = math.inf
+        for extra in self._extras:
+            self._stop(extra)
+        while self._extras:
+            await self._extras[0].ended.wait()
+
+    def metrics(self) -> ProcessMetrics:
+        """The metrics of all processes together."""
+        total = self.own_metrics()
+        total.extra_cpu_s = self._cpu_s
+        for extra in self._extras:
+            if extra.report is not None:
+                total.extra_pids.append(extra.pid)
+                add_gauges(total, extra.report.metrics)
+        return total
+
+    def _pass_on(self, arrivals: list[Arrival], is_public: bool) -> list[Arrival]:
+        """Each message wakes a process. So the runs of connections grow with the connections of this round."""
+        kept: list[Arrival] = []
+        while arrivals:
+            size = min(PASSED_MAX, 1 + self._active // 8)
+            run, arrivals = arrivals[:size], arrivals[size:]
+            extra = min(self._takers, key=attrgetter("active"), default=None)
+            if extra is None or extra.active > self._active or not extra.take(run, is_public=is_public):
+                self._active += len(run)
+                kept += run
+        return kept
+
+    def _end_round(self, demand: Demand, cores: float, nursery: trio.Nursery) -> None:
+        self._active = self._connections.active()
+        for extra in self._extras:
+            extra.active = extra.report.active if extra.report else 0
+            extra.silent_rounds += 1
+            if extra.silent_rounds > _SILENT_ROUNDS_MAX:
+                extra.scope.cancel()
+        running = [extra for extra in self._extras if not extra.stopping.is_set()]
+        active = self._active + sum(extra.active for extra in running)
+        most = 1 if closed_port(self.workers, "object") else self._most  # only this process would fail health checks
+        self._wanted = min(most, demand.wanted(min(self._wanted, 1 + len(running)), cores, active))
+        for _ in range(self._wanted - 1 - len(self._extras)):
+            self._maybe_start(nursery)
+        for extra in running[self._wanted - 1 :]:
+            self._retire(extra)
+        self._takers = [extra for extra in running[: self._wanted - 1] if extra.report and extra.silent_rounds == 1]
+        self._connections.surplus, *others = surpluses([self._active, *(extra.active for extra in self._takers)])
+        self._active -= int(self._connections.surplus)
+        for extra, surplus in zip(self._takers, others, strict=True):
+            extra.surplus, extra.active, extra.empty_rounds = surplus, extra.active - surplus, 0
+        self._show_in_status()
+
+    def _maybe_start(self, nursery: trio.Nursery) -> None:
+        if trio.current_time() < self._paused_until or is_replaced():
+            return
+        if memory_budget.has_room(PROCESS_BYTES) and not is_memory_used_up():
+            memory_budget.own_bytes = budget_of_each(self._budget_bytes, self._most)
+            taken = {extra.number for extra in self._extras}
+            self._extras.append(extra := _Extra(next(number for number in count(1) if number not in taken)))
+            nursery.start_soon(self._supervise, extra)
+
+    def _retire(self, extra: _Extra) -> None:
+        is_empty = extra.report is None or (extra.report.is_dispensable and extra.silent_rounds == 1)
+        extra.surplus, extra.empty_rounds = math.inf, extra.empty_rounds + 1 if is_empty else 0
+        if extra.empty_rounds >= _EMPTY_ROUNDS:
+            self._stop(extra)
+
+    def _stop(self, extra: _Extra) -> None:
+        extra.stopping.set()
+        if extra.channel is not None:
+            extra.channel.close()
+        self._takers = [other for other in self._takers if other is not extra]
+
+    def _show_in_status(self) -> None:
+        """Add the extra processes to the facts of this process, and their troubles to its workers."""
+        ports = [extra.report.metrics.ports["object"] for extra in self._extras if extra.report]
+        self.process.extras = [(port.requests, port.connections) for port in ports]
+        own = self.workers
+        for state in self._shown:
+            own.states.remove(state)
+        self._shown, own.limited = [], self.counts.rates.reached
+        for extra in self._extras:
+            troubled = (state for state in extra.workers.states if state.failures or state.stuck_since)
+            self._shown += [replace(state, name=f"{state.name}_extra_{extra.number}") for state in troubled]
+            own.limited = sorted({*own.limited, *extra.workers.limited})
+        own.states += self._shown
+
+    async def _supervise(self, extra: _Extra) -> None:
+        try:
+            end: End = await self._run_process(extra)
+        except OSError as error:
+            end = error
+        if extra.stopping.is_set() and not (end and extra.report):
+            self._failures = 0
+            _log.info("extra_process_ended", extra=extra.number)
+        else:
+            self._failures += 1
+            self._paused_until = max(self._paused_until, trio.current_time() + PAUSE_S * self._failures)
+            _log.warning("extra_process_failed", extra=extra.number, reason=f"it {describe_exit(end)}")
+            if extra.report:  # it may have taken uploads
+                self.on_crash()
+        self._stop(extra)
+        self._extras.remove(extra)
+        extra.ended.set()
+
+    async def _run_process(self, extra: _Extra) -> int:
+        """Returns the exit code. Raises OSError."""
+        with ExitStack() as stack:
+            extra.channel, their_channel = map(stack.enter_context, socket.socketpair())
+            ours, theirs = map(stack.enter_context, socket.socketpair())
+            extra.channel.setblocking(False)
+            link, passed = stack.enter_context(closing(Connection(ours))), (their_channel.fileno(), theirs.fileno())
+            words = map(str, ("--extra", extra.number, *passed))
+            command = role_command("api", Path(self.config.base, FILE_NAME), self.node.name, *words)
+            with their_channel, theirs:
+                child = await trio.lowlevel.open_process(command, stdin=subprocess.DEVNULL, pass_fds=passed)
+            extra.pid = child.pid
+            _log.info("extra_process_started", extra=extra.number, pid=child.pid)
+            try:
+                with extra.scope:
+                    async with open_tasks() as nursery:
+                        nursery.start_soon(self._limit_stop, extra)
+                        with suppress(trio.BrokenResourceError):
+                            await self._follow_reports(extra, link)
+                        await child.wait()
+                        nursery.cancel_scope.cancel()
+            finally:
+                child.kill()
+        return await child.wait()
+
+    async def _limit_stop(self, extra: _Extra) -> None:
+        await extra.stopping.wait()
+        await cancel_after(extra.scope, _STOP_SHARE * self.config.timings.shutdown_s if extra.report else 0)
+
+    async def _follow_reports(self, extra: _Extra, link: Connection) -> None:
+        given = self.config, self.node, self.credentials, self.cluster_key
+        ports, up_s = (self.process.ports["object"], self.process.ports["operator"]), self.process.facts().up_s
+        await send(link, Setup(*given, ports, up_s, memory_budget.own_bytes))
+        while True:
+            extra.report = report = await receive(link, Report)
+            extra.workers, extra.silent_rounds = decode_workers(report.workers, trio.current_time()), 0
+            self.counts.add(report.metrics)
+            self._cpu_s += report.cpu_s
+            self._loop_cpu_s += report.loop_cpu_s
+            if proxy := extra.workers.unknown_proxy:
+                self.workers.unknown_proxy = proxy[0], trio.current_time()
+            if report.is_terminated:
+                self._stop(extra)
+            surplus, extra.surplus = extra.surplus, None
+            await send(link, Reply(surplus, self.metrics() if report.wants_metrics else None))

@@ -1,0 +1,277 @@
+"""`mc admin accesskey` and `mc admin user svcacct`. A service account of MinIO is a further access key of a user.
+
+The root key cannot have further keys. So each of its service accounts belongs to a separate administrator, which has
+the name of the access key and the path `OF_ROOT`. The name of a service account is stored in brackets before its
+description.
+"""
+
+import hmac
+import re
+from collections.abc import Iterable
+from typing import Any, Literal
+
+import msgspec
+
+from api.core.access.external import ExternalUser, is_stand_in, shown_in, stand_in_name
+from api.core.access.new_policies import parse_new
+from api.core.access.permissions import DISABLING_POLICY
+from api.core.access.policies.minio import ADMINISTRATOR, OF_ROOT, as_given, from_minio, merged_policy
+from api.operator.minio.admin.policies import for_clients
+from api.operator.minio.admin.request import AdminRequest, Route, Routes
+from api.protocols.iam.entities.access_keys import add_key, change_key, delete_access_key
+from api.protocols.iam.entities.identity_policies import attach
+from api.protocols.iam.entities.users import create_user, delete_user_with_keys
+from api.runtime.http.timestamps import iso_time, parse_iso_ms
+from cluster.errors import Refused, suppress_refused
+from cluster.identity import Credentials, invalid_key, random_credentials
+from metaraft.protocol.iam.commands import ChangeAccessKey
+from metaraft.protocol.iam.model import AccessKey, User
+from metaraft.protocol.iam.queries import GetIdentity, IdentityFound, ListAccessKeys
+
+_NAMED = re.compile(r"\[([^\]]+)\] ?(.*)", re.DOTALL)
+
+
+class NewKey(msgspec.Struct, rename="camel"):
+    target_user: str = ""
+    access_key: str = ""
+    secret_key: str = ""
+    name: str = ""
+    description: str = ""
+    policy: dict[str, Any] | None = None
+    expiration: str | None = None
+    status: Literal["", "on", "off", "enabled", "disabled"] = ""
+
+
+class _KeyChange(msgspec.Struct, rename="camel"):
+    new_secret_key: str = ""
+    new_status: Literal["", "on", "off", "enabled", "disabled"] = ""
+    new_name: str = ""
+    new_description: str = ""
+    new_policy: dict[str, Any] | None = None
+    new_expiration: str | None = None
+
+
+async def find_key(admin: AdminRequest, access_key: str) -> IdentityFound | None:
+    """An access key of any account, without a decision."""
+    with suppress_refused("NoSuchAccessKey"):
+        return await admin.read(GetIdentity(access_key))
+    return None
+
+
+async def new_key(admin: AdminRequest, user: str, chosen: Credentials) -> AccessKey:
+    """The row of a key that the client has chosen. Raises Refused (InvalidArgument, AccessDenied, KeyExists)."""
+    sealed = _seal(admin, chosen)
+    await admin.iam("CreateAccessKey").authorize(admin.entity("user", user))
+    if chosen.access_key in (admin.root, admin.root_key) or await find_key(admin, chosen.access_key):
+        raise Refused("KeyExists", f"the access key {chosen.access_key!r} is already taken")
+    return AccessKey(chosen.access_key, user, sealed)
+
+
+def new_secret(admin: AdminRequest, key: AccessKey, secret: str) -> bytes | None:
+    """The sealed secret, or None if the key has it already. Raises Refused (InvalidArgument)."""
+    sealed = _seal(admin, Credentials(key.access_key, secret))
+    present = admin.parts.iam.sealer.unseal(key.sealed_secret, key.access_key)
+    return None if hmac.compare_digest(secret.encode(), present.encode()) else sealed
+
+
+async def add(admin: AdminRequest, external: ExternalUser | None = None) -> object:
+    """Add a key for this external user, or else for the user that the call names."""
+    new, generated = admin.json(NewKey), random_credentials()
+    chosen = Credentials(new.access_key or generated.access_key, new.secret_key or generated.secret_key)
+    parent = stand_in_name(external) if external else new.target_user or _own_name(admin)
+    user = chosen.access_key if parent == admin.root_key else parent
+    expires_ms = _expiry_ms(admin, new.expiration) or 0
+    _note_duration(admin, expires_ms)
+    key = msgspec.structs.replace(
+        await new_key(admin, user, chosen),
+        active=new.status not in ("off", "disabled"),
+        expires_ms=expires_ms,
+        description=_description(new.name, new.description),
+        policy=await _policy(admin, new.policy, if_bare=DISABLING_POLICY) or "",
+    )
+    if parent == admin.root_key:
+        if (new.target_user or admin.call.principal.kind != "root") and await admin.find("user", parent):
+            advice = "Use `trilith key add` for the user, or rename one of them"
+            raise Refused("InvalidArgument", f"{parent!r} is the name of both the root user and another user. {advice}")
+        found = await admin.find("user", user)
+        is_left_over = found is not None and found.entity.path == OF_ROOT  # by a call that failed
+        if not is_left_over or (await admin.read(ListAccessKeys(admin.entity("user", user)))).keys:
+            await create_user(admin.iam("CreateUser", UserName=user, Path=OF_ROOT))
+        await attach("user", admin.iam("AttachUserPolicy", UserName=user, PolicyArn=ADMINISTRATOR))
+    if not is_stand_in(user):
+        await admin.existing("user", user)
+    key = await add_key(admin.iam("CreateAccessKey"), admin.entity("user", user), key, external)
+    expiration = iso_time(key.expires_ms)
+    return {"credentials": {"accessKey": key.access_key, "secretKey": chosen.secret_key, "expiration": expiration}}
+
+
+async def _update(admin: AdminRequest) -> None:
+    given = admin.json(_KeyChange)
+    is_like_new = given.new_secret_key or given.new_expiration or given.new_policy is not None
+    action = "CreateAccessKey" if is_like_new else "UpdateAccessKey"
+    if (expires_ms := _expiry_ms(admin, given.new_expiration)) is not None:
+        _note_duration(admin, expires_ms)
+    key = (await _named(admin, action)).key
+    name, description = name_and_description(key.description)
+    change = ChangeAccessKey(
+        key.access_key,
+        given.new_status in ("on", "enabled") if given.new_status else None,
+        expires_ms,
+        _description(given.new_name or name, given.new_description or description),
+        await _policy(admin, given.new_policy),
+        new_secret(admin, key, given.new_secret_key) if given.new_secret_key else None,
+    )
+    await change_key(admin.iam(action), admin.entity("user", key.user), change)
+
+
+async def _remove(admin: AdminRequest) -> None:
+    found = await _named(admin, "DeleteAccessKey")
+    user, access_key = found.user.name, found.key.access_key
+    if user == access_key:
+        await delete_user_with_keys(admin.iam("DeleteUser", UserName=user))
+    else:
+        await delete_access_key(admin.iam("DeleteAccessKey", UserName=user, AccessKeyId=access_key))
+
+
+async def _info(admin: AdminRequest) -> object:
+    found = await _named(admin, "ListAccessKeys")
+    if not found.key.policy and _parent(admin, found.user) != _own_name(admin):
+        await admin.require_for_all("GetUserPolicy", "GetGroupPolicy", "GetPolicyVersion")
+    own = found.key.policy
+    documents = [one.document for one in found.policies]
+    if found.key.external and not own:
+        known = await admin.parts.iam.keyring.find(found.key.access_key, deadline=admin.call.deadline)
+        documents = [one.policy.text for one in known.principal.caller.identity_policies] if known else []
+    policy = as_given(own) if own else merged_policy(map(for_clients, documents))
+    return _described(admin, found) | {"policy": policy, "userType": "Service Account", "userProvider": "builtin"}
+
+
+async def _list(admin: AdminRequest) -> object:
+    return {"accounts": await _keys_of(admin, admin.text("user") if "user" in admin.query else _own_name(admin))}
+
+
+async def _list_many(admin: AdminRequest) -> object:
+    if admin.query.get("all") == ["true"]:
+        await admin.require_for_all("ListUsers")
+        parents = [admin.root_key, *(user.name for user in await admin.entities("user") if user.path != OF_ROOT)]
+    else:
+        parents = admin.query.get("users") or [_own_name(admin)]
+    return await keys_by_user(admin, parents)
+
+
+async def keys_by_user(admin: AdminRequest, parents: Iterable[str]) -> dict[str, dict[str, object]]:
+    """The keys of these users, as far as the call's `listType` asks for them."""
+    if admin.query.get("listType") == ["sts-only"]:
+        raise Refused("NotImplemented", "Temporary credentials are not stored, so they cannot be listed.")
+    keys = {parent: await _keys_of(admin, parent) for parent in dict.fromkeys(parents)}
+    only_users = admin.query.get("listType") == ["users-only"]
+    return {parent: {"serviceAccounts": None if only_users else own or None} for parent, own in keys.items()}
+
+
+async def _keys_of(admin: AdminRequest, parent: str) -> list[dict[str, object]]:
+    if parent == admin.root_key:
+        await admin.require_for_all("ListAccessKeys")
+        names = [user.name for user in await admin.entities("user") if user.path == OF_ROOT]
+    else:
+        await admin.iam("ListAccessKeys").authorize(owner := admin.entity("user", parent))
+        if is_stand_in(parent) and await admin.find("user", parent) is None:
+            return []
+        await admin.existing("user", parent)
+        names = [key.access_key for key in (await admin.read(ListAccessKeys(owner))).keys]
+    keys = [await find_key(admin, name) for name in names]
+    return [_described(admin, found) for found in keys if found and _is_service_account(admin, found)]
+
+
+async def _named(admin: AdminRequest, action: str) -> IdentityFound:
+    """The key that the call names. Raises Refused (AccessDenied, NoSuchAccessKey)."""
+    access_key = admin.text("accessKey")
+    found = await find_key(admin, access_key)
+    if found is None or not _is_service_account(admin, found):
+        await admin.iam(action).authorize(admin.entity("user", _own_name(admin)))
+        raise Refused("NoSuchAccessKey", f"the service account {access_key[:128]!r} does not exist")
+    await admin.iam(action).authorize(admin.entity("user", found.user.name))
+    return found
+
+
+def _is_service_account(admin: AdminRequest, found: IdentityFound) -> bool:
+    return found.user.account == admin.root and found.key.access_key != _parent(admin, found.user)
+
+
+def _parent(admin: AdminRequest, user: User) -> str:
+    return admin.root_key if user.path == OF_ROOT else user.name
+
+
+def _own_name(admin: AdminRequest) -> str:
+    """The user of MinIO that the caller stands for; empty for a role."""
+    caller = admin.call.principal.caller
+    is_root = caller.kind == "root" or f":user{OF_ROOT}" in caller.arn
+    return admin.root_key if is_root else admin.call.principal.user_name
+
+
+def _described(admin: AdminRequest, found: IdentityFound) -> dict[str, object]:
+    key = found.key
+    name, description = name_and_description(key.description)
+    return {
+        "accessKey": key.access_key,
+        "parentUser": shown_in(found.user.path) if key.external else _parent(admin, found.user),
+        "accountStatus": "on" if key.active else "off",
+        "impliedPolicy": not key.policy,
+        "name": name,
+        "description": description,
+        "expiration": iso_time(key.expires_ms),
+    }
+
+
+def _description(name: str, description: str) -> str:
+    return f"[{name}] {description}".rstrip() if name else description
+
+
+def name_and_description(stored: str) -> tuple[str, str]:
+    """The two fields of a service account that the stored description of a key has."""
+    named = _NAMED.fullmatch(stored)
+    return (named[1], named[2]) if named else ("", stored)
+
+
+def _seal(admin: AdminRequest, chosen: Credentials) -> bytes:
+    if reason := invalid_key(chosen):
+        raise Refused("InvalidArgument", reason)
+    return admin.parts.iam.sealer.seal(chosen.secret_key, chosen.access_key)
+
+
+def _expiry_ms(admin: AdminRequest, text: str | None) -> int | None:
+    """Clients write the year 1 or 1970 for a key that never expires."""
+    if not text:
+        return None
+    time_ms = parse_iso_ms(text)
+    if time_ms is None or 0 < time_ms <= admin.parts.iam.now() * 1000:
+        raise Refused("InvalidArgument", f"the expiration {text[:40]!r} is not a time in the future")
+    return max(time_ms, 0)
+
+
+def _note_duration(admin: AdminRequest, expires_ms: int) -> None:
+    """Policies can limit how long a key lasts. A key without an expiry lasts longer than any limit."""
+    seconds = int(expires_ms / 1000 - admin.parts.iam.now()) if expires_ms else 1 << 63
+    admin.facts = {**admin.facts, "svc:durationseconds": str(seconds)}
+
+
+async def _policy(admin: AdminRequest, document: dict[str, Any] | None, if_bare: str | None = None) -> str | None:
+    """With an empty document, a key has all rights of its user. `if_bare` is the result for a document with a
+    version and no statements: in MinIO it gives a new key no rights, and does not change an existing key."""
+    if document is None:
+        return None
+    if not any(document.values()):
+        return ""
+    if {name for name, value in document.items() if value} == {"Version"}:
+        return if_bare
+    return (await parse_new(admin.parts.iam.meta, from_minio(msgspec.json.encode(document)), "identity")).text
+
+
+ROUTES: Routes = {
+    "PUT add-service-account": Route(add, decrypts=True, encrypts=True),
+    "POST update-service-account": Route(_update, decrypts=True, status=204),
+    "DELETE delete-service-account": Route(_remove, status=204),
+    "GET info-service-account": Route(_info, encrypts=True),
+    "GET info-access-key": Route(_info, encrypts=True),
+    "GET list-service-accounts": Route(_list, encrypts=True),
+    "GET list-access-keys-bulk": Route(_list_many, encrypts=True),
+}

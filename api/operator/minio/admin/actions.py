@@ -1,0 +1,51 @@
+"""The action of MinIO that decides each call. A policy of MinIO that allows this action allows the whole call."""
+
+import re
+from collections.abc import Mapping
+
+from api.core.access.policies.condition_keys import CALL, CALL_KEY
+from api.core.access.principal import Facts
+
+_ACTIONS = {
+    "add-canned-policy": "CreatePolicy",
+    "remove-canned-policy": "DeletePolicy",
+    "info-canned-policy": "GetPolicy",
+    "list-canned-policies": "ListUserPolicies",
+    "set-user-or-group-policy": "AttachUserOrGroupPolicy",
+    r"idp/\w+/policy/(attach|detach)": "AttachUserOrGroupPolicy UpdatePolicyAssociation",
+    r"idp/\w+/policy-entities": "ListGroups ListUserPolicies ListUsers",
+    "add-user": "CreateUser",
+    "remove-user": "DeleteUser",
+    "user-info": "GetUser",
+    "list-users": "ListUsers",
+    "set-user-status": "EnableUser",
+    "update-group-members": "AddUserToGroup",
+    "group": "GetGroup",
+    "groups": "ListGroups",
+    "set-group-status": "EnableGroup",
+    r"(idp/\w+/)?add-service-account": "CreateServiceAccount",
+    "update-service-account": "UpdateServiceAccount",
+    "delete-service-account": "RemoveServiceAccount",
+    r"(idp/\w+/)?(info|list)-(service-account|access-key).*": "ListServiceAccounts",
+    "info": "ServerInfo",
+    "storageinfo": "StorageInfo",
+    "datausageinfo": "DataUsageInfo",
+    "set-bucket-quota": "SetBucketQuota",
+    "get-bucket-quota": "GetBucketQuota",
+    r"config|\w+-config-kv|idp-config/.*": "ConfigUpdate",
+    "service": "ServiceRestart",
+    "kms/key/create": "KMSCreateKey",
+    "kms/(key/)?status": "KMSKeyStatus",
+    "/minio/kms/v1/key/create": "kms:CreateKey",
+    "/minio/kms/v1/key/list": "kms:ListKeys",
+    "/minio/kms/v1/key/status": "kms:KeyStatus",
+    "/minio/kms/v1/status": "kms:Status",
+}
+"""By a pattern for the end of the path. Of several actions, any one allows or denies the call."""
+
+
+def call_facts(name: str, query: Mapping[str, list[str]]) -> Facts:
+    """The condition keys that say which call a request is."""
+    names = next((actions for pattern, actions in _ACTIONS.items() if re.fullmatch(pattern, name)), "")
+    key = {CALL_KEY: query["key-id"][0]} if "key-id" in query else {}
+    return {CALL: tuple(one if ":" in one else f"admin:{one}" for one in names.split()), **key}

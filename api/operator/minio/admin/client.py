@@ -1,0 +1,32 @@
+"""A blocking client of MinIO's admin API."""
+
+import json
+
+from api.client.http import Response
+from api.client.s3 import S3Client
+from api.operator.minio.admin.encryption import encrypt
+from cluster.errors import UNDECODABLE, Refused, TrilithError, Unavailable
+
+_ROOT = "/minio/admin/"
+_ERROR_BYTES_MAX = 64 * 1024
+
+
+class AdminClient(S3Client):
+    """Calls MinIO's admin API, and S3."""
+
+    def admin(self, route: str, body: bytes | dict[str, object] = b"", /, **query: str) -> bytes:
+        """Make a call such as `PUT add-user`. A dictionary is sent as encrypted JSON. Raises as `call`."""
+        method, name = route.split()
+        data = body if isinstance(body, bytes) else encrypt(self._access.secret_key, json.dumps(body).encode())
+        return self.send(method, f"{_ROOT}v3/{name}", data, query).body()
+
+    def error_of(self, method: str, target: str, response: Response) -> TrilithError:
+        """The admin API has its errors in JSON."""
+        if not target.startswith(_ROOT):
+            return super().error_of(method, target, response)
+        try:
+            found = json.loads(response.beginning(_ERROR_BYTES_MAX))
+            kind = Unavailable if response.status == 503 else Refused
+            return kind(found["Code"], found["Message"], detail={"status": str(response.status)})
+        except (*UNDECODABLE, ValueError, LookupError, TypeError):
+            return super().error_of(method, target, response)

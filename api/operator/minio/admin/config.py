@@ -1,0 +1,265 @@
+"""`mc admin config`. Its keys are stored as MinIO's variables, and translated as `trilith server` translates those.
+
+* A change is in force on this host when the call returns. Other hosts follow as after `trilith settings set`.
+* A change touches only the settings and targets of its subsystem.
+* A variable of the start wins over a stored key, as in MinIO.
+* Keys that only tune MinIO are stored without effect. A protection or a service that Trilith lacks is refused.
+"""
+
+import re
+from collections.abc import AsyncIterator, Mapping
+from contextlib import asynccontextmanager
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import trio
+
+from api.core.events.notifications.schema import NewTarget, TargetChange
+from api.operator.minio.admin.request import AdminRequest, Route, Routes
+from api.operator.minio.admin.service import restart_apis
+from api.operator.minio.config import sections as lines
+from api.operator.minio.config.guards import given_parity, refuse_less_parity, refuse_unobeyed
+from api.operator.minio.config.sections import Sections
+from api.operator.minio.config.settings import given_settings
+from api.operator.minio.config.stored import handed_over, read_stored
+from api.operator.minio.config.targets import Target, given_targets
+from api.operator.minio.config.variables import PREFIX, Variables, parse_switch
+from api.protocols.iam.ldap.directory import Directory
+from api.protocols.iam.sts.web_identity import discover, fetch
+from api.runtime.server.kept_ports import keep_ports
+from api.steward.host_sync.items import SETTING, encode_contents, write_items
+from api.steward.host_sync.registration import read_sync_state
+from api.steward.host_sync.sharing import apply_shared, own_recipient, share
+from cluster.config import Config
+from cluster.errors import UNDECODABLE, Refused, TrilithError, Unavailable, suppress_refused
+from cluster.host_files import MINIO_CONFIG, MINIO_CONFIG_FILE
+from cluster.limits import KIB
+from cluster.local.sections import locked_for_change
+from cluster.local.settings import change_settings, setting_value
+from cluster.local.supervisor import wait_until_stored
+from cluster.node_keys.host_keys import reloaded
+
+APPLIED = (("x-minio-config-applied", "true"),)
+"""Tells `mc` that the change needs no restart."""
+
+_STORED_BYTES_MAX = 64 * KIB  # chosen: some hundred sections
+_SERVICE = re.compile(rf"{PREFIX}((NOTIFY|IDENTITY|LAMBDA|LOGGER)_[A-Z]+_ENABLE.*|IDENTITY_PLUGIN_URL)")
+_FILE_KEY = re.compile(r"client_(tls_)?(cert|key)|cert_authority|user_credentials")
+_PREFIXES = {"site": ("SITE", "REGION"), "region": ("SITE", "REGION"), "compression": ("COMPRESS",)}
+_PREFIXES |= {subsystem: ("NOTIFY",) for subsystem in lines.KEYS if subsystem.startswith("notify_")}
+"""The variables that are translated with a subsystem: its older names, and all targets, whose ids may collide."""
+
+
+async def sections(admin: AdminRequest) -> Sections:
+    """The sections in force, without their secrets. Raises Refused (AccessDenied)."""
+    await _authorize(admin)
+    found = await trio.to_thread.run_sync(read_stored, admin.parts.config) | handed_over().variables
+    return {name: lines.without_secrets(pairs) for name, pairs in lines.sections_of(found).items()}
+
+
+async def change(admin: AdminRequest, name: str, pairs: Mapping[str, str] | None) -> None:
+    """Set keys of a section, or remove the section. Raises Refused (AccessDenied, BadConfig, NoSuchConfig)."""
+    await _authorize(admin)
+    async with _changing(admin, name) as stored:
+        if pairs is None:
+            _remove(stored, name, lines.keys_of(name))
+        else:
+            stored.update(lines.variables_of(name, pairs))
+
+
+async def _authorize(admin: AdminRequest) -> None:
+    """Settings choose who signs in, and where the audit log goes. Only MinIO lets others than root change that."""
+    await admin.administer("trilith:ManageSettings")
+    if not admin.parts.config.s3.like_minio:
+        await admin.administer("")
+
+
+@asynccontextmanager
+async def _changing(admin: AdminRequest, *names: str) -> AsyncIterator[dict[str, str]]:
+    """Let the caller edit the stored variables, and put the result in force. The named sections are applied even if
+    they stay the same, because another command may have changed their settings."""
+    meta, run = admin.parts.iam.meta, trio.to_thread.run_sync
+    try:
+        config = await run(reloaded, admin.parts.config)
+        with locked_for_change(Path(config.base, f"{MINIO_CONFIG_FILE}.lock")):
+            if synced := await read_sync_state(config, meta):
+                await run(apply_shared, config, synced.files, await run(own_recipient, config))
+                config = await run(reloaded, config)
+            before = await run(read_stored, config)
+            yield (after := dict(before))
+            content = msgspec.json.encode(after := {name: value for name, value in after.items() if value})
+            if len(content) > _STORED_BYTES_MAX:
+                raise Refused("BadConfig", f"all keys together may have {_STORED_BYTES_MAX} bytes")
+            added = lines.sections_of(dict(after.items() - before.items()))
+            if any(_FILE_KEY.fullmatch(key) for pairs in added.values() for key in pairs):
+                await admin.administer("")  # the cluster's own keys are files too
+            touched = {*names, *lines.sections_of(dict(after.items() ^ before.items()))}
+            values, targets = await run(_translate, config, before, after, touched)
+            began = trio.current_time()
+            await _try_sign_in(config, await run(partial(change_settings, config, values, write=False)))
+            admin.call.note_answered(began)
+            await _store_targets(admin, targets)
+            items = {SETTING + key: msgspec.json.encode(value) for key, value in values.items()}
+            items[MINIO_CONFIG] = encode_contents([content])
+            if values:
+                keep_ports()  # this process may notice the new settings before it gets the signal
+            if synced:
+                recipient = await run(own_recipient, config)
+                files = await share(config, meta, recipient, items, synced.files.versions)
+                if problem := (await run(apply_shared, config, files, recipient)).problem:
+                    raise Unavailable("NotStored", problem)
+            else:
+                await run(write_items, config, items)
+            await run(wait_until_stored, Path(config.base))
+    except OSError as error:
+        raise Refused("BadConfig", str(error)) from error
+    if values:
+        await restart_apis(config)
+
+
+def _translate(
+    config: Config, before: dict[str, str], after: dict[str, str], names: set[str]
+) -> tuple[dict[str, Any], dict[str, Target | None]]:
+    """The settings and the targets that the named sections change. None removes one. Raises Refused, OSError."""
+    subsystems = {name.partition(":")[0] for name in names}
+    prefixes = tuple(PREFIX + prefix for one in subsystems for prefix in _PREFIXES.get(one, (one.upper(),)))
+
+    def within(variables: dict[str, str]) -> dict[str, str]:
+        return {name: value for name, value in variables.items() if name.startswith(prefixes)}
+
+    given = within(handed_over().variables)
+    # The files of a former target may be gone, and only its name is needed.
+    without_files = {name: value for name, value in within(before).items() if not _FILE_KEY.search(name.lower())}
+    old, new = Variables(given, without_files), Variables(given, within(after))
+    values: dict[str, Any] = dict.fromkeys(old_values := given_settings(old)) | given_settings(new)
+    del values["s3.like_minio"]
+    if "oidc" in values:  # this one setting also has the issuers of `trilith settings set`
+        own = values["oidc"] or []
+        issuers = {one["issuer"] for one in (*old_values.get("oidc", ()), *own)}
+        values["oidc"] = [*(one for one in setting_value(config, "oidc") if one["issuer"] not in issuers), *own] or None
+    former, ids = given_targets(old), {name.rpartition(":")[2].removeprefix("notify_") for name in names}
+    every = dict.fromkeys(former) | given_targets(new)
+    targets = {name: target for name, target in every.items() if name in ids or target != former.get(name)}
+    refuse_unobeyed(new)
+    refuse_less_parity(given_parity(new), config.copies, config.coded)
+    for name in filter(_SERVICE.fullmatch, new.unused):
+        if name in after and parse_switch(after[name]) is not False:
+            raise Refused("NotImplemented", f"This server has no {', '.join(lines.sections_of({name: ''}))}.")
+    wanted = change_settings(config, values, write=False)
+    return {key: values[key] for key in values if setting_value(wanted, key) != setting_value(config, key)}, targets
+
+
+async def _try_sign_in(old: Config, new: Config) -> None:
+    """Raises Refused (BadConfig) if a changed directory or issuer does not work, because nobody could sign in."""
+    try:
+        for url in new.ldap.urls if new.ldap != old.ldap else ():
+            await trio.to_thread.run_sync(Directory(new).check, url)
+        for issuer in (one for one in new.oidc if one not in old.oidc):
+            await discover(fetch, issuer)
+    except (TrilithError, OSError, ValueError, *UNDECODABLE) as error:
+        raise Refused("BadConfig", f"nothing was changed, because sign-in would not work: {error}") from error
+
+
+async def _store_targets(admin: AdminRequest, wanted: Mapping[str, Target | None]) -> None:
+    targets, call = admin.parts.targets, admin.call
+    for name, target in wanted.items():
+        with suppress_refused("NoSuchTarget"):
+            if target is None:
+                await _remove_target(admin, name)
+            else:
+                await targets.change(name, _body(target, TargetChange), call)
+            continue
+        if target is not None:
+            await targets.add(_body(target | {"name": name}, NewTarget), call)
+
+
+async def _remove_target(admin: AdminRequest, name: str) -> None:
+    try:
+        await admin.parts.targets.remove(name, admin.call, force=False)
+    except Refused as error:
+        remedy = "; `trilith target list` names them, and `mc event rm` removes their rules"
+        raise Refused(error.code, error.message + remedy * (error.code == "TargetInUse")) from error
+
+
+def _body[T](target: Target, shape: type[T]) -> T:
+    try:
+        return msgspec.convert(target, shape)
+    except msgspec.ValidationError as error:
+        raise Refused("BadConfig", f"the target is not valid: {error}") from None
+
+
+def _remove(stored: dict[str, str], name: str, keys: tuple[str, ...]) -> None:
+    if name.partition(":")[2] not in ("", "_") and name not in lines.sections_of(stored):
+        raise Refused("NoSuchConfig", f"`mc admin config` has not set {name}")
+    for key in keys:
+        stored.pop(lines.variable_of(name, key), None)
+
+
+def body_text(admin: AdminRequest) -> str:
+    try:
+        return admin.body.decode()
+    except UnicodeDecodeError:
+        raise Refused("BadConfig", "the settings are not UTF-8") from None
+
+
+async def _set(admin: AdminRequest, *, replaces_all: bool = False) -> None:
+    await _authorize(admin)
+    given = lines.parse_lines(body_text(admin))
+    async with _changing(admin, *given) as stored:
+        if replaces_all:
+            stored.clear()
+        for name, pairs in given.items():
+            stored.update(lines.variables_of(name, pairs))
+
+
+async def _reset(admin: AdminRequest) -> None:
+    await _authorize(admin)
+    name, *keys = body_text(admin).split() or [""]
+    async with _changing(admin) as stored:
+        _remove(stored, name, tuple(keys) or lines.keys_of(name))
+
+
+async def _get(admin: AdminRequest) -> bytes:
+    """Each section has all its keys. As in MinIO, an enabled section has no `enable`."""
+    found, (asked, *_) = await sections(admin), admin.text("key").split() or [""]
+    blank = lines.without_secrets(dict.fromkeys(lines.keys_of(asked)[:-1], ""))
+    subsystem, colon, own = asked.partition(":")
+    if own not in ("", "_"):
+        if asked not in found:
+            raise Refused("BadConfig", f"there is no section {asked}")
+        names = [asked]
+    else:
+        names = [subsystem, *(name for name in found if not colon and name.startswith(f"{subsystem}:"))]
+    shown = []
+    for name in names:
+        pairs = blank | found.get(name, {})
+        if "enable" in pairs and not parse_switch(pairs.pop("enable") or ("on" if name in found else "")):
+            pairs = {"enable": "off"} | pairs
+        shown.append(lines.line_of(name, pairs))
+    return "\n".join(shown).encode()
+
+
+async def _export(admin: AdminRequest) -> bytes:
+    """The stored keys with their secrets, so that an import restores them."""
+    await _authorize(admin)
+    stored = await trio.to_thread.run_sync(read_stored, admin.parts.config)
+    return "\n".join(lines.line_of(*section) for section in lines.sections_of(stored).items()).encode()
+
+
+async def _help(admin: AdminRequest) -> object:
+    await _authorize(admin)
+    name = admin.query.get("subSys", [""])[0].partition(":")[0]
+    keys = [{"key": key, "optional": True} for key in (lines.keys_of(name) if name else lines.KEYS)]
+    return {"subSys": name, "multipleTargets": name.startswith(lines.WITH_IDS), "keysHelp": keys}
+
+
+ROUTES: Routes = {
+    "PUT set-config-kv": Route(_set, decrypts=True, headers=APPLIED),
+    "DELETE del-config-kv": Route(_reset, decrypts=True, headers=APPLIED),
+    "GET get-config-kv": Route(_get, encrypts=True),
+    "GET help-config-kv": Route(_help),
+    "GET config": Route(_export, encrypts=True),
+    "PUT config": Route(lambda admin: _set(admin, replaces_all=True), decrypts=True),
+}

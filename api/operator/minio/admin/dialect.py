@@ -1,0 +1,225 @@
+"""The entry point of MinIO's admin API: authenticates a call, decrypts its body, and writes results and errors as JSON.
+
+The paths look like keys in a bucket `minio`. Calls are signed like S3 requests, mostly with an empty region, which no
+S3 client sends. With `s3.like_minio` the path alone decides, because MinIO has no such bucket.
+
+The body is read and decrypted only after the signature was verified.
+"""
+
+import re
+from collections.abc import Mapping
+from copy import replace
+from functools import cached_property
+from typing import TYPE_CHECKING
+from urllib.parse import parse_qs
+
+import msgspec
+import trio
+
+from api.core.access.call import Call
+from api.core.access.keyring import KnownKey
+from api.core.access.principal import common_facts
+from api.core.data.buffers import BufferPool
+from api.operator.metrics.siblings import ReadMetrics
+from api.operator.minio.admin.actions import call_facts
+from api.operator.minio.admin.encryption import Cipher
+from api.operator.minio.admin.request import AdminRequest, Components, Route, Routes
+from api.protocols.iam.dialect import BODY_BYTES_MAX
+from api.protocols.rest.bodies import read_whole
+from api.protocols.s3.auth.authentication import match_key
+from api.protocols.s3.auth.claims import ClaimV4
+from api.protocols.s3.auth.signature import parse, verify
+from api.protocols.s3.auth.signed_body import open_body
+from api.protocols.s3.protocol.errors import STATUS, s3_code
+from api.runtime.http.messages import Request, Response
+from api.runtime.http.timestamps import iso_time
+from cluster.errors import Refused, TrilithError, suppress_refused
+
+if TYPE_CHECKING:
+    from api.operator.minio.admin.scrapes import Scrapes
+
+_PATHS = (b"/minio/admin/", b"/minio/kms/")
+_CALL = re.compile(rb"/minio/(admin|kms)/v[0-9]/")
+_METRICS = re.compile(rb"/minio/(prometheus/metrics$|v2/metrics/|metrics/v3(/|$))")
+_PROVIDER = re.compile(r"(idp-config/\w+)/(.+)")
+_EMPTY_REGION = "//s3/aws4_request"
+_TRACE_OF_SYSTEM = 1  # the type of a record that needs no fields of HTTP
+_JSON = ("content-type", "application/json")
+
+_ERRORS = {
+    "AlreadyApplied": (400, "XMinioAdminPolicyChangeAlreadyApplied"),
+    "BadConfig": (400, "XMinioConfigError"),
+    "NamedKeyExists": (409, "kms:KeyAlreadyExists"),
+    "NoSuchConfig": (404, "XMinioConfigNotFoundError"),
+    "TargetInUse": (400, "XMinioConfigError"),
+    "GroupNotEmpty": (400, "XMinioAdminGroupNotEmpty"),
+    "KeyExists": (400, "XMinioIAMServiceAccountNotAllowed"),
+    "NoSuchAccessKey": (404, "XMinioInvalidIAMCredentials"),
+    "NoSuchGroup": (404, "XMinioAdminNoSuchGroup"),
+    "NoSuchPolicy": (404, "XMinioAdminNoSuchPolicy"),
+    "NoSuchProvider": (400, "XMinioAdminNoSuchConfigTarget"),
+    "ProviderExists": (400, "XMinioAdminConfigIDPCfgNameAlreadyExists"),
+    "NoSuchUser": (404, "XMinioAdminNoSuchUser"),
+    "PolicyInUse": (400, "XMinioIAMPolicyInUse"),
+}
+"""The status and MinIO's code for the errors that its clients distinguish. The others have the codes of S3."""
+
+_MESSAGES = {
+    "AccessDenied": "Access Denied.",
+    "XMinioInvalidIAMCredentials": (
+        "The specified service account is not found (Specified service account does not exist)"
+    ),
+}
+"""The errors that clients recognize by their messages. The audit log has the reason of a refusal."""
+
+_COMMANDS = {
+    "revoke-tokens": "key remove",  # temporary credentials end with the key that has requested them
+    "kms": "kms",
+    "idp": "user",
+    "config": "settings",
+    "log": "logs",
+    "heal": "check",
+    "trace": "trace",
+    "tier": "class",
+    "remote-target": "target",
+    "replication": "replication",
+    "pools": "disk",
+    "rebalance": "disk",
+    "import-iam": "import iam",
+    "export": "export",
+}
+"""The command of `trilith` that replaces a call, by a part of the call's path."""
+
+
+class AdminDialect:
+    """Handles the calls. Its methods never raise a TrilithError."""
+
+    read_metrics: ReadMetrics
+    """Set with the operator port, whose metrics it has too."""
+
+    def __init__(self, parts: Components, buffers: BufferPool) -> None:
+        self._parts = parts
+        self._cipher = Cipher(buffers)
+
+    def serves(self, path: bytes, headers: Mapping[str, str], *, names_bucket: bool) -> bool:
+        """Whether a request is meant for this API. `names_bucket`: its host is a bucket's."""
+        config, credentials = self._parts.config, headers.get("authorization", "")
+        if _METRICS.match(path) and not names_bucket:
+            is_open = config.s3.like_minio or config.metrics.public
+            return credentials.lower().startswith("bearer ") or (is_open and not credentials.startswith("AWS"))
+        if config.s3.like_minio and _CALL.match(path) and not names_bucket:
+            return True
+        return path.startswith(_PATHS) and _EMPTY_REGION in credentials
+
+    async def handle(self, request: Request) -> Response:
+        """The response to a request, also for an error."""
+        try:
+            if _METRICS.match(request.path) and request.method in ("GET", "HEAD"):
+                return await self._scrapes.handle(request)
+            return await self._dispatch(request)
+        except TrilithError as error:
+            return self.error(error, request.request_id, request.method, request.path)
+
+    def error(self, error: TrilithError, request_id: str, _method: str, _path: bytes) -> Response:
+        """The response for an error."""
+        status, code = _ERRORS.get(error.code) or (STATUS[s3_code(error)], s3_code(error))
+        message = _MESSAGES.get(code, error.message)
+        body = msgspec.json.encode({"Code": code, "Message": message, "RequestId": request_id})
+        return Response(status, (_JSON, ("x-error-code", code)), body, length=len(body), error_code=code)
+
+    @cached_property
+    def _scrapes(self) -> "Scrapes":
+        from api.operator.minio.admin.scrapes import Scrapes
+
+        return Scrapes(self._parts, self.read_metrics)
+
+    @cached_property
+    def _routes(self) -> Routes:
+        from api.operator.minio.admin import (
+            access_keys,
+            config,
+            groups,
+            kms,
+            ldap,
+            policies,
+            providers,
+            service,
+            storage,
+            users,
+        )
+
+        return (
+            access_keys.ROUTES
+            | config.ROUTES
+            | kms.ROUTES
+            | service.ROUTES
+            | groups.ROUTES
+            | policies.ROUTES
+            | storage.ROUTES
+            | users.ROUTES
+            | providers.ROUTES
+            | ldap.ROUTES  # last, because it wraps some of the others
+        )
+
+    async def _dispatch(self, request: Request) -> Response:
+        name = request.path.decode("latin-1").removeprefix("/minio/admin/v3/").removeprefix("/minio/admin/v4/")
+        if provider := _PROVIDER.fullmatch(name):
+            name = f"{provider[1]}/NAME"
+        route = self._routes.get(f"{request.method} {name}")
+        if route is None:
+            command = next((command for part, command in _COMMANDS.items() if part in name), "")
+            advice = f"Use `trilith {command}` instead; " * bool(command) + "`trilith --help` lists all commands."
+            message = f"This server does not have this call of MinIO's admin API. {advice}"
+            if name == "trace" and "madmin-go" in request.headers.get("user-agent", ""):
+                return self._refused_trace(message)
+            raise Refused("NotImplemented", message)
+        request.notes.operation = request.notes.action = f"minio:{name}"
+        key, request = await self._authenticate(request)
+        services = self._parts.iam
+        call = Call(key.principal, request.deadline, request.request_id, notes=request.notes)
+        if key.principal.name != services.keyring.root:
+            request.notes.refuse(reason := "MinIO's admin API serves only the account of the root key")
+            raise Refused("AccessDenied", reason)
+        began = trio.current_time()
+        body = await read_whole(request, BODY_BYTES_MAX)
+        if route.decrypts:
+            body = await self._cipher.decrypt(key.secret, body)
+        call.note_answered(began)
+        facts = common_facts(request, services.now()) | {"aws:requestedregion": services.region}
+        query = parse_qs(request.query.decode("latin-1")) | ({"name": [provider[2]]} if provider else {})
+        result = await _run(route, AdminRequest(query, body, call, {**facts, **call_facts(name, query)}, self._parts))
+        if result is None:
+            return Response(route.status, route.headers, length=0)
+        data = result if isinstance(result, bytes) else msgspec.json.encode(result)
+        if route.encrypts:
+            data = await self._cipher.encrypt(key.secret, data)
+        return Response(route.status, (_JSON,), data, length=len(data))
+
+    def _refused_trace(self, message: str) -> Response:
+        """`mc` discards the body of each error of this call, also of MinIO's. It prints a record, and fails at the end
+        of the stream."""
+        record = {"type": _TRACE_OF_SYSTEM, "time": iso_time(int(self._parts.iam.now() * 1000)), "funcname": message}
+        body, code = msgspec.json.encode(record), "NotImplemented"
+        return Response(200, (_JSON, ("x-error-code", code)), body, length=len(body), error_code=code)
+
+    async def _authenticate(self, request: Request) -> tuple[KnownKey, Request]:
+        """The key, and the request with a body that is verified while it is read."""
+        # The parser of S3 refuses an empty region and repeated parameters. The signature still covers both.
+        header = request.headers.get("authorization", "").replace(_EMPTY_REGION, "/-/s3/aws4_request")
+        parsed = parse(replace(request, query=b"", headers={**request.headers, "authorization": header}))
+        if not isinstance(parsed, ClaimV4):
+            raise Refused("AccessDenied", "the call has no signature of Version 4")
+        region = "" if _EMPTY_REGION in request.headers["authorization"] else parsed.scope.region
+        claim, services = replace(parsed, scope=parsed.scope._replace(region=region)), self._parts.iam
+        key, verified = await match_key(
+            services.keyring, claim, lambda secret: verify(claim, request, secret, services.now()), request
+        )
+        return key, replace(request, body=open_body(request, verified.payload, verified.chunk_key))
+
+
+async def _run(route: Route, request: AdminRequest) -> object:
+    """Scripts that run at the same time may each find that an entity is missing, and then that its key is missing."""
+    for _ in range(2):
+        with suppress_refused("EntityAlreadyExists", "KeyExists"):
+            return await route.handler(request)
+    return await route.handler(request)

@@ -1,0 +1,33 @@
+"""`mc admin kms key`. As in MinIO, every user may use a key that it creates."""
+
+from api.core.kms.schema import NewKeyBody
+from api.operator.minio.admin.request import AdminRequest, Route, Routes
+from metaraft.protocol.named_keys import EVERYBODY
+
+
+async def _create(admin: AdminRequest) -> None:
+    await admin.administer("trilith:ManageNamedKeys")
+    await admin.parts.keys.add(NewKeyBody(admin.text("key-id"), (EVERYBODY,)), admin.call)
+
+
+async def _list(admin: AdminRequest) -> object:
+    await admin.administer("trilith:ReadNamedKeys")
+    prefix = admin.query.get("pattern", [""])[0].removesuffix("*")
+    keys = (await admin.parts.keys.show_all(admin.call)).keys
+    return [{"name": key.name, "createdAt": key.created} for key in keys if key.name.startswith(prefix)]
+
+
+async def _status(admin: AdminRequest) -> object:
+    await admin.administer("trilith:ReadNamedKeys")
+    name = admin.query.get("key-id", ["default"])[0]
+    keys = (await admin.parts.keys.show_all(admin.call)).keys
+    # The key `default` is created at its first use.
+    problems = {"default": ""} | {key.name: key.problem or ("" if key.enabled else "it is disabled") for key in keys}
+    return {"key-id": name, "encryption-error": problems.get(name, "there is no such key")}
+
+
+ROUTES: Routes = {
+    "POST /minio/kms/v1/key/create": Route(_create),
+    "GET /minio/kms/v1/key/list": Route(_list),
+    "GET /minio/kms/v1/key/status": Route(_status),
+}

@@ -1,0 +1,116 @@
+"""Serves Prometheus at MinIO's paths on the object port.
+
+A scrape has the bearer token of `mc admin prometheus generate`: a JWT that names an access key, and is signed with its
+secret. That key needs the right to read the status. With `metrics.public`, a scrape needs no token.
+"""
+
+import hmac
+import math
+from base64 import urlsafe_b64decode
+from contextlib import suppress
+
+import msgspec
+import trio
+
+from api.core.access.call import Call
+from api.core.access.policies.condition_keys import CALL
+from api.core.access.principal import Context, common_facts
+from api.core.operations.bucket_pages import read_buckets, usage_by_name
+from api.core.operations.quotas import all_quotas
+from api.operator.metrics import host
+from api.operator.metrics.siblings import ReadMetrics
+from api.operator.minio.admin.metrics import Reading, render, shows_buckets
+from api.operator.minio.admin.request import Components
+from api.runtime.admission.request_slots import current_ticket
+from api.runtime.http.messages import Request, Response
+from cluster.errors import Refused, Unavailable
+from cluster.text import decode_json
+from metaraft.protocol.calls import MetaCalls
+from metaraft.protocol.queries.buckets import GetUsage, ListBuckets
+
+CACHE_S = 2.0
+"""Scrapes within this time share a reading, so that public scrapes cannot keep the cluster busy (chosen)."""
+
+BUCKETS_MAX = 1000
+"""The buckets that have series of their own (chosen; each costs a query)."""
+
+_HEADERS = (("content-type", "text/plain; version=0.0.4; charset=utf-8"), ("cache-control", "no-store"))
+_DIGESTS = {"HS256": "sha256", "HS384": "sha384", "HS512": "sha512"}
+
+
+class _Token(msgspec.Struct):
+    """The header and the claims of a token."""
+
+    alg: str = ""
+    iss: str = ""
+    sub: str = ""
+    exp: float = math.inf
+    nbf: float = 0
+
+
+class Scrapes:
+    """Handles the scrapes."""
+
+    def __init__(self, parts: Components, read_metrics: ReadMetrics) -> None:
+        self._parts, self._read_metrics = parts, read_metrics
+        self._lock = trio.Lock()
+        self._reading: Reading | None = None
+        self._read_at = -math.inf
+
+    async def handle(self, request: Request) -> Response:
+        """The metrics of a path. Raises Refused (AccessDenied, SignatureDoesNotMatch, NoSuchKey), Unavailable."""
+        request.notes.operation = "minio:metrics"
+        if not self._parts.config.metrics.public:
+            await self._authorize(request)
+        path = request.path.decode("latin-1")
+        async with self._lock:
+            if self._reading is None or trio.current_time() >= self._read_at + CACHE_S:
+                self._reading, self._read_at = await self._read(request.deadline), trio.current_time()
+            reading = self._reading
+            # Cached counters could be lower than the counters that another process has just returned.
+            reading.processes, name = await self._read_metrics(), reading.status.api.name
+            resources = host.processes(self._parts.config, name, reading.processes[name])
+            reading.resources = await trio.to_thread.run_sync(list, resources)
+            if reading.total is not None and reading.buckets is None and shows_buckets(path):
+                await self._read_buckets(reading, request.deadline)
+        body = render(path, reading).encode()
+        return Response(200, _HEADERS, body, length=len(body))
+
+    async def _authorize(self, request: Request) -> None:
+        """joserfc warns of secrets below 14 bytes, which MinIO allows, so the signature is compared here."""
+        services, token = self._parts.iam, request.headers.get("authorization", "").partition(" ")[2].strip()
+        try:
+            head, payload, signature = (urlsafe_b64decode(f"{part}==") for part in token.split("."))
+            digest, claims = _DIGESTS[decode_json(head, _Token).alg], decode_json(payload, _Token)
+        except (ValueError, KeyError):
+            request.notes.refuse(reason := "a scrape needs the token of `mc admin prometheus generate`")
+            raise Refused("AccessDenied", reason) from None
+        signed = token.rpartition(".")[0].encode()
+
+        def matches(secret: str) -> bool:
+            return hmac.compare_digest(hmac.digest(secret.encode(), signed, digest), signature)
+
+        key = await services.keyring.match(claims.sub, matches, deadline=request.deadline, trace_id=request.request_id)
+        if key is None or claims.iss != "prometheus" or not claims.nbf <= services.now() < claims.exp:
+            raise Refused("SignatureDoesNotMatch", "the token has expired, or is not signed with a valid key")
+        request.notes.access_key = claims.sub
+        if (ticket := current_ticket.get()) is not None:
+            await ticket.enter(request, key.principal)
+        call = Call(key.principal, request.deadline, request.request_id, notes=request.notes)
+        facts = common_facts(request, services.now()) | {CALL: ("admin:Prometheus",)}
+        request.notes.attempt("trilith:ReadStatus", "*")
+        context = Context(request.client, lambda: facts)
+        await self._parts.authorizer.administrators.require("trilith:ReadStatus", call, context)
+
+    async def _read(self, deadline: float) -> Reading:
+        reading = Reading(status := await self._parts.status(), {}, [])
+        if "quotas" not in status.unknown:
+            with suppress(Unavailable):
+                reading.total = await self._parts.iam.meta.read(GetUsage(""), deadline=deadline)
+        return reading
+
+    async def _read_buckets(self, reading: Reading, deadline: float) -> None:
+        calls = MetaCalls(self._parts.iam.meta, until=deadline)
+        buckets = usage_by_name(await read_buckets(calls.read, ListBuckets(limit=BUCKETS_MAX, with_usage=True)))
+        reading.quotas = {one.name: one.limit.bytes for one in await all_quotas(calls) if one.kind == "bucket"}
+        reading.buckets = buckets

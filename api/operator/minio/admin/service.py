@@ -1,0 +1,68 @@
+"""`mc admin service`. Members and disks read none of MinIO's settings, so a restart concerns the API processes."""
+
+import os
+import signal
+import socket
+from pathlib import Path
+
+import trio
+
+from api.operator.minio.admin.request import AdminRequest, Route, Routes
+from api.operator.minio.config.guards import refuse_unobeyed
+from api.operator.minio.config.settings import given_settings
+from api.operator.minio.config.stored import handed_over
+from api.operator.minio.config.targets import given_targets
+from api.operator.minio.config.variables import Variables
+from cluster.config import Config
+from cluster.errors import Refused
+from cluster.identity import file_version
+from cluster.local.hosts import is_open_to_hosts
+from cluster.process import find_process
+from cluster.work_folder import PID_FILE, RUN_NAME
+
+_SIGNAL_S = 0.3
+"""Time for other processes to act on a signal, before the caller's next request reaches them (chosen)."""
+
+
+async def restart_apis(config: Config) -> None:
+    """Restart the API processes of this host at once (`api.runtime.server.kept_ports`). Open requests are completed."""
+    for api in config.api:
+        if process := find_process(config.path(config.run) / f"{api.name}.pid"):
+            process.send_signal(signal.SIGURG)
+    await trio.sleep(_SIGNAL_S)
+
+
+async def _service(admin: AdminRequest) -> object:
+    action, config = admin.query.get("action", [""])[0], admin.parts.config
+    await admin.administer("" if action == "stop" else "trilith:Restart")
+    if action not in ("restart", "stop", "unfreeze") or (action == "stop" and is_open_to_hosts(config)):
+        raise Refused("NotImplemented", f"This cluster cannot {action[:20]} at a call; `trilith down` stops a host.")
+    if (supervisor := find_process(Path(config.base, RUN_NAME, PID_FILE))) is None:
+        raise Refused("NotImplemented", "This process has no supervisor, so use the program that has started it.")
+    is_dry = admin.query.get("dry-run") == ["true"]
+    if not is_dry and action != "unfreeze":
+        if action == "stop" or _has_changed_files():
+            supervisor.send_signal(signal.SIGTERM if action == "stop" else signal.SIGUSR2)
+            await trio.sleep(_SIGNAL_S)
+        else:
+            await restart_apis(config)
+    return {"action": action, "dryRun": is_dry, "results": [{"host": socket.gethostname()}]}
+
+
+def _has_changed_files() -> bool:
+    """Whether `trilith server` must start anew to read its file of variables. Raises Refused (BadConfig)."""
+    changed = [file for file, version in handed_over().files.items() if file_version(Path(file)) != version]
+    for file in changed:
+        if not os.access(file, os.R_OK):
+            raise Refused("BadConfig", f"the server cannot read {file} again, so restart its service or container")
+    try:
+        if changed:  # a refused start would leave the server stopped
+            given_settings(variables := Variables(os.environ))
+            given_targets(variables)
+            refuse_unobeyed(variables)
+    except OSError as error:
+        raise Refused("BadConfig", f"the server would not start again: {error}") from error
+    return bool(changed)
+
+
+ROUTES: Routes = {"POST service": Route(_service)}

@@ -1,0 +1,162 @@
+"""`mc admin info`, `mc quota`, and the usage that `mc stat` shows for a bucket."""
+
+from typing import Annotated, Literal
+
+import msgspec
+
+from api.core.access.authorizer import DECIDING_SETTINGS
+from api.core.access.policies.minio import merged_policy
+from api.core.events.registry import read_targets
+from api.core.events.targets import minio_arn
+from api.core.operations.bucket_pages import read_all_buckets, usage_by_name
+from api.operator.minio.admin.policies import for_clients
+from api.operator.minio.admin.request import AdminRequest, Route, Routes
+from api.operator.schema import ChunkdFacts, RoomFacts
+from api.protocols.iam.entities.aws_policies import DOCUMENTS
+from api.runtime.http.timestamps import iso_time
+from cluster.errors import Refused
+from metaraft.protocol.calls import MetaCalls
+from metaraft.protocol.commands.quotas import SetQuota
+from metaraft.protocol.queries.buckets import BucketsFound, GetUsage, ListBuckets
+
+_ERASURE = 2
+"""MinIO's number for the only kind of backend that it has."""
+
+type _Bytes = Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)]
+
+
+class _Quota(msgspec.Struct):
+    """Older clients send the limit as `quota`, and newer ones as `size`. 0 means no limit."""
+
+    quota: _Bytes = 0
+    size: _Bytes = 0
+    quotatype: Literal["", "hard"] = ""
+    rate: int = 0
+    requests: int = 0
+
+
+async def _set_quota(admin: AdminRequest) -> None:
+    bucket, given = admin.text("bucket"), admin.json(_Quota)
+    await admin.administer("trilith:ManageQuotas", f"arn:aws:s3:::{bucket}")
+    if given.rate or given.requests:
+        raise Refused("NotImplemented", "A quota limits the size of a bucket; `trilith bucket set` limits its rates.")
+    await admin.parts.operations.quotas.set(SetQuota("bucket", bucket, given.size or given.quota), admin.call)
+
+
+async def _get_quota(admin: AdminRequest) -> object:
+    name, operations = admin.text("bucket"), admin.parts.operations
+    await admin.administer("trilith:ReadStatus", f"arn:aws:s3:::{name}")
+    quotas = await operations.quotas.of((await operations.buckets.find(name, admin.call)).bucket, admin.call)
+    size = next((quota.limit.bytes for quota in quotas if quota.kind == "bucket"), 0)
+    return _Quota(size, size, "hard" if size else "")
+
+
+async def _usage(admin: AdminRequest) -> object:
+    await admin.administer("trilith:ReadStatus")
+    await admin.parts.authorizer.require("s3:ListAllMyBuckets", "", "", admin.call, admin.context)
+    usages = usage_by_name(await _buckets(admin))
+    buckets = {name: {"size": usage.bytes, "objectsCount": usage.objects} for name, usage in usages.items()}
+    return {
+        "lastUpdate": iso_time(int(admin.parts.iam.now() * 1000)),
+        "bucketsCount": len(buckets),
+        "objectsCount": sum(one["objectsCount"] for one in buckets.values()),
+        "objectsTotalSize": sum(one["size"] for one in buckets.values()),
+        "bucketsUsageInfo": buckets,
+    }
+
+
+async def _account(admin: AdminRequest) -> object:
+    """The caller's policies, and the buckets that it may use. It needs no right."""
+    call, buckets = admin.call, []
+    principal = await admin.parts.iam.gate.caller(call)
+    listed = await _buckets(admin, DECIDING_SETTINGS)
+    asked = ("s3:ListBucket", ""), ("s3:GetBucketLocation", ""), ("s3:PutObject", "*")
+    rights = await admin.parts.authorizer.allows_in_each(listed, asked, call, admin.context)
+    for bucket, usage, (lists, locates, writes) in zip(listed.buckets, listed.usages, rights, strict=True):
+        if lists or locates or writes:
+            access = {"read": lists or locates, "write": writes}
+            entry: dict[str, object] = {"name": bucket.name, "created": iso_time(bucket.created_ms), "access": access}
+            if lists or admin.parts.iam.gate.like_minio:
+                entry |= {"size": usage.bytes, "objects": usage.objects}
+            buckets.append(entry)
+    caller, is_root = principal.caller, principal.kind == "root"
+    policies = [one.policy.text for one in caller.limits[-1:] or caller.identity_policies]
+    policy = merged_policy(map(for_clients, [DOCUMENTS["consoleAdmin"][1]] if is_root else policies))
+    name = call.notes.access_key if is_root else principal.display_name
+    return {"AccountName": name, "Server": {"Type": _ERASURE}, "Policy": msgspec.Raw(policy), "Buckets": buckets}
+
+
+async def _buckets(admin: AdminRequest, settings: tuple[str, ...] = ()) -> BucketsFound:
+    owner = None if admin.call.principal.kind == "root" else admin.root
+    return await read_all_buckets(admin.read, ListBuckets(owner=owner, with_usage=True, settings=settings))
+
+
+async def _storage(admin: AdminRequest) -> object:
+    await admin.administer("trilith:ReadStatus")
+    status = await admin.parts.status()
+    backend = {"Type": _ERASURE, "TotalSets": [1], "DrivesPerSet": [len(status.chunkds)]}
+    return {"Disks": [*map(_drive, status.chunkds)], "Backend": backend | {"StandardSCParity": status.copies - 1}}
+
+
+async def _info(admin: AdminRequest) -> object:
+    """Hosts are MinIO's servers. Scripts wait for this call to succeed, so it fails without a quorum."""
+    await admin.administer("trilith:ReadStatus")
+    total = await admin.read(GetUsage(""))
+    status = await admin.parts.status()
+    drives = {disk.name: _drive(disk) for disk in status.chunkds}
+    states = {host.name or "localhost": "offline" if host.state == "down" else "online" for host in status.hosts}
+    servers = [
+        {
+            "endpoint": name,
+            "state": state,
+            "version": "Trilith",
+            "uptime": int(status.api.up_s),
+            "network": states,
+            "drives": [drive for disk, drive in drives.items() if disk in host.disks],
+        }
+        for host, (name, state) in zip(status.hosts, states.items(), strict=True)
+    ]
+    coded = await admin.parts.operations.buckets.first_coding(admin.call)
+    targets = await read_targets(MetaCalls(admin.parts.iam.meta, until=admin.call.deadline))
+    online = sum(drive["state"] == "ok" for drive in drives.values())
+    return {
+        "mode": "offline" if status.state == "unavailable" else "online",
+        "sqsARN": [minio_arn(one, admin.parts.config.s3.region or "") for one in targets if one.format == "minio"],
+        "deploymentID": status.cluster_id,
+        "buckets": {"count": total.buckets},
+        "objects": {"count": total.usage.objects},
+        "usage": {"size": total.usage.bytes},
+        "backend": {
+            "backendType": "Erasure",  # `mc` shows drives only for this type
+            "onlineDisks": online,
+            "offlineDisks": len(drives) - online,
+            "standardSCParity": status.copies - 1,
+            "totalSets": [1],
+            "totalDrivesPerSet": [len(drives)],
+        },
+        "servers": servers,
+        "trilith": RoomFacts(
+            status.level, status.copies, coded, status.usable_bytes and status.usable_bytes * status.copies
+        ),
+    }
+
+
+def _drive(disk: ChunkdFacts) -> dict[str, object]:
+    return {
+        "endpoint": disk.name,
+        "uuid": disk.disk_id,
+        "state": disk.state if disk.up else "offline",
+        "totalspace": disk.bytes_total,
+        "usedspace": disk.bytes_total - disk.bytes_free,
+        "availspace": disk.bytes_free,
+    }
+
+
+ROUTES: Routes = {
+    "GET info": Route(_info),
+    "GET accountinfo": Route(_account),
+    "GET storageinfo": Route(_storage),
+    "GET datausageinfo": Route(_usage),
+    "PUT set-bucket-quota": Route(_set_quota),
+    "GET get-bucket-quota": Route(_get_quota),
+}

@@ -1,0 +1,87 @@
+"""Reads a trace page by page. The cursor has all state of a reader, so any API process can serve its next page."""
+
+import re
+import secrets
+from collections import Counter, defaultdict
+from collections.abc import Collection, Mapping
+
+import msgspec
+import trio
+
+from api.core.data.nodes import Nodes
+from api.core.data.relay import broadcast, exchange
+from api.operator.trace.recorder import REPORT_S, read_watches
+from api.operator.trace.schema import Batch, TracedRequest, TracePage, Watch
+from chunkd.protocol.messages import TRACE_TOPIC, RelayRequest
+from cluster.errors import Refused, Unavailable
+
+READERS_MAX = 16
+"""Traces at a time in the cluster (chosen: each may get a copy of every request)."""
+
+SILENT_S = 2.0
+"""A page waits this long for the report of each process (chosen)."""
+
+START_S = 5.0
+"""Replaces `SILENT_S` for the first page, because a process first has to notice the reader."""
+
+PAGE_MAX = 20_000
+"""A page with this many requests ends early, and then names no process as unreachable."""
+
+PARAMETERS = {
+    "bucket": (r".{1,255}", "the name of a bucket"),
+    "user": (r".{1,255}", "the name of a user"),
+    "status": (r"[1-5](\d\d|xx)(,[1-5](\d\d|xx)){0,19}", "like 404, or like 403,5xx"),
+    "ms_min": (r"\d{1,10}", "a whole number of milliseconds"),
+    "cursor": (r"[0-9a-f]{16}\.([0-9a-f]{2}){1,32}\.\d{1,18}", "the cursor of the previous page"),
+}
+"""The pattern of each query parameter, and that pattern in words."""
+
+
+async def read_page(nodes: Nodes, own_apis: Collection[str], query: Mapping[str, str]) -> TracePage:
+    """The next page, once each process has reported. `own_apis` are the processes in this host's configuration.
+
+    Raises Refused (InvalidArgument), Unavailable.
+    """
+    watch, boot, after = _parse(query)
+    announcement = RelayRequest(TRACE_TOPIC, msgspec.msgpack.encode(watch))
+    if watch not in (watches := await read_watches(nodes)):
+        if len(watches) >= READERS_MAX:
+            text = f"{READERS_MAX} traces are running; end one, and try again"
+            raise Unavailable("SlowDown", text, limit={"traces_max": READERS_MAX}, retry_after_s=10)
+        await broadcast(nodes, announcement)  # a process polls only a few daemons each second
+    await exchange(nodes, announcement)
+    until, expected = trio.current_time() + (SILENT_S if boot else START_S), {*own_apis, *nodes.known_apis()}
+    requests: list[TracedRequest] = []
+    dropped, gap = Counter[str](), False
+    extras: dict[str, int] = {}  # by node, as its first process has reported
+    heard_extras = defaultdict[str, set[int]](set)
+    while True:
+        page = await exchange(nodes, RelayRequest(topic=watch.topic, boot=boot, after=after))
+        boot, after, gap = page.boot, page.last, gap or page.has_gap
+        for message in page.messages:
+            batch = msgspec.msgpack.decode(message.body, type=Batch)
+            requests += batch.requests
+            dropped[message.sender] += batch.dropped
+            if batch.extra_pid:
+                heard_extras[message.sender].add(batch.extra_pid)
+            else:
+                extras[message.sender] = batch.extras
+        heard = {name for name, count in extras.items() if len(heard_extras[name]) >= count}
+        if len(requests) >= PAGE_MAX or (not page.more and (heard >= expected or trio.current_time() >= until)):
+            break
+        await trio.sleep(0 if page.more else REPORT_S)
+    requests.sort(key=lambda request: request.time)
+    unreachable = [] if len(requests) >= PAGE_MAX else sorted(expected - heard)
+    return TracePage(requests, f"{watch.topic}.{boot.hex()}.{after}", sorted(heard), unreachable, dict(+dropped), gap)
+
+
+def _parse(query: Mapping[str, str]) -> tuple[Watch, bytes, int]:
+    """The reader, and its position in the relay."""
+    for name, value in query.items():
+        pattern, words = PARAMETERS[name]
+        if not re.fullmatch(pattern, value, re.ASCII):
+            raise Refused("InvalidArgument", f"{name} is {value[:80]!r}; it must be {words}")
+    topic, boot, after = query.get("cursor", f"{secrets.token_hex(8)}..0").split(".")
+    statuses = tuple(re.findall(r"\d+", query.get("status", "")))
+    watch = Watch(topic, query.get("bucket", ""), query.get("user", ""), statuses, int(query.get("ms_min", 0)))
+    return watch, bytes.fromhex(boot), int(after)

@@ -1,0 +1,109 @@
+"""Sends the requests of this process to those who watch them. Without a reader it only waits for an event."""
+
+import os
+import time
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+
+import msgspec
+import trio
+
+from api.core.data.nodes import Nodes
+from api.core.data.relay import exchange
+from api.operator.trace.schema import Batch, TracedRequest, Watch
+from api.runtime.http.messages import Notes
+from api.runtime.http.timestamps import iso_time
+from api.runtime.server.port import Ended, ObjectPort
+from chunkd.protocol.messages import RELAY_KEPT_S, TRACE_TOPIC, RelayRequest
+from cluster.errors import TrilithError
+from metaraft.protocol.model import DEFAULT_BUCKET
+
+REPORT_S = 0.25
+
+BATCH_MAX = 1000
+"""Requests in one report to one reader; further ones are counted as dropped (chosen)."""
+
+PATH_BYTES_MAX = 1200
+
+_BUCKET_CHARS_MAX = 255
+_OF_BUCKETS = "arn:aws:s3:::"
+
+
+async def read_watches(nodes: Nodes) -> set[Watch]:
+    """The readers that have announced themselves recently. Raises Unavailable."""
+    page = await exchange(nodes, RelayRequest(topic=TRACE_TOPIC))
+    return {msgspec.msgpack.decode(one.body, type=Watch) for one in page.messages}
+
+
+class Recorder:
+    """Observes the ports of this process while somebody watches. `extras` counts its extra processes."""
+
+    def __init__(self, nodes: Nodes, ports: Sequence[ObjectPort], extras: Callable[[], int]) -> None:
+        self._nodes = nodes
+        self._extras = extras
+        self._ports = ports
+        self._batches: dict[Watch, Batch] = {}
+
+    async def run(self) -> None:
+        """Report until cancelled."""
+        while True:
+            await self._nodes.traced.park()
+            for port in self._ports:
+                port.observer = self._note
+            await self._report_while_watched()
+            for port in self._ports:
+                port.observer = None
+
+    async def _report_while_watched(self) -> None:
+        seen_at: dict[Watch, float] = {}  # a relay that has just taken over does not know the readers yet
+        while True:
+            with suppress(TrilithError):
+                seen_at |= dict.fromkeys(await read_watches(self._nodes), trio.current_time())
+            seen_at = {watch: at for watch, at in seen_at.items() if trio.current_time() < at + RELAY_KEPT_S}
+            self._batches = {watch: self._batches.get(watch) or Batch() for watch in seen_at}
+            if not seen_at:
+                return
+            for watch in seen_at:
+                batch, self._batches[watch] = self._batches[watch], Batch()
+                batch.extra_pid, batch.extras = os.getpid() if self._nodes.is_extra else 0, self._extras()
+                try:
+                    await exchange(self._nodes, RelayRequest(watch.topic, msgspec.msgpack.encode(batch)))
+                except TrilithError:
+                    self._batches[watch].dropped += batch.dropped + len(batch.requests)
+            await trio.sleep(REPORT_S)
+
+    def _note(self, ended: Ended) -> None:
+        notes, path = ended.notes, ended.path[:PATH_BYTES_MAX].decode("latin-1")
+        request = TracedRequest(
+            time=iso_time(time.time_ns() // 1_000_000),
+            process=self._nodes.me.name,
+            request_id=ended.request_id,
+            client=ended.client,
+            user=notes.login or notes.user,
+            operation=notes.operation,
+            method=ended.method,
+            bucket=_bucket_of(notes, path)[:_BUCKET_CHARS_MAX],
+            path=path,
+            status=ended.status,
+            code=ended.code,
+            ms=round(1000 * ended.seconds, 2),
+            received_bytes=ended.received_bytes,
+            sent_bytes=ended.sent_bytes,
+        )
+        for watch, batch in self._batches.items():
+            if not watch.matches(request):
+                continue
+            if len(batch.requests) < BATCH_MAX:
+                batch.requests.append(request)
+            else:
+                batch.dropped += 1
+
+
+def _bucket_of(notes: Notes, path: str) -> str:
+    """The bucket of a request. For one that was refused before any decision, only the path shows it."""
+    if notes.resource.startswith(_OF_BUCKETS):
+        return notes.resource.removeprefix(_OF_BUCKETS).partition("/")[0].removeprefix("*")
+    if notes.resource or notes.operation.startswith("operator:") or path.startswith("/console"):
+        return ""
+    first, _, rest = path[1:].partition("/")
+    return {"buckets": rest.partition("/")[0], "objects": DEFAULT_BUCKET}.get(first, first)

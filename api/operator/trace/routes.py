@@ -1,0 +1,24 @@
+"""`GET /trace`: the live requests of all hosts, page by page."""
+
+from quart import Blueprint, ResponseReturnValue, jsonify
+
+from api.core.data.nodes import Nodes
+from api.operator.adapter import NO_STORE, request
+from api.operator.trace.pages import PARAMETERS, read_page
+from api.operator.trace.schema import TracePage
+from api.runtime.openapi.operations import described
+from cluster.config import Config
+
+
+def trace_blueprint(nodes: Nodes, config: Config) -> Blueprint:
+    """The route of the trace."""
+    blueprint = Blueprint("trace", __name__)
+
+    @blueprint.get("/trace")
+    @described(action="trilith:TraceRequests", returns=TracePage, query=tuple(PARAMETERS))
+    async def trace_requests() -> ResponseReturnValue:
+        """The requests that have ended on any host since the previous page. A call without a cursor begins a trace."""
+        page = await read_page(nodes, [api.name for api in config.api], request.parameters(*PARAMETERS))
+        return jsonify(page), NO_STORE
+
+    return blueprint

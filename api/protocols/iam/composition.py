@@ -1,0 +1,50 @@
+"""Composes the APIs of IAM and STS over the metadata and the keyring of an API process."""
+
+import time
+from collections.abc import Callable
+
+from api.core.access.keyring import Keyring
+from api.protocols.iam.dialect import IamDialect
+from api.protocols.iam.entities import (
+    absent,
+    access_keys,
+    account,
+    identity_policies,
+    instance_profiles,
+    policies,
+    roles,
+    users,
+)
+from api.protocols.iam.entities.providers import ProviderHandlers
+from api.protocols.iam.ldap.users import LdapUsers
+from api.protocols.iam.protocol.authorization import Gate
+from api.protocols.iam.protocol.request import Services
+from api.protocols.iam.sts import credentials
+from api.protocols.iam.sts.accounts import Accounts
+from api.protocols.iam.sts.roles import RoleHandlers
+from api.protocols.iam.sts.web_identity import Fetch, Issuers, fetch
+from cluster.oidc import OidcConfig
+from cluster.sealing import Sealer
+from metaraft.protocol.client import AccessMetadata
+
+
+def compose_iam(
+    meta: AccessMetadata,
+    keyring: Keyring,
+    sealer: Sealer,
+    issuers: tuple[OidcConfig, ...],
+    now: Callable[[], float] = time.time,
+    get: Fetch = fetch,
+    region: str = "us-east-1",
+    ldap: LdapUsers | None = None,
+    *,
+    like_minio: bool = False,
+) -> IamDialect:
+    """Both APIs. `now` is the wall clock, which signatures and sessions refer to; `get` reads the keys
+    of an issuer; `region` is the one that policies see."""
+    services = Services(meta, keyring, sealer, Gate(meta, keyring, like_minio=like_minio), now, region)
+    assumption = RoleHandlers(Accounts(meta, keyring.root), Issuers(issuers, get), like_minio)
+    tables = (users, access_keys, roles, identity_policies, policies, instance_profiles, account, absent, credentials)
+    operations = {name: each for table in tables for name, each in table.OPERATIONS.items()}
+    operations |= {} if ldap is None else ldap.table()
+    return IamDialect(services, {**operations, **assumption.table(), **ProviderHandlers(issuers).table()})

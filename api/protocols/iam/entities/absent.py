@@ -1,0 +1,78 @@
+"""What IAM has and this store does not: console passwords, MFA devices, SSH keys, certificates, SAML providers.
+
+None of these can be created. So their lists are empty, and an action on one gets NoSuchEntity, as in an AWS account
+that has none. Tools ask for them before they delete a user, and go on only after exactly these responses.
+"""
+
+from functools import partial
+
+from api.protocols.iam.protocol.request import ANY_PARAMETERS, IamRequest, Operations, more, operation
+from api.protocols.iam.protocol.responses import members
+from cluster.errors import Refused
+from metaraft.protocol.iam.queries import GetEntity
+
+
+async def list_nothing(element: str, request: IamRequest) -> str:
+    """An empty list."""
+    await _authorize(request)
+    return members(element, []) + more(None)
+
+
+async def find_nothing(what: str, request: IamRequest) -> None:
+    """Raises Refused (NoSuchEntity)."""
+    await _authorize(request)
+    raise Refused("NoSuchEntity", f"there is no such {what}: this store has none")
+
+
+async def _authorize(request: IamRequest) -> None:
+    """Raises Refused (AccessDenied; NoSuchEntity for the user that the request names)."""
+    if request.given.get("UserName"):
+        await request.authorize(request.entity("user"))
+        await request.read(GetEntity(request.entity("user")))
+    else:
+        await request.authorize_arn()
+
+
+_LISTS = {
+    "ListAccountAliases": "AccountAliases",
+    "ListMFADevices": "MFADevices",
+    "ListSAMLProviders": "SAMLProviderList",
+    "ListSSHPublicKeys": "SSHPublicKeys",
+    "ListServerCertificates": "ServerCertificateMetadataList",
+    "ListServiceSpecificCredentials": "ServiceSpecificCredentials",
+    "ListSigningCertificates": "Certificates",
+    "ListVirtualMFADevices": "VirtualMFADevices",
+}
+"""The element with the list, by action."""
+
+_ACTIONS = {
+    "account alias": "DeleteAccountAlias",
+    "login profile": "GetLoginProfile UpdateLoginProfile DeleteLoginProfile",
+    "MFA device": """
+        GetMFADevice DeactivateMFADevice EnableMFADevice ResyncMFADevice DeleteVirtualMFADevice ListMFADeviceTags
+        TagMFADevice UntagMFADevice
+    """,
+    "password policy": "GetAccountPasswordPolicy DeleteAccountPasswordPolicy",
+    "SAML provider": """
+        GetSAMLProvider UpdateSAMLProvider DeleteSAMLProvider ListSAMLProviderTags TagSAMLProvider UntagSAMLProvider
+    """,
+    "server certificate": """
+        GetServerCertificate UpdateServerCertificate DeleteServerCertificate ListServerCertificateTags
+        TagServerCertificate UntagServerCertificate
+    """,
+    "service-specific credential": """
+        UpdateServiceSpecificCredential ResetServiceSpecificCredential DeleteServiceSpecificCredential
+    """,
+    "signing certificate": "UpdateSigningCertificate DeleteSigningCertificate",
+    "SSH public key": "GetSSHPublicKey UpdateSSHPublicKey DeleteSSHPublicKey",
+}
+"""The actions on each thing."""
+
+OPERATIONS: Operations = {
+    **{action: operation(partial(list_nothing, element), ANY_PARAMETERS) for action, element in _LISTS.items()},
+    **{
+        action: operation(partial(find_nothing, what), ANY_PARAMETERS)
+        for what, actions in _ACTIONS.items()
+        for action in actions.split()
+    },
+}

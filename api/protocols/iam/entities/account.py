@@ -1,0 +1,57 @@
+"""The account as a whole (IAM: GetAccountSummary)."""
+
+from api.protocols.iam.protocol.request import IamRequest, Operations, operation
+from api.protocols.s3.protocol.xml import element, group
+from cluster.limits import LIST_LIMIT_MAX
+from metaraft.protocol.iam.model import (
+    ACCOUNT_GROUPS_MAX,
+    ACCOUNT_POLICIES_MAX,
+    ACCOUNT_ROLES_MAX,
+    ATTACHED_POLICIES_MAX,
+    INLINE_CHARACTERS_MAX,
+    POLICY_CHARACTERS_MAX,
+    POLICY_VERSIONS_MAX,
+    TRUST_POLICY_CHARACTERS_MAX,
+    USER_GROUPS_MAX,
+    EntityKind,
+)
+from metaraft.protocol.iam.queries import ListEntities
+
+_QUOTAS = {
+    "AssumeRolePolicySizeQuota": TRUST_POLICY_CHARACTERS_MAX,
+    "AttachedPoliciesPerGroupQuota": ATTACHED_POLICIES_MAX,
+    "AttachedPoliciesPerRoleQuota": ATTACHED_POLICIES_MAX,
+    "AttachedPoliciesPerUserQuota": ATTACHED_POLICIES_MAX,
+    "GroupPolicySizeQuota": INLINE_CHARACTERS_MAX["group"],
+    "GroupsPerUserQuota": USER_GROUPS_MAX,
+    "GroupsQuota": ACCOUNT_GROUPS_MAX,
+    "PoliciesQuota": ACCOUNT_POLICIES_MAX,
+    "PolicySizeQuota": POLICY_CHARACTERS_MAX,
+    "RolePolicySizeQuota": INLINE_CHARACTERS_MAX["role"],
+    "RolesQuota": ACCOUNT_ROLES_MAX,
+    "UserPolicySizeQuota": INLINE_CHARACTERS_MAX["user"],
+    "VersionsPerPolicyQuota": POLICY_VERSIONS_MAX,
+}
+
+
+async def get_account_summary(request: IamRequest) -> str:
+    """GetAccountSummary."""
+    await request.authorize_arn()
+    kinds: dict[str, EntityKind] = {"Users": "user", "Groups": "group", "Roles": "role", "Policies": "policy"}
+    counts = {name: await _count(request, kind) for name, kind in kinds.items()}
+    entries = sorted({**counts, **_QUOTAS}.items())
+    shown = [group("entry", element("key", name), element("value", value)) for name, value in entries]
+    return group("SummaryMap", *shown)
+
+
+async def _count(request: IamRequest, kind: EntityKind) -> int:
+    count, after = 0, ""
+    while True:
+        found = await request.read(ListEntities(kind, request.account, after=after, limit=LIST_LIMIT_MAX))
+        count += len(found.users) + len(found.groups) + len(found.roles) + len(found.policies)
+        if found.next_after is None:
+            return count
+        after = found.next_after
+
+
+OPERATIONS: Operations = {"GetAccountSummary": operation(get_account_summary)}

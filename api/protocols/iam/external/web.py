@@ -1,0 +1,94 @@
+"""The users of an issuer that gives policies instead of a role: by `oidc.policies`, or by a claim of the token."""
+
+from collections.abc import Iterable
+
+import msgspec
+
+from api.core.access.external import WebUser, decode_user, encode_user, stand_in_name, web_user
+from api.core.access.policies.condition_keys import Claim
+from api.protocols.iam.entities.aws_policies import OF_MINIO
+from api.protocols.iam.external.permissions import Rights
+from cluster.errors import Refused, suppress_refused
+from cluster.oidc import OidcConfig
+from metaraft.protocol.iam.commands import ChangeAccessKey
+from metaraft.protocol.iam.queries import ListAccessKeys
+
+_USUAL_BYTES_MAX = 1200
+"""Of more claims, a session keeps only those that its policies use, so that it fits into a cookie (chosen)."""
+
+_USER_BYTES_MAX = 4096
+"""Each request carries the user in its session token (chosen)."""
+
+
+async def sign_in(rights: Rights, config: OidcConfig, claims: tuple[Claim, ...]) -> WebUser:
+    """The user for a new session. Raises Refused (AccessDenied), Unavailable.
+
+    Only a sign-in shows that the issuer has changed a user's rights. The user's access keys then follow, and after a
+    refusal they have no rights.
+    """
+    try:
+        user = await _admit(rights, config, claims)
+    except Refused as error:
+        if error.code == "AccessDenied" and config.policy_claim:
+            await _update_keys(rights, msgspec.structs.replace(web_user(claims, ()), claims=()))
+        raise
+    await _update_keys(rights, user)
+    return user
+
+
+async def _admit(rights: Rights, config: OidcConfig, claims: tuple[Claim, ...]) -> WebUser:
+    user = web_user(claims, await _claimed_policies(rights, config.policy_claim, claims) if config.policy_claim else ())
+    await add_rights(rights, user, [config])
+    if len(msgspec.json.encode(user.claims)) > _USUAL_BYTES_MAX:
+        used = {key.replace("aws:groups", "jwt:groups") for one in rights.policies for key in one.policy.condition_keys}
+        dropped = tuple(name for name, value in user.claims if len(str(value)) > 100 and f"jwt:{name}" not in used)
+        kept = tuple(claim for claim in user.claims if claim[0] not in dropped)
+        user = msgspec.structs.replace(user, claims=kept, dropped=dropped)
+    if len(msgspec.json.encode(user)) > _USER_BYTES_MAX:
+        raise Refused(
+            "AccessDenied", f"your policies' names and the claims that they use exceed {_USER_BYTES_MAX} bytes"
+        )
+    return user
+
+
+async def _update_keys(rights: Rights, user: WebUser) -> None:
+    def lasting(one: WebUser) -> object:
+        return one.policies, {claim for claim in one.claims if claim[0] != "jti"}
+
+    meta, query = rights.meta, ListAccessKeys(rights.rest_on("user", stand_in_name(user)))
+    with suppress_refused("NoSuchEntity"):
+        for key in (await meta.read(query, deadline=rights.deadline)).keys:
+            if key.external and isinstance(old := decode_user(key.external), WebUser) and lasting(old) != lasting(user):
+                with suppress_refused("NoSuchAccessKey"):
+                    await meta.commit(
+                        ChangeAccessKey(key.access_key, external=encode_user(user)), deadline=rights.deadline
+                    )
+
+
+async def add_rights(rights: Rights, user: WebUser, issuers: Iterable[OidcConfig]) -> None:
+    """Raises Refused (InvalidCredentials, AccessDenied), Unavailable."""
+    config = next((one for one in issuers if one.gives_policies and user.audience in one.audiences), None)
+    if config is None or not (config.discovery_url or config.issuer == user.issuer):
+        raise Refused("InvalidCredentials", f"the issuer of {user.name} is not configured")
+    await rights.add_named(config.policies, "oidc.policies")
+    if config.policy_claim:
+        if not user.policies:
+            raise Refused("AccessDenied", f"the last sign-in of {user.name} was refused, so this key has no rights")
+        await rights.add_named(user.policies, f"the claim {config.policy_claim}", required=False)
+    await rights.add_entity("user", stand_in_name(user))
+    rights.facts |= {f"jwt:{name}": value for name, value in user.claims}
+    rights.unknown |= {f"jwt:{name}" for name in user.dropped}
+
+
+async def _claimed_policies(rights: Rights, claim: str, claims: tuple[Claim, ...]) -> list[str]:
+    """The claim often lists all groups of a person. So names must match exactly, and AWS's built-in policies do not
+    count: a company's group AdministratorAccess is meant for AWS."""
+    value = dict(claims).get(claim.lower(), "")
+    text = value if isinstance(value, str) else ",".join(value)
+    own = await rights.names_of("policy")
+    hidden = {name.lower() for name in own}  # IAM would find the policy ReadOnly for the name readonly
+    known = {name.strip() for name in text.split(",")} & {*own, *(one for one in OF_MINIO if one.lower() not in hidden)}
+    if not known:
+        found = f"names no policy of this cluster: {text[:500]!r}" if text else "is missing"
+        raise Refused("AccessDenied", f"the token's claim {claim} {found}")
+    return sorted(known)

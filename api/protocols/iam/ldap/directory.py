@@ -1,0 +1,236 @@
+"""Finds users in an LDAP directory and checks their passwords (RFC 4511, RFC 4513). Blocking.
+
+Each call has its own connections, which use TLS as `ldap.tls` says. Referrals are not followed, so no password goes to
+a server that the configuration does not name.
+"""
+
+import re
+import select
+import ssl
+import time
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import closing, contextmanager, suppress
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from api.protocols.iam.ldap.tunnel import tunnel
+from cluster.config import Config
+from cluster.errors import Refused, Unavailable
+from cluster.ldap import comparable
+from cluster.outside_tls import outside_context
+from cluster.typed_files import read_secret
+
+SILENCE_S = 5.0
+"""How long a server may take to connect, and to answer one request (chosen)."""
+
+NAME_CHARACTERS_MAX = 256
+PASSWORD_CHARACTERS_MAX = 1024
+
+_BASE, _SUBTREE = 0, 2
+_NO_ATTRIBUTES = "1.1"
+_STEP_MS = 5  # the first steps of a connection make no socket readable
+
+
+@dataclass(frozen=True, slots=True)
+class Person:
+    """A user's entry. `login` finds it, `name` is spelled as the directory has it, and `groups` are DNs."""
+
+    login: str
+    name: str
+    dn: str
+    groups: tuple[str, ...]
+    policies: tuple[str, ...]
+
+
+class Directory:
+    """The directory of `[ldap]`. All methods raise Unavailable (DirectoryUnavailable)."""
+
+    def __init__(self, config: Config) -> None:
+        self._ldap = config.ldap
+        self._base = config.base
+        self._like_minio = config.s3.like_minio
+        self._last_good = ""
+
+    def find(self, login: str) -> Person | None:
+        """The user who signs in with this name. Raises Refused (AccessDenied) if there are several."""
+        return self._at_any_server(partial(self._find, login))
+
+    def find_by_dn(self, dn: str) -> Person | None:
+        """The user with this DN, if that user can sign in."""
+        _, values = self._at_any_server(partial(self._entry, dn, self._ldap.user_bases))
+        for value in values:
+            with suppress(Refused):
+                if (person := self.find(self._ldap.login_in(value))) and comparable(person.dn) == comparable(dn):
+                    return person
+        return None
+
+    def group_dn(self, dn: str) -> str:
+        """A group's DN as the directory spells it; empty if there is no such entry where groups are searched."""
+        return self._at_any_server(partial(self._entry, dn, self._ldap.group_bases or (dn,)))[0]
+
+    def authenticate(self, login: str, password: str) -> Person | None:
+        """As `find`, but None if the password is wrong."""
+        # An empty password is an anonymous bind, which succeeds (RFC 4513, 5.1.2). libldap ends a password at a NUL.
+        if not 0 < len(password) <= PASSWORD_CHARACTERS_MAX or "\0" in password:
+            return None
+        return self._at_any_server(partial(self._authenticate, login, password))
+
+    def check(self, url: str) -> None:
+        """Check that `bind_dn` can sign in at the server `url`, and can search there for users and for groups."""
+        with self._searching(url) as connection:
+            for base in (*self._ldap.user_bases, *self._ldap.group_bases):  # a search below a wrong base finds nothing
+                if not connection.search(base, _BASE, attrlist=[_NO_ATTRIBUTES]):
+                    raise unavailable(f"the LDAP server {url} has no {base}, or ldap.bind_dn may not read it")
+            _search(connection, self._ldap.user_bases, filled(self._ldap.user_filter, "-"), _NO_ATTRIBUTES)
+            self._groups(connection, "-", "cn=-")
+
+    def _at_any_server[T](self, call: Callable[[str], T]) -> T:
+        reasons = []
+        for url in sorted(self._ldap.urls, key=lambda url: url != self._last_good):
+            try:
+                found = call(url)
+            except Unavailable as error:
+                reasons.append(error.message)
+            else:
+                self._last_good = url
+                return found
+        raise unavailable("; ".join(dict.fromkeys(reasons)))
+
+    def _find(self, login: str, url: str) -> Person | None:
+        if not 0 < len(login) <= NAME_CHARACTERS_MAX or not login.isprintable():
+            return None
+        ldap = self._ldap
+        with self._searching(url) as connection:
+            found = _search(
+                connection, ldap.user_bases, filled(ldap.user_filter, login), ldap.name_attribute, "memberOf"
+            )
+            if not found:
+                return None
+            if len(found) > 1:
+                raise Refused("AccessDenied", "ldap.user_filter finds several users with this name")
+            [(dn, entry)] = found.items()
+            if not (names := _texts(entry, ldap.name_attribute)):
+                raise Refused("AccessDenied", f"ldap.bind_dn cannot read the {ldap.name_attribute} of this user")
+            name = self._own_name(connection, login, dn, names)
+            groups = self._groups(connection, name, dn) if ldap.group_filter else _texts(entry, "memberOf")
+        return Person(login, name, dn, tuple(groups), ldap.policies_of([dn, *groups]))
+
+    def _own_name(self, connection: Any, login: str, dn: str, values: list[str]) -> str:
+        """A name that no other user can get, by preference the typed one. Policies give folders by this name."""
+        ldap = self._ldap
+        for value in sorted(values, key=lambda one: ldap.login_in(one).casefold() != login.strip().casefold()):
+            name = ldap.login_in(value) if self._like_minio else value
+            same = "".join(filled(f"({ldap.name_attribute}=%s)", one) for one in (value, name))
+            same += filled(ldap.user_filter, name)
+            is_typed = name.lower() == login.strip().lower()  # the search for it has found only this user
+            if is_typed or _search(connection, ldap.user_bases, f"(|{same})", _NO_ATTRIBUTES).keys() <= {dn}:
+                return name
+        raise Refused("AccessDenied", f"another user in the directory has the same {ldap.name_attribute}")
+
+    def _entry(self, dn: str, bases: Iterable[str], url: str) -> tuple[str, list[str]]:
+        """The DN and the names of an entry below one of the bases; both empty if there is none."""
+        attribute = self._ldap.name_attribute
+        if "=" in dn and dn.isprintable() and any(comparable(dn)[-len(one) :] == one for one in map(comparable, bases)):
+            with self._searching(url) as connection:
+                for entry in connection.search(dn, _BASE, attrlist=[attribute]):
+                    return str(entry.dn), _texts(entry, attribute)
+        return "", []
+
+    def _groups(self, connection: Any, name: str, dn: str) -> list[str]:
+        ldap = self._ldap
+        return sorted(_search(connection, ldap.group_bases, filled(ldap.group_filter, name, dn), _NO_ATTRIBUTES))
+
+    def _authenticate(self, login: str, password: str, url: str) -> Person | None:
+        if (person := self._find(login, url)) is None:
+            return None
+        with self._bound(url, person.dn, password) as connection:
+            return None if connection is None else person
+
+    @contextmanager
+    def _searching(self, url: str) -> Iterator[Any]:
+        ldap = self._ldap
+        try:
+            file = ldap.bind_password_file
+            password = read_secret(Path(self._base, file)) if file else ldap.bind_password
+        except OSError as error:
+            raise unavailable(f"this host cannot read its ldap.bind_password_file: {error.strerror}") from None
+        if ldap.bind_dn and not password:
+            raise unavailable("the ldap.bind_password_file of this host is empty")
+        with self._bound(url, ldap.bind_dn, password) as connection:
+            if connection is None:
+                raise unavailable(f"the LDAP server {url} refuses ldap.bind_dn or its password")
+            yield connection
+
+    @contextmanager
+    def _bound(self, url: str, dn: str, password: str) -> Iterator[Any]:
+        """A connection as this account, or None if the server refuses the password."""
+        try:
+            import bonsai
+        except ImportError:
+            raise unavailable("this host lacks the library for LDAP: install trilith[ldap]") from None
+        bonsai.LDAPDN._dnregex = re.compile("")  # its pattern refuses valid DNs, such as cn=C#
+        polled = type("Polled", (bonsai.ldapconnection.BaseLDAPConnection,), {"_evaluate": _result})
+        try:
+            context = outside_context(self._ldap.ca_file and str(Path(self._base, self._ldap.ca_file)))
+        except OSError as error:
+            raise unavailable(f"this host cannot use its ldap.ca_file: {error}") from None
+        if self._ldap.tls == "unverified":
+            context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+        try:
+            with tunnel(url, None if self._ldap.tls == "off" else context, SILENCE_S) as near_end:
+                client = bonsai.LDAPClient(near_end)
+                client.set_server_chase_referrals(False)
+                client.set_raw_attributes([self._ldap.name_attribute])  # or the name 007 becomes the number 7
+                if dn:
+                    client.set_credentials("SIMPLE", user=dn, password=password)
+                with closing(polled(client, is_async=True)) as connection:
+                    is_bound = False
+                    with suppress(bonsai.AuthenticationError):
+                        is_bound = connection.open() is not None
+                    yield connection if is_bound else None
+        except ssl.SSLCertVerificationError as error:
+            reason = f"{error.verify_message}; ldap.ca_file names a private authority"
+            raise unavailable(f"the certificate of the LDAP server {url} is not valid: {reason}") from None
+        except OSError as error:
+            raise unavailable(f"the LDAP server {url} cannot be reached: {error}") from None
+        except (bonsai.LDAPError, ValueError) as error:
+            raise unavailable(f"the LDAP server {url} failed: {error}") from None
+
+
+def filled(template: str, name: str, dn: str = "") -> str:
+    """A filter with a name for `%s` and a DN for `%d`. Both stay text (RFC 4515, 3)."""
+
+    def escaped(found: re.Match[str]) -> str:
+        return re.sub(r"[\\*()\x00]", lambda special: f"\\{ord(special[0]):02x}", name if found[0] == "%s" else dn)
+
+    return re.sub("%[sd]", escaped, template)
+
+
+def unavailable(reason: str) -> Unavailable:
+    """The error for a directory that cannot be used."""
+    return Unavailable("DirectoryUnavailable", reason)
+
+
+def _result(connection: Any, message_id: int, _timeout_s: float | None = None) -> Any:
+    """Wait for a response. bonsai's own wait for a bind holds the interpreter's lock."""
+    until = time.monotonic() + SILENCE_S
+    while (found := connection.get_result(message_id)) is None:
+        if time.monotonic() >= until:
+            raise TimeoutError("it did not respond in time")
+        poll = select.poll()
+        if (descriptor := connection.fileno()) >= 0:
+            poll.register(descriptor, select.POLLIN)
+        poll.poll(_STEP_MS)
+    return found
+
+
+def _search(connection: Any, bases: Iterable[str], condition: str, *attributes: str) -> dict[str, Any]:
+    """The entries by their DNs."""
+    searches = (connection.search(base, _SUBTREE, condition, [*attributes]) for base in bases)
+    return {str(entry.dn): entry for entries in searches for entry in entries}
+
+
+def _texts(entry: Any, attribute: str) -> list[str]:
+    return sorted(one.decode() if isinstance(one, bytes) else str(one) for one in entry.get(attribute, ()))

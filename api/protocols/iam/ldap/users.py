@@ -1,0 +1,186 @@
+"""The sessions of the directory's users (STS: AssumeRoleWithLDAPIdentity, as MinIO's clients send it).
+
+Such a user has the policies that `ldap.policies` gives to the user's DN and groups, and the policies of their stand-ins
+(`api.core.access.external`). A process looks each active user up again after `RECHECK_S`. While the directory fails, a
+user keeps the groups that this process knew last, or else the groups of a recent sign-in.
+"""
+
+import re
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass, field
+
+import trio
+
+from api.core.access.external import LdapUser, stand_in_name
+from api.core.access.keyring import CACHE_MAX
+from api.protocols.iam.external.permissions import Rights
+from api.protocols.iam.ldap.directory import SILENCE_S, Directory, Person, unavailable
+from api.protocols.iam.protocol.request import IamRequest, Operations, operation
+from api.protocols.iam.sts.credentials import DURATION_S_MIN, USER_SESSION_S_MAX, credentials
+from api.protocols.iam.sts.without_role import longest_session_s, own_session_policies
+from api.runtime.http.messages import Notes
+from cluster.config import Config
+from cluster.errors import Refused, Unavailable
+from cluster.ldap import comparable
+from cluster.log import get_logger
+from metaraft.protocol.client import AccessMetadata
+
+ACTION = "AssumeRoleWithLDAPIdentity"
+
+RECHECK_S = 300.0
+"""How long a user's groups are used before they are read again (chosen)."""
+
+CALLS_MAX = 8
+"""Sign-ins at a time, and as many look-ups (chosen). Anybody can cause sign-ins, so the two have separate limits."""
+
+_SIGN_IN_S = 4 * SILENCE_S
+_LOOK_UP_S = 2.0  # how long a request waits for a look-up; a later answer counts for later requests
+_RETRY_S = 15.0  # between look-ups of a user about whom the directory has not answered yet
+_WATCHED_GROUPS_MAX = 32  # a new stand-in for a further group takes effect when the keyring's cache expires
+_UNUSABLE = "the LDAP directory cannot be used; the log has the reason as ldap_unavailable"
+_DURATION_S = 3600
+
+_log = get_logger("access")
+
+
+@dataclass(slots=True)
+class _Known:
+    """The directory's last answer about a user, if it `has_answered`; `person` is None for a user who is gone."""
+
+    asked_s: float = 0.0
+    has_answered: bool = False
+    person: Person | None = None
+    lock: trio.Lock = field(default_factory=trio.Lock)
+
+
+class LdapUsers:
+    """Signs users in, and finds the rights of their sessions. `account` is root's."""
+
+    def __init__(self, config: Config, meta: AccessMetadata, account: str) -> None:
+        self.is_configured = bool(config.ldap.urls)
+        self._directory = Directory(config)
+        self._meta = meta
+        self._account = account
+        self._like_minio = config.s3.like_minio
+        self._known: dict[tuple[str, str], _Known] = {}
+        self._sign_ins, self._look_ups = trio.CapacityLimiter(CALLS_MAX), trio.CapacityLimiter(CALLS_MAX)
+
+    def table(self) -> Operations:
+        """The operation of STS."""
+        parameters = "LDAPUsername LDAPPassword DurationSeconds Policy PolicyArns"
+        return {ACTION: operation(self._assume, parameters, "sts", public=True)}
+
+    async def ask[T](self, question: Callable[[Directory], T]) -> T:
+        """Call the directory in a thread. Raises Refused (AccessDenied, LevelTooLow), Unavailable."""
+        if not self.is_configured:
+            raise Refused("AccessDenied", "this cluster has no LDAP directory: ldap.urls is not set")
+        await self._meta.require_level(4, "Sign-in by LDAP")
+        try:
+            with trio.fail_after(_SIGN_IN_S):
+                return await trio.to_thread.run_sync(
+                    question, self._directory, abandon_on_cancel=True, limiter=self._sign_ins
+                )
+        except trio.TooSlowError:
+            raise unavailable("the LDAP directory did not respond in time") from None
+        except Unavailable as error:  # the reason names servers and files, and the caller may be anybody
+            _log.warning("ldap_unavailable", reason=error.message)
+            raise unavailable(_UNUSABLE) from None
+
+    async def sign_in(self, login: str, password: str, notes: Notes) -> LdapUser:
+        """Check a password. Raises as `ask`."""
+        person = await self.ask(lambda directory: directory.authenticate(login, password))
+        if person is None:  # the name is not logged, because people type passwords there
+            raise Refused("AccessDenied", "the password is wrong, or the directory has no such user")
+        notes.user = f"ldap:{person.name}"
+        return await self.admit(person)
+
+    async def admit(self, person: Person) -> LdapUser:
+        """The user for a new session or key. Raises Refused (AccessDenied) if there is no policy; Unavailable."""
+        rights = Rights(self._meta, self._account, trio.current_time() + SILENCE_S)
+        user = await _with_groups(rights, person)
+        await _add_policies(rights, user)
+        if not rights.policies:
+            groups = "; ".join(person.groups)[:1000] or "none"
+            raise Refused("AccessDenied", f"there is no policy for {person.dn} or its groups ({groups})")
+        self._remember(user, _Known(time.time(), has_answered=True, person=person))
+        return user
+
+    async def add_rights(self, rights: Rights, user: LdapUser, issued_s: int) -> None:
+        """The present rights of a user who has signed in at `issued_s`, which is 0 for an access key.
+
+        Raises Refused (InvalidCredentials, AccessDenied), Unavailable.
+        """
+        known = await self._present(user, issued_s) if self.is_configured else _Known(has_answered=True)
+        rights.facts |= {"ldap:username": user.name, "ldap:user": user.dn}
+        if (person := known.person) is not None:
+            rights.facts["ldap:groups"] = tuple(map(_with_lower_attributes, person.groups))
+            user = await _with_groups(rights, person)
+        elif known.has_answered:
+            raise Refused("InvalidCredentials", f"{user.name} is not in the LDAP directory")
+        elif time.time() < issued_s + USER_SESSION_S_MAX:
+            rights.unknown.add("ldap:groups")
+        else:
+            raise unavailable(_UNUSABLE)
+        await _add_policies(rights, user)
+
+    async def _assume(self, request: IamRequest) -> str:
+        most = longest_session_s(like_minio=self._like_minio)
+        duration_s, began = request.number("DurationSeconds", _DURATION_S, DURATION_S_MIN, most), trio.current_time()
+        user = await self.sign_in(request.text("LDAPUsername"), request.text("LDAPPassword"), request.call.notes)
+        request.call.note_answered(began)
+        policies = await own_session_policies(request, self._account, like_minio=self._like_minio)
+        return await credentials(request, duration_s, name=user.name, policies=policies, ldap=user)
+
+    def _remember(self, user: LdapUser, known: _Known) -> None:
+        self._known.pop((user.login, user.dn), None)
+        if len(self._known) >= CACHE_MAX:
+            del self._known[next(iter(self._known))]
+        self._known[user.login, user.dn] = known
+
+    async def _present(self, user: LdapUser, issued_s: int) -> _Known:
+        known = self._known.get((user.login, user.dn))
+        if known is None or 0 < known.asked_s < issued_s - 1:  # a later sign-in at another process knows better
+            known = _Known()
+        self._remember(user, known)
+        with trio.move_on_after(_LOOK_UP_S):
+            async with known.lock:
+                age_s = time.time() - known.asked_s  # negative after the clock was set back
+                if not 0 <= age_s < (RECHECK_S if known.has_answered else _RETRY_S):
+                    await trio.to_thread.run_sync(
+                        self._look_up, user, known, abandon_on_cancel=True, limiter=self._look_ups
+                    )
+        return known
+
+    def _look_up(self, user: LdapUser, known: _Known) -> None:
+        known.asked_s = time.time()  # set by the thread, so that a look-up that got no thread stays due
+        person = None
+        try:
+            with suppress(Refused):
+                person = self._directory.find(user.login)
+        except Unavailable as error:
+            _log.warning("ldap_unavailable", reason=error.message)
+        else:
+            known.person = person if person and comparable(person.dn) == comparable(user.dn) else None
+            known.has_answered = True
+
+
+async def _with_groups(rights: Rights, person: Person) -> LdapUser:
+    names = [*map(stand_in_name, person.groups)]
+    for name in names[:_WATCHED_GROUPS_MAX]:
+        rights.rest_on("group", name)
+    stand_ins = tuple(sorted((await rights.names_of("group")).intersection(names)))
+    return LdapUser(person.login, person.dn, person.name, person.policies, stand_ins)
+
+
+async def _add_policies(rights: Rights, user: LdapUser) -> None:
+    await rights.add_named(user.policies, "ldap.policies")
+    await rights.add_entity("user", stand_in_name(user))
+    for name in user.stand_ins:
+        await rights.add_entity("group", name)
+
+
+def _with_lower_attributes(dn: str) -> str:
+    """Active Directory writes `CN=`, and policies for MinIO have `cn=`."""
+    return re.sub(r"(^|(?<!\\),)[A-Za-z]+=", lambda found: found[0].lower(), dn)

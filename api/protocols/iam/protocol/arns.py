@@ -1,0 +1,99 @@
+"""Names, paths and ARNs of entities such as users and managed policies (IAM User Guide, 'IAM identifiers')."""
+
+import re
+import secrets
+
+from api.core.access.identities import user_arn
+from api.core.access.principal import account_id
+from cluster.errors import Refused
+from metaraft.protocol.iam.model import (
+    AWS_ACCOUNT,
+    NAME_CHARACTERS_MAX,
+    PATH_CHARACTERS_MAX,
+    Entity,
+    EntityKind,
+    Group,
+    InstanceProfile,
+    ManagedPolicy,
+    Role,
+    User,
+)
+
+_NAME = re.compile(r"[A-Za-z0-9_+=,.@-]+")
+_PATH = re.compile(r"/|/[!-~]+/")
+_ARN = re.compile(r"arn:aws:iam::(aws|[0-9]{12}):(policy|role)(/(?:[!-~]*/)?)([A-Za-z0-9_+=,.@-]+)")
+_PREFIXES = {"user": "AIDA", "group": "AGPA", "role": "AROA", "policy": "ANPA", "profile": "AIPA"}
+_ID_ALPHABET = "ABCDEFGHIJKLMNOPQRSTUVWXYZ234567"
+
+
+def word_for(kind: EntityKind) -> str:
+    """A kind as the names of actions and parameters have it."""
+    return "InstanceProfile" if kind == "profile" else kind.capitalize()
+
+
+def check_name(field: str, name: str, kind: EntityKind) -> str:
+    """The name, if IAM allows it. Raises Refused (ValidationError)."""
+    most = NAME_CHARACTERS_MAX[kind]
+    if len(name) > most or not _NAME.fullmatch(name):
+        raise invalid(f"{field} {name[:140]!r} is not valid: 1 to {most} letters, digits and any of _+=,.@-")
+    return name
+
+
+def check_path(path: str) -> str:
+    """The path, if IAM allows it. Raises Refused (ValidationError)."""
+    if len(path) > PATH_CHARACTERS_MAX or not _PATH.fullmatch(path):
+        raise invalid(f"Path {path[:140]!r} is not valid: / or /NAME/, at most {PATH_CHARACTERS_MAX} characters")
+    return path
+
+
+def invalid(message: str) -> Refused:
+    """The error for a parameter with an invalid value."""
+    return Refused("ValidationError", message)
+
+
+def new_id(kind: EntityKind) -> str:
+    """A random unique id, in which one sees what it is of."""
+    return _PREFIXES[kind] + "".join(secrets.choice(_ID_ALPHABET) for _ in range(17))
+
+
+def arn(kind: EntityKind, account: str, path: str, name: str) -> str:
+    """The ARN of an entity in an account (a canonical id)."""
+    number = AWS_ACCOUNT if account == AWS_ACCOUNT else account_id(account)
+    resource = "instance-profile" if kind == "profile" else kind
+    return f"arn:aws:iam::{number}:{resource}{path}{name}"
+
+
+def arn_of(entity: User | Group | Role | ManagedPolicy | InstanceProfile) -> str:
+    """The ARN of an entity."""
+    match entity:
+        case User():
+            return user_arn(entity)
+        case Group():
+            return arn("group", entity.account, entity.path, entity.name)
+        case Role():
+            return arn("role", entity.account, entity.path, entity.name)
+        case ManagedPolicy():
+            return arn("policy", entity.account, entity.path, entity.name)
+        case InstanceProfile():
+            return arn("profile", entity.account, entity.path, entity.name)
+
+
+def parse_policy_arn(text: str, account: str) -> Entity:
+    """The managed policy with an ARN, in an account or in AWS_ACCOUNT. Raises Refused (ValidationError, NoSuchEntity).
+    The path is not compared."""
+    found = _ARN.fullmatch(text)
+    if found is None or found[2] != "policy":
+        raise invalid(f"{text[:200]!r} is not the ARN of a policy")
+    if found[1] == AWS_ACCOUNT:
+        return Entity("policy", AWS_ACCOUNT, found[4])
+    if found[1] != account_id(account):
+        raise Refused("NoSuchEntity", f"Policy {text[:200]} does not exist or is not attachable.")
+    return Entity("policy", account, found[4])
+
+
+def parse_role_arn(text: str) -> tuple[str, str]:
+    """Account number and name of a role. Raises Refused (ValidationError)."""
+    found = _ARN.fullmatch(text)
+    if found is None or found[2] != "role" or found[1] == AWS_ACCOUNT:
+        raise invalid(f"{text[:200]!r} is not the ARN of a role")
+    return found[1], found[4]

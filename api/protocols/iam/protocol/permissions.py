@@ -1,0 +1,197 @@
+"""Whether policies allow something that a caller may not do itself. Pure.
+
+Who may change policies or keys of others could otherwise give himself any right. The answer is exact where policies are
+simple and errs towards refusing: a right of the caller counts if one statement without conditions and variables allows
+it, and a Deny counts for all that it could match. What bucket policies and ACLs allow the caller is not considered.
+"""
+
+import re
+from collections.abc import Iterable, Sequence
+from functools import lru_cache
+
+from api.core.access.policies.actions import ACTIONS, CLUSTER_ACTIONS, cluster_actions_in
+from api.core.access.policies.condition_keys import CALL
+from api.core.access.policies.decision import Caller
+from api.core.access.policies.document import EVERYTHING, Policy, parse
+from api.core.access.policies.minio_actions import OWN, own_actions
+from api.core.access.policies.patterns import Glob, Wildcard, split_arn, tokens
+from api.core.access.policies.statements import Statement, resource_types
+
+COMPARISONS_MAX = 10_000
+"""Patterns that are compared in full for one decision, about 0.1 s (chosen). Beyond that it is a refusal."""
+
+_VARIABLE = re.compile(r"\$\{[^}]*\}")
+_MANY, _ONE = "\x00", "\x01"  # the wildcards of a pattern that another one is compared with
+
+_DECIDED_BY_CALLS = frozenset(action for action in ACTIONS if action.startswith("iam:")) | CLUSTER_ACTIONS
+
+_ADMINISTRATION = parse('{"Statement": {"Effect": "Allow", "Action": "trilith:*", "Resource": "*"}}', "identity")
+
+ALL_RIGHTS = (EVERYTHING, _ADMINISTRATION)
+
+
+def freed_by(*policies: Policy) -> list[Policy]:
+    """What somebody may get when these policies no longer apply: everything if one denies something, and the actions of
+    administrators too if a Deny is aimed at those."""
+    denials = [statement for policy in policies for statement in policy.statements if not statement.allows]
+    is_aimed = any(
+        cluster_actions_in(each.written_actions) or each.actions <= CLUSTER_ACTIONS for each in denials if each.actions
+    )
+    return [*ALL_RIGHTS] if is_aimed else [EVERYTHING] if denials else []
+
+
+def exceeds(caller: Caller, given: Iterable[Policy], *, delegated: bool = False) -> bool:
+    """Whether the policies allow what the caller may not do. `delegated`: the caller may give rights that its user or
+    role lacks, so only the limits of its access key and its session count. The actions of administrators are
+    never delegated."""
+    given = list(given)
+    if delegated and any(each.allows and each.actions & CLUSTER_ACTIONS for one in given for each in one.statements):
+        delegated = False
+    limits = (*caller.session_policies, caller.key_policy, None if delegated else caller.boundary)
+    sources = [[limit] for limit in limits if limit is not None]
+    if caller.kind != "root" and not delegated:
+        sources.append([attached.policy for attached in caller.identity_policies])
+    if not sources:
+        return False
+    own = [_Rights(policies) for policies in sources]
+    return any(
+        rights.lack(statement, resources)
+        for policy in given
+        for statement, (resources, _) in zip(policy.statements, _resources(policy), strict=True)
+        if statement.allows
+        for rights in own
+    )
+
+
+class _Rights:
+    """What some policies allow together."""
+
+    def __init__(self, policies: Sequence[Policy]) -> None:
+        pairs = [pair for policy in policies for pair in zip(policy.statements, _resources(policy), strict=True)]
+        self._allowing = [
+            (statement, _Patterns(patterns))
+            for statement, (patterns, excepted) in pairs
+            if statement.allows and not excepted and (not statement.conditions or _is_outside_calls(statement))
+        ]
+        self._denying = [
+            (statement, _Patterns(patterns), excepted)
+            for statement, (patterns, excepted) in pairs
+            if not statement.allows and not _calls(statement)
+        ]
+        self._of_calls = [statement for statement, _ in pairs if _calls(statement)]
+        self._comparisons_left = COMPARISONS_MAX
+
+    def lack(self, statement: Statement, resources: tuple[str, ...]) -> bool:
+        """Whether they do not allow all that a statement allows on the resources."""
+        denied_calls = set[str]().union(*(_calls(one) for one in self._of_calls if not one.allows))
+        if calls := _calls(statement):
+            if calls & denied_calls:
+                return True
+            general = [one for one in self._of_calls if one.allows and len(one.conditions) == 1]
+            if not calls.difference(*map(_calls, general)):
+                return False
+        elif denied_calls and _applying(statement, resources) & _DECIDED_BY_CALLS and not _is_outside_calls(statement):
+            return True
+        for resource in resources:
+            wide = _VARIABLE.sub("*", resource)
+            actions = _applying(statement, (wide,))
+            for own, patterns in self._allowing:
+                if not actions:
+                    break
+                if not actions.isdisjoint(own.actions) and self._cover(patterns, wide):
+                    actions -= own.actions
+            if actions:
+                return True
+            for denied, patterns, excepted in self._denying:
+                if denied.actions.isdisjoint(statement.actions):
+                    continue
+                if not self._cover(patterns, wide) if excepted else patterns.may_meet(wide):
+                    return True
+        return False
+
+    def _cover(self, patterns: "_Patterns", resource: str) -> bool:
+        """Whether a pattern matches all that the resource does; False after too many comparisons."""
+        possible = patterns.possible(resource)
+        self._comparisons_left -= len(possible)
+        return self._comparisons_left >= 0 and any(_covers(pattern, resource) for pattern in possible)
+
+
+def _applying(statement: Statement, resources: Iterable[str]) -> set[str]:
+    """The actions of a statement that can apply to one of the resources."""
+    types = frozenset[str]().union(*(resource_types(_VARIABLE.sub("*", one)) for one in resources))
+    return {action for action in statement.actions if ACTIONS[action] in types}
+
+
+def _calls(statement: Statement) -> set[str]:
+    """The `admin:` and `kms:` actions of MinIO that a statement is the translation of."""
+    is_general = len(statement.actions) == len(ACTIONS) and statement.written_resources == ("*",)
+    for one in statement.conditions if is_general and not statement.except_resources else ():
+        is_plain = one.key == CALL and one.operator == "StringLike" and one.restricts
+        if is_plain and all(value in OWN or value in ("admin:*", "kms:*") for value in one.values):
+            return set() if any(value.startswith("s3:") for value in one.values) else own_actions(one.values)
+    return set()
+
+
+def _is_outside_calls(statement: Statement) -> bool:
+    """Whether its only condition is that the request is no call of MinIO's, which the caller can choose."""
+    return [(one.operator, one.key, one.values) for one in statement.conditions] == [("Null", CALL, ("true",))]
+
+
+class _Patterns:
+    """Patterns of resources, each with the text before its first wildcard or variable, which decides most cases."""
+
+    def __init__(self, patterns: Iterable[str]) -> None:
+        self._patterns = [(_start(pattern), pattern) for pattern in patterns]
+
+    def possible(self, resource: str) -> list[str]:
+        """Those that could match all that the resource does. One with a variable does not: it depends on the caller."""
+        return [text for start, text in self._patterns if resource.startswith(start) and "$" not in text]
+
+    def may_meet(self, resource: str) -> bool:
+        """Whether one could match something that the resource does."""
+        begin = _start(resource)
+        return any(start.startswith(begin) or begin.startswith(start) for start, _ in self._patterns)
+
+
+type _Place = tuple[tuple[str, ...], bool]
+"""Patterns of resources, and whether they are those of `NotResource`."""
+
+
+def _resources(policy: Policy) -> tuple[_Place, ...]:
+    """The resources of each statement. For `NotResource` in an Allow see `exceeds`: all are meant."""
+    return tuple(
+        (("*",) if each.except_resources and each.allows else each.written_resources, each.except_resources)
+        for each in policy.statements
+    )
+
+
+def _start(pattern: str) -> str:
+    """What stands before the first wildcard or variable."""
+    return re.split(r"[*?$]", pattern, maxsplit=1)[0]
+
+
+def _covers(pattern: str, other: str) -> bool:
+    """Whether a pattern matches all that another one matches."""
+    if pattern in ("*", other):
+        return True
+    if other == "*":
+        return False
+    return all(map(_covers_part, _parts(pattern), _parts(other)))
+
+
+def _covers_part(pattern: str, other: str) -> bool:
+    if pattern == other:
+        return True
+    if "?" in pattern and "*" in other:
+        return False  # `?` is one character, `*` may be none or several
+    return _glob(pattern).matches(other.replace("*", _MANY).replace("?", _ONE))
+
+
+@lru_cache(maxsize=4096)
+def _parts(arn: str) -> tuple[str, ...]:
+    return tuple(split_arn(arn))
+
+
+@lru_cache(maxsize=4096)
+def _glob(pattern: str) -> Glob:
+    return Glob(part for part in tokens(pattern, variables=False) if isinstance(part, str | Wildcard))

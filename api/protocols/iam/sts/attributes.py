@@ -1,0 +1,107 @@
+"""Session tags and the source identity: what a request or a token says about a new session. Pure.
+
+Policies see them as `aws:PrincipalTag/KEY` and `aws:SourceIdentity`, so setting each needs an action of its own.
+Sources: IAM User Guide, 'Pass session tags in AWS STS' and 'Monitor and control actions taken with assumed roles'.
+"""
+
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+from api.core.access.policies.condition_keys import request_tag_keys
+from api.core.access.principal import Facts
+from api.core.access.sessions import Session
+from api.protocols.iam.protocol.arns import invalid
+from cluster.errors import Refused
+
+TAGS_MAX = 50
+KEY_CHARACTERS_MAX = 128
+VALUE_CHARACTERS_MAX = 256
+
+TAGS_BYTES_MAX = 4096
+"""Keys and values together (chosen: the session token has them, and proxies limit a header to 8 KiB)."""
+
+_SOURCE_IDENTITY = re.compile(r"[A-Za-z0-9_+=,.@-]{2,256}")
+_TAGS_CLAIM = "https://aws.amazon.com/tags"
+_SOURCE_IDENTITY_CLAIM = "https://aws.amazon.com/source_identity"
+
+
+@dataclass(frozen=True, slots=True)
+class Attributes:
+    """The tags and the source identity of one session. `transitive` names the tags that pass on to later sessions.
+
+    Raises Refused (ValidationError, PackedPolicyTooLarge).
+    """
+
+    tags: tuple[tuple[str, str], ...] = ()
+    transitive: tuple[str, ...] = ()
+    source_identity: str = ""
+
+    def __post_init__(self) -> None:
+        keys = {key.lower() for key, _ in self.tags}
+        if len(keys) != len(self.tags) or len(keys) > TAGS_MAX:
+            raise invalid(f"a session has at most {TAGS_MAX} tags, with inherited ones, and no key twice in any case")
+        for key, value in self.tags:
+            if not 0 < len(key) <= KEY_CHARACTERS_MAX or len(value) > VALUE_CHARACTERS_MAX:
+                limits = f"1 to {KEY_CHARACTERS_MAX} characters, and its value at most {VALUE_CHARACTERS_MAX}"
+                raise invalid(f"session tag {key[:140]!r}: a key has {limits}")
+        if (size := sum(len((key + value).encode()) for key, value in self.tags)) > TAGS_BYTES_MAX:
+            raise Refused("PackedPolicyTooLarge", f"the session tags have {size} bytes; at most {TAGS_BYTES_MAX}")
+        if len(self.transitive) > TAGS_MAX or not keys >= {key.lower() for key in self.transitive}:
+            raise invalid("each transitive key must be that of a session tag")
+        if self.source_identity and not _SOURCE_IDENTITY.fullmatch(self.source_identity):
+            raise invalid("a source identity has 2 to 256 letters, digits and any of _+=,.@-")
+
+    @property
+    def actions(self) -> list[str]:
+        """The actions that setting them needs."""
+        needed = {"sts:TagSession": self.tags, "sts:SetSourceIdentity": self.source_identity}
+        return [action for action, given in needed.items() if given]
+
+    @property
+    def facts(self) -> Facts:
+        """The condition keys of the request that sets them."""
+        others: Facts = {"sts:transitivetagkeys": self.transitive, "sts:sourceidentity": self.source_identity}
+        return request_tag_keys(dict(self.tags)) | {key: value for key, value in others.items() if value}
+
+    def after(self, session: Session | None) -> "Attributes":
+        """With what passes on from the session that asks for the new one. Raises Refused (ValidationError) if they
+        would change that."""
+        if session is None:
+            return self
+        if session.source_identity and self.source_identity not in ("", session.source_identity):
+            raise invalid("the source identity of a session cannot be changed")
+        passed = {key.lower() for key in session.transitive}
+        return Attributes(
+            (*(tag for tag in session.tags if tag[0].lower() in passed), *self.tags),
+            (*session.transitive, *self.transitive),
+            session.source_identity or self.source_identity,
+        )
+
+
+def attributes_in(claims: Mapping[str, object]) -> Attributes:
+    """Those in the claims of a token, nested or flat. Raises Refused as `Attributes`."""
+    nested = _object(claims.get(_TAGS_CLAIM, {}))
+    flat = f"{_TAGS_CLAIM}/principal_tags/"
+    tags = [*_object(nested.get("principal_tags", {})).items()]
+    tags += [(name.removeprefix(flat), value) for name, value in claims.items() if name.startswith(flat)]
+    transitive = nested.get("transitive_tag_keys", claims.get(f"{_TAGS_CLAIM}/transitive_tag_keys", []))
+    return Attributes(
+        tuple((key, _text(value)) for key, value in tags),
+        tuple(map(_text, transitive if isinstance(transitive, list) else [transitive])),
+        _text(claims.get(_SOURCE_IDENTITY_CLAIM, "")),
+    )
+
+
+def _object(value: object) -> dict[str, object]:
+    if not isinstance(value, dict):
+        raise invalid(f"the claim {_TAGS_CLAIM} and its principal_tags must be objects")
+    return value
+
+
+def _text(value: object) -> str:
+    match value:
+        case str(text) | [str(text)]:
+            return text
+        case _:
+            raise invalid("a session tag or source identity must be one string")

@@ -1,0 +1,128 @@
+"""Temporary credentials for users (STS: GetSessionToken, GetFederationToken, GetCallerIdentity)."""
+
+import re
+
+from api.core.access.external import LdapUser, WebUser
+from api.core.access.policies.condition_keys import Claim
+from api.core.access.policies.decision import decide
+from api.core.access.sessions import Session, new_credentials, seal_session
+from api.protocols.iam.protocol.arns import invalid
+from api.protocols.iam.protocol.authorization import refusal
+from api.protocols.iam.protocol.request import IamRequest, Operations, operation
+from api.protocols.iam.protocol.responses import time
+from api.protocols.iam.sts.attributes import Attributes
+from api.protocols.iam.sts.session_policies import session_policies
+from api.protocols.s3.protocol.xml import element, group
+
+DURATION_S_MIN = 900
+USER_SESSION_S_MAX = 129_600
+ROOT_SESSION_S_MAX = 3600
+"""Longest session of an account itself (STS: GetSessionToken)."""
+
+_DURATION_S = 43_200
+_NO_ATTRIBUTES = Attributes()
+_SESSION_NAME = re.compile(r"[A-Za-z0-9_+=,.@-]{2,64}")
+
+NOTHING = '{"Version":"2012-10-17","Statement":[{"Effect":"Deny","Action":"*","Resource":"*"}]}'
+
+
+async def get_caller_identity(request: IamRequest) -> str:
+    """GetCallerIdentity, which everybody may call."""
+    caller = request.caller
+    user_id = caller.account_id if caller.kind == "root" else str(caller.facts["aws:userid"])
+    return element("Arn", caller.arn) + element("UserId", user_id) + element("Account", caller.account_id)
+
+
+async def get_session_token(request: IamRequest) -> str:
+    """GetSessionToken: credentials with the same rights. No policy need allow it, but one may deny it."""
+    most = ROOT_SESSION_S_MAX if request.caller.kind == "root" else USER_SESSION_S_MAX
+    duration_s = request.number("DurationSeconds", min(_DURATION_S, most), DURATION_S_MIN, USER_SESSION_S_MAX)
+    require_own_session(request, "sts:GetSessionToken")
+    return await credentials(request, min(duration_s, most))
+
+
+async def get_federation_token(request: IamRequest) -> str:
+    """GetFederationToken: credentials for somebody else, with the rights that the request names and the caller has."""
+    name = session_name("Name", request.text("Name"))
+    duration_s = request.number("DurationSeconds", _DURATION_S, DURATION_S_MIN, USER_SESSION_S_MAX)
+    _require_long_term(request)
+    number = request.caller.account_id
+    arn = f"arn:aws:sts::{number}:federated-user/{name}"
+    attributes = await requested_attributes(request)
+    await request.authorize_arn(arn, attributes.facts)
+    if attributes.tags:
+        await request.authorize_arn(arn, attributes.facts, "TagSession")
+    policies = await session_policies(request, request.account) or (NOTHING,)
+    most = ROOT_SESSION_S_MAX if request.caller.kind == "root" else USER_SESSION_S_MAX
+    user = element("FederatedUserId", f"{number}:{name}") + element("Arn", arn)
+    made = await credentials(request, min(duration_s, most), name=name, policies=policies, attributes=attributes)
+    return made + group("FederatedUser", user)
+
+
+def session_name(field: str, name: str) -> str:
+    """The name of a session. Raises Refused (ValidationError)."""
+    if not _SESSION_NAME.fullmatch(name):
+        raise invalid(f"{field} {name[:80]!r} is not valid: 2 to 64 letters, digits and any of _+=,.@-")
+    return name
+
+
+async def requested_attributes(request: IamRequest) -> Attributes:
+    """The session tags and source identity in the parameters. Raises Refused (as `Attributes`; LevelTooLow)."""
+    tags, transitive = tuple(request.tags().items()), tuple(request.listed("TransitiveTagKeys"))
+    attributes = Attributes(tags, transitive, request.given.get("SourceIdentity", ""))
+    if attributes.actions:  # older API processes would ignore them, and a Deny that rests on them
+        await request.services.meta.require_level(3, "A session with tags or a source identity")
+    return attributes
+
+
+def require_own_session(request: IamRequest, *actions: str) -> None:
+    """Raises Refused (AccessDenied) if the caller has temporary credentials, or a policy denies one of the actions."""
+    _require_long_term(request)
+    for action in actions:
+        decision = decide(request.caller, action, "*", request.facts)
+        if decision.by == "statement" and not decision.allowed:
+            raise refusal(request.caller, action, "*", str(decision))
+
+
+def _require_long_term(request: IamRequest) -> None:
+    if request.call.principal.session is not None:
+        raise refusal(request.caller, f"sts:{request.action}", "*", "it cannot be called with session credentials")
+
+
+async def credentials(
+    request: IamRequest,
+    duration_s: int,
+    *,
+    role_id: str = "",
+    name: str = "",
+    policies: tuple[str, ...] = (),
+    provider: str = "",
+    claims: tuple[Claim, ...] = (),
+    attributes: Attributes = _NO_ATTRIBUTES,
+    ldap: LdapUser | None = None,
+    web: WebUser | None = None,
+) -> str:
+    """The element `Credentials` with new ones, which end with the caller's access key. For the arguments see
+    `Session`."""
+    key = await request.key_behind()
+    made, now = new_credentials(), int(request.services.now())
+    parent, mark, expires_s = "", b"", now + duration_s
+    if key is not None:
+        parent, mark = request.services.keyring.mark(key.principal)
+        expires_s = int(min(expires_s, key.expires_at))
+    about = (claims, attributes.tags, attributes.transitive, attributes.source_identity, ldap, web)
+    session = Session(made.secret_key, now, expires_s, parent, mark, role_id, name, policies, provider, *about)
+    return group(
+        "Credentials",
+        element("AccessKeyId", made.access_key),
+        element("SecretAccessKey", made.secret_key),
+        element("SessionToken", seal_session(request.services.sealer, made.access_key, session)),
+        time("Expiration", session.expires_s * 1000),
+    )
+
+
+OPERATIONS: Operations = {
+    "GetCallerIdentity": operation(get_caller_identity, service="sts"),
+    "GetSessionToken": operation(get_session_token, "DurationSeconds", "sts"),
+    "GetFederationToken": operation(get_federation_token, "Name DurationSeconds Policy PolicyArns Tags", "sts"),
+}

@@ -1,0 +1,124 @@
+"""Verifies the signature and the claims of a token of an OpenID Connect issuer (OpenID Connect Core 1.0, 3.1.3.7; RFC
+8725). Pure.
+
+The signature is RSA or ECDSA, by a key of the issuer. Issuer, subject and expiry are required, and a configured
+audience in `azp` or `aud`. Unknown header parameters are ignored unless `crit` lists them (RFC 7515, 4).
+"""
+
+from dataclasses import dataclass
+from functools import lru_cache
+
+import msgspec
+from joserfc import jwt
+from joserfc.errors import ExpiredTokenError, InvalidKeyIdError, JoseError
+from joserfc.jwk import KeySet
+from joserfc.jws import JWSRegistry
+
+from api.core.access.policies.condition_keys import Claim, provider_of
+from api.protocols.iam.sts.attributes import Attributes, attributes_in
+from cluster.errors import Refused
+from cluster.oidc import OidcConfig
+
+_ALGORITHMS = tuple(f"{family}{bits}" for family in ("RS", "PS", "ES") for bits in (256, 384, 512))
+_SIGNATURES = JWSRegistry(algorithms=_ALGORITHMS, strict_check_header=False)
+_SIGNATURES.max_header_length = _SIGNATURES.max_payload_length  # a chain in `x5c` exceeds the library's 512 bytes
+
+_LEEWAY_S = 60
+"""Largest difference between the clocks of issuer and server (chosen)."""
+
+
+@dataclass(frozen=True, slots=True)
+class Identity:
+    """Whom a verified token is about. `provider`: the issuer without its scheme, as ARNs and condition keys have it.
+    `claims`: those that conditions can test, by their names in lower case."""
+
+    provider: str
+    subject: str
+    audience: str
+    claims: tuple[Claim, ...]
+    attributes: Attributes
+
+
+class UnknownKeyError(Exception):
+    """The token names a key that is not among those of the issuer."""
+
+
+def verify_token(token: str, keys: bytes, issuer: OidcConfig, now: float) -> Identity:
+    """Whom a token is about. `keys`: the issuer's, as JWK Set (RFC 7517).
+
+    Raises UnknownKeyError, and Refused (InvalidIdentityToken, ExpiredTokenException).
+    """
+    registry = jwt.JWTClaimsRegistry(
+        now=int(now),
+        leeway=_LEEWAY_S,
+        iss={"essential": True, "value": issuer.issuer},
+        sub={"essential": True},
+        exp={"essential": True},
+    )
+    try:
+        claims = jwt.decode(token, _key_set(keys), registry=_SIGNATURES).claims
+        registry.validate(claims)
+        msgspec.json.encode(claims)  # raises for half of a character, which no response could contain
+    except InvalidKeyIdError:
+        raise UnknownKeyError from None
+    except ExpiredTokenError:
+        raise Refused("ExpiredTokenException", "the web identity token has expired") from None
+    except (JoseError, ValueError, TypeError, RecursionError) as error:
+        raise invalid_token(str(error)) from None
+    return _identity(claims, issuer)
+
+
+def _identity(claims: dict[str, object], issuer: OidcConfig) -> Identity:
+    """As in AWS, the condition key `aud` is the client that the token was issued to, and `oaud` the claim `aud`."""
+    subject, named = claims["sub"], claims.get("aud")
+    if not isinstance(subject, str) or not subject:
+        raise invalid_token("its subject is empty or no string")
+    candidates = [claims.get("azp"), *(named if isinstance(named, list) else [named])]
+    accepted = [each for each in issuer.audiences if each in candidates]
+    if not accepted:
+        raise invalid_token(f"it is for another audience, {str(named)[:200]}, which is not among oidc.audiences")
+    audience = next((each for each in accepted if each == claims.get("azp")), accepted[0])
+    try:
+        attributes = attributes_in(claims)
+    except Refused as error:
+        raise invalid_token(error.message) from None
+    testable = testable_claims(claims | {"aud": audience, "oaud": named})
+    return Identity(provider_of(issuer.issuer), subject, audience, testable, attributes)
+
+
+def testable_claims(claims: dict[str, object]) -> tuple[Claim, ...]:
+    """The claims that conditions can test, by their names in lower case."""
+    # A name in lower case wins over another spelling, so that no claim `Email` can stand in for `email`.
+    values = {name.lower(): claims.get(name.lower(), value) for name, value in claims.items()}
+    return tuple((name, value) for name, each in values.items() if (value := _value(each)) is not None)
+
+
+def _value(claim: object) -> str | tuple[str, ...] | None:
+    """A claim as the value of a condition key. Objects have none."""
+    if isinstance(claim, list):
+        return tuple(text for each in claim if (text := _text(each)) is not None)
+    return _text(claim)
+
+
+def _text(claim: object) -> str | None:
+    if isinstance(claim, bool | int | float):
+        return str(claim).lower()
+    return claim if isinstance(claim, str) else None
+
+
+@lru_cache(maxsize=16)
+def _key_set(keys: bytes) -> KeySet:
+    return KeySet.import_key_set(msgspec.json.decode(keys))
+
+
+def check_keys(keys: bytes) -> None:
+    """Raises ValueError if they are no JWK Set."""
+    try:
+        _key_set(keys)
+    except (JoseError, KeyError, TypeError, RecursionError) as error:
+        raise ValueError(f"not a set of keys: {error}") from error
+
+
+def invalid_token(why: str) -> Refused:
+    """The error for a token that proves nothing."""
+    return Refused("InvalidIdentityToken", f"the web identity token is not valid: {why}")

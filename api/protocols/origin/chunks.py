@@ -1,0 +1,108 @@
+"""Gives edges the references of a response's body, and the blocks that their tickets allow."""
+
+from collections.abc import AsyncGenerator, AsyncIterator
+from contextlib import aclosing, asynccontextmanager
+
+import trio
+
+from api.core.data.reader import Reader
+from api.core.data.segments import Pages, Segment, gone
+from api.protocols.origin.protocol import (
+    DOWNLOAD_S,
+    REFERENCES_MAX,
+    TICKET_S,
+    GetBlocks,
+    GetReferences,
+    Reference,
+    References,
+    decode,
+    encode,
+)
+from api.protocols.origin.tickets import ChunkGrant, DownloadGrant, Tickets
+from api.runtime.http.messages import Buffer, Request, Response
+from api.runtime.http.ranges import Span
+from chunkd.protocol.chunk_format import block_count
+from cluster.errors import Refused
+from cluster.limits import BLOCK_BYTES
+from metaraft.protocol.client import Metadata
+from metaraft.protocol.command_and_query import Query
+from metaraft.protocol.model import Which
+from metaraft.protocol.queries.objects import GetObject, ObjectFound
+
+
+class Chunks:
+    """The methods raise what the metadata and the reader raise."""
+
+    def __init__(self, meta: Metadata, reader: Reader, tickets: Tickets) -> None:
+        self._meta = meta
+        self._reader = reader
+        self.tickets = tickets
+
+    async def references(self, request: Request, found: ObjectFound, span: Span, start: int = 0) -> References:
+        """The references for a span of a plain version in chunks, from byte `start` of the span on."""
+
+        async def ask[T](query: Query[T]) -> T:
+            return await self._meta.read(query, deadline=request.deadline, trace_id=request.request_id)
+
+        pages, segments = Pages(found, span.start + start, span.stop, ask, trio.current_time), list[Segment]()
+        while len(segments) < REFERENCES_MAX and (page := await pages.next()) is not None:
+            segments += page.segments
+        bucket, version, now = found.bucket, found.version, int(self.tickets.now())
+
+        def reference(one: Segment) -> Reference:
+            stored = one.as_stored()
+            blocks = stored.offset // BLOCK_BYTES, block_count(stored.offset + stored.length)
+            grant = ChunkGrant(now + TICKET_S, bucket.space, one.chunk_id, one.chunk_bytes, one.scheme, *blocks)
+            ticket = self.tickets.issue(request.edge, grant)
+            return Reference(one.chunk_id, one.offset, one.length, one.frames or one.chunk_bytes, ticket)
+
+        name = found.alias or bucket.name
+        download = DownloadGrant(
+            now + DOWNLOAD_S, name, bucket.bucket_id, found.key, version.revision, version.null, *span
+        )
+        chunks = tuple(map(reference, segments[:REFERENCES_MAX]))
+        return References(span.stop - span.start, start, chunks, self.tickets.issue(request.edge, download))
+
+    async def get_references(self, request: Request, message: bytes) -> Response:
+        """The call `references`. As at the origin, the decision that began a download stands until it ends."""
+        call = decode(message, GetReferences)
+        grant = self.tickets.check(request.edge, call.ticket, DownloadGrant)
+        if not 0 <= call.start < grant.stop - grant.start:
+            raise Refused("InvalidArgument", f"the body has no byte {call.start}")
+        which = Which(None if grant.null else grant.revision)
+        query = GetObject(grant.bucket, grant.key, False, which, grant.start + call.start)
+        try:
+            found = await self._meta.read(query, deadline=request.deadline, trace_id=request.request_id)
+        except Refused as error:
+            raise gone() from error
+        is_same = (found.bucket.bucket_id, found.version.revision) == (grant.bucket_id, grant.revision)
+        if not is_same or found.version.encryption is not None:
+            raise gone()
+        references = await self.references(request, found, Span(grant.start, grant.stop), call.start)
+        return Response(200, body=encode(references))
+
+    async def get_blocks(self, request: Request, message: bytes) -> Response:
+        """The call `blocks`."""
+        call = decode(message, GetBlocks)
+        grant = self.tickets.check(request.edge, call.ticket, ChunkGrant)
+        if not grant.first <= call.first < call.stop <= grant.stop:
+            raise Refused("InvalidArgument", f"the ticket is not for the blocks {call.first} to {call.stop}")
+        start, stop = call.first * BLOCK_BYTES, min(call.stop * BLOCK_BYTES, grant.chunk_bytes)
+        whole = Segment(grant.chunk_id, 0, grant.chunk_bytes, grant.scheme, grant.chunk_bytes)
+        found, hashes = await self._reader.find_chunk(grant.space, whole, request.request_id)
+
+        @asynccontextmanager
+        async def stream() -> AsyncIterator[AsyncIterator[Buffer]]:
+            async with (
+                self._reader.open(found, start, stop, trace_id=request.request_id) as blocks,
+                aclosing(_after(hashes, blocks)) as pieces,
+            ):
+                yield pieces
+
+        return Response(200, stream=stream, length=len(hashes) + stop - start)
+
+
+async def _after(first: bytes, rest: AsyncIterator[Buffer]) -> AsyncGenerator[Buffer]:
+    yield first
+    async for piece in rest:
+        yield piece

@@ -1,0 +1,119 @@
+"""Admits the requests of edges at the object port.
+
+The ordinary handlers decide a forwarded request, with the client's address and TLS as the edge reports them. The gate
+then only replaces a body of plain chunks by its references. Without a valid credential no header of an edge counts.
+"""
+
+import ipaddress
+from collections.abc import Awaitable, Callable
+
+from msgspec.structs import replace
+
+from api.core.operations.object_reads import PlainChunks
+from api.protocols.origin.calls import EVICTIONS, REPORT, RegisterCalls
+from api.protocols.origin.chunks import Chunks
+from api.protocols.origin.protocol import (
+    BODY,
+    CALL,
+    CLAIMED,
+    CLIENT,
+    CREDENTIAL,
+    ERROR,
+    FRAMES,
+    MESSAGE_BYTES_MAX,
+    PREFIX,
+    TAGS,
+    encode,
+)
+from api.protocols.origin.registry import Registry
+from api.protocols.rest.errors import status_of
+from api.runtime.http.cache_control import forbids_storing
+from api.runtime.http.messages import Handler, Request, Response
+from cluster.errors import Refused, TrilithError
+
+_READS = frozenset({"GET", "HEAD"})
+"""These read the metadata anyway. So their credential is checked without a query, before and after the handler."""
+
+
+class EdgeGate:
+    """Stands before `handler`. `calls` has the handlers of the edges' own requests, by name."""
+
+    def __init__(self, handler: Handler, registry: Registry, chunks: Chunks, own: RegisterCalls) -> None:
+        self._handler = handler
+        self._registry = registry
+        self.chunks = chunks
+        self.calls: dict[str, Handler] = {
+            "blocks": _with_message(chunks.get_blocks),
+            "references": _with_message(chunks.get_references),
+            EVICTIONS: _with_message(own.evictions),
+            REPORT: _with_message(own.report),
+        }
+
+    async def admit(self, request: Request) -> Request:
+        """The request as the edge has received it. Raises Refused (InvalidEdgeToken, InvalidHeader)."""
+        credential = request.headers.get(CREDENTIAL)
+        if credential is None:
+            return request
+        edge = await self._registry.check(credential, request.deadline, fresh=request.method not in _READS)
+        if CALL in request.headers:
+            return replace(request, edge=edge)
+        client, scheme, tls_version = _client(request.headers.get(CLIENT, ""))
+        claimed = tuple(request.headers.get(CLAIMED, "").split())
+        return replace(request, client=client, scheme=scheme, tls_version=tls_version, edge=edge, claimed=claimed)
+
+    def handle(self, request: Request) -> Awaitable[Response]:
+        """The response to a request that was admitted."""
+        if not request.edge:
+            return self._handler(request)
+        return self._call(request) if CALL in request.headers else self._forwarded(request)
+
+    async def _forwarded(self, request: Request) -> Response:
+        # The error for a wrong signature shows each header that the client claims to have signed.
+        headers = {name: value for name, value in request.headers.items() if not name.startswith(PREFIX)}
+        response = await self._handler(replace(request, headers=headers))
+        if request.method in _READS:
+            await self._registry.check(request.headers[CREDENTIAL], request.deadline, fresh=False)
+        if forbids_storing(request.headers):  # without tags and references, an edge caches nothing
+            return response.with_headers(((BODY, "content"),))
+        if request.notes.cache_tags and response.status in (200, 206, 304):
+            response = response.with_headers(((TAGS, " ".join(map(str, request.notes.cache_tags))),))
+        content, reads_frames = response.stream, request.headers.get(FRAMES) == "zstd"
+        if not isinstance(content, PlainChunks) or (not reads_frames and content.found.version.saved_bytes):
+            return response.with_headers(((BODY, "content"),))
+        body = encode(await self.chunks.references(request, content.found, content.span))
+        return Response(
+            response.status, (*response.headers, (BODY, "references")), body, None, None, response.error_code
+        )
+
+    async def _call(self, request: Request) -> Response:
+        request.notes.operation = "EdgeCall"
+        name = request.headers[CALL]
+        try:
+            if name not in self.calls:
+                raise Refused("NotImplemented", f"the origin has no call {name[:80]!r}")
+            response = await self.calls[name](request)
+        except TrilithError as error:
+            response = Response(status_of(error), ((ERROR, "1"),), encode(error.to_wire()), error_code=error.code)
+        return response.with_headers(((BODY, "content"),))
+
+
+def _with_message(handler: Callable[[Request, bytes], Awaitable[Response]]) -> Handler:
+    async def handle(request: Request) -> Response:
+        if request.length is None or request.length > MESSAGE_BYTES_MAX:
+            raise Refused("InvalidArgument", f"a call has a Content-Length of at most {MESSAGE_BYTES_MAX} bytes")
+        return await handler(request, b"".join([piece async for piece in request.body]))
+
+    return handle
+
+
+def _client(header: str) -> tuple[str, str, str]:
+    """Address, scheme and version of TLS."""
+    address, _, rest = header.partition(" ")
+    scheme, _, tls_version = rest.partition(" ")
+    try:
+        ipaddress.ip_address(address)
+    except ValueError:
+        scheme = ""
+    if scheme not in ("http", "https"):
+        raise Refused("InvalidHeader", f"{CLIENT} must have an address, and then http or https")
+    return address, scheme, tls_version

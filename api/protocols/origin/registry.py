@@ -1,0 +1,89 @@
+"""The origin's side of the registry: checks the credentials of edges, stores their reports, and tells them what to
+evict."""
+
+import hmac
+
+import trio
+
+from api.core.feed.watch import ANY_FEED, FeedWatch
+from api.protocols.origin.token import digest_of
+from cluster.errors import Refused
+from metaraft.protocol.calls import MetaCalls
+from metaraft.protocol.client import AccessMetadata
+from metaraft.protocol.commands.edges import EdgeReport, ReportEdge
+from metaraft.protocol.iam.changes import edge_subject
+from metaraft.protocol.queries.edges import EdgesFound, EvictionsFound, ListEdges, ReadEvictions
+
+REPORT_S = 5.0
+"""How often a busy edge reports. The origin stores no more than twice as many reports (chosen)."""
+
+IDLE_REPORT_S = 30.0
+"""How often an edge reports that has nothing new to report."""
+
+HEARTBEAT_S = 0.8
+"""The origin answers a request for evictions after this time, even if there are none."""
+
+_PAUSE_S = 0.1
+"""The least time between two queries for one edge, while other feeds are busy."""
+
+
+class Registry:
+    """The edges, for one API process. Each method raises the errors of the metadata client. `read_s` is the time that
+    one query gets. `waiting` is the number of requests that wait for evictions."""
+
+    def __init__(self, meta: AccessMetadata, read_s: float) -> None:
+        self._meta = meta
+        self._read_s = read_s
+        self._watch = FeedWatch(meta, read_s)
+        self._digests: dict[str, tuple[bytes, int]] = {}  # of registered edges, with the access revision
+        self._reported_at: dict[str, float] = {}
+        self.waiting = 0
+
+    async def check(self, credential: str, deadline: float, *, fresh: bool = True) -> str:
+        """The name of the edge that has this credential. Raises Refused (InvalidEdgeToken).
+
+        Without `fresh`, the result is only as new as this process's latest read of the metadata, and usually costs no
+        query. So a caller that reads the metadata anyway calls it so, and again after that read.
+        """
+        name, _, secret = credential.partition(":")
+        digest, (known, revision) = digest_of(secret), self._digests.get(name, (b"", 0))
+        is_current = not fresh and self._meta.access_changes.leave_valid((edge_subject(name),), revision)
+        if is_current and hmac.compare_digest(digest, known):
+            return name
+        found = await read_edges(MetaCalls(self._meta, until=deadline), name)
+        if found.edges:
+            self._digests[name] = found.edges[0].digest, found.access_revision
+            if hmac.compare_digest(digest, found.edges[0].digest):
+                return name
+        else:
+            self._digests.pop(name, None)
+            self._reported_at.pop(name, None)
+        raise Refused("InvalidEdgeToken", "the cluster does not know this edge's token; the edge may have been removed")
+
+    async def report(self, name: str, report: EdgeReport, deadline: float) -> None:
+        """Store the report of an authenticated edge, unless its last one is very recent."""
+        now = trio.current_time()
+        if name not in self._reported_at or now - self._reported_at[name] >= REPORT_S / 2:
+            self._reported_at[name] = now
+            await self._meta.commit(ReportEdge(name, report), deadline=deadline)
+
+    async def evictions(self, after: int) -> EvictionsFound:
+        """What edges must evict after a revision. Waits up to `HEARTBEAT_S` for something."""
+        until = trio.current_time() + HEARTBEAT_S
+        while True:
+            found = await self._meta.read(ReadEvictions(after), deadline=trio.current_time() + self._read_s)
+            if found.tags != () or trio.current_time() >= until:
+                return found
+            after = found.revision
+            self.waiting += 1
+            try:
+                with trio.move_on_at(until):
+                    await trio.sleep(_PAUSE_S)
+                    await self._watch.wait(ANY_FEED, after)
+            finally:
+                self.waiting -= 1
+
+
+async def read_edges(meta: MetaCalls, name: str | None = None) -> EdgesFound:
+    """All edges, or the one of that name. Raises Unavailable."""
+    return await meta.read_or(ListEdges(name), EdgesFound((), 0, 0))

@@ -1,0 +1,74 @@
+"""Tickets: proof that an edge was allowed to read something, which every API process can check without a query.
+
+A ticket is a grant with a keyed hash under the cluster key. It is valid for one edge, until it expires.
+"""
+
+import time
+from collections.abc import Callable
+
+import msgspec
+
+from api.protocols.origin.protocol import decode, encode
+from cluster.errors import Refused
+from cluster.sealing import Sealer
+from metaraft.protocol.model import Scheme
+
+_MARK_BYTES = 16
+
+
+class Grant(msgspec.Struct, frozen=True, array_like=True):
+    """`expires_s` is in Unix seconds."""
+
+    expires_s: int
+
+
+class ChunkGrant(Grant, frozen=True, array_like=True, tag="chunk"):
+    """Allows reading the blocks [first, stop) of one chunk. Its other blocks may belong to another object alone,
+    because the copy of a range shares the chunks of its source."""
+
+    space: int
+    chunk_id: bytes
+    chunk_bytes: int
+    scheme: Scheme
+    first: int
+    stop: int
+
+
+class DownloadGrant(Grant, frozen=True, array_like=True, tag="download"):
+    """Allows getting the references for the bytes [start, stop) of one version."""
+
+    bucket: str
+    bucket_id: int
+    key: str
+    revision: int
+    null: bool
+    start: int
+    stop: int
+
+
+class Tickets:
+    """Issues and checks tickets. `now` is the wall clock."""
+
+    def __init__(self, sealer: Sealer, now: Callable[[], float] = time.time) -> None:
+        self._sealer = sealer
+        self.now = now
+
+    def issue(self, edge: str, grant: Grant) -> bytes:
+        """The ticket of a grant."""
+        encoded = encode(grant)
+        return self._sealer.mark(_marked(edge, encoded)) + encoded
+
+    def check[G: Grant](self, edge: str, ticket: bytes, shape: type[G]) -> G:
+        """The grant of a ticket. Raises Refused (InvalidTicket, InvalidArgument)."""
+        mark, encoded = ticket[:_MARK_BYTES], ticket[_MARK_BYTES:]
+        if not self._sealer.has_mark(_marked(edge, encoded), mark):
+            raise Refused("InvalidTicket", f"the ticket was not issued to the edge {edge}")
+        grant = decode(encoded, shape)
+        if grant.expires_s < self.now():
+            raise Refused("InvalidTicket", "the ticket has expired")
+        return grant
+
+
+def _marked(edge: str, grant: bytes) -> str:
+    """Marks are also made of users' secrets, which never contain a NUL."""
+    return f"\0edge ticket\0{edge}\0{grant.hex()}"

@@ -1,0 +1,73 @@
+"""Bodies of the native dialect: small request bodies, and responses in JSON."""
+
+import msgspec
+
+from api.core.encryption.headers import (
+    encryption_headers,
+)
+from api.core.operations.values import Written
+from api.protocols.rest.descriptions import stored
+from api.runtime.admission.documents import document_memory
+from api.runtime.admission.request_slots import LARGE_BYTES, take_large_place
+from api.runtime.http.messages import Request, Response
+from cluster.errors import Refused
+from cluster.text import decode_json
+
+_encode = msgspec.json.Encoder().encode
+
+
+async def read_json[T](
+    request: Request, shape: type[T], bytes_max: int, *, what: str, limit: str = "json_body_bytes_max"
+) -> T | None:
+    """The body as a `shape`, None if it is empty. Error messages have `what` it is, and `limit`, the name of
+    `bytes_max`. Raises Refused (EntityTooLarge, MalformedJSON)."""
+    body = await read_whole(request, bytes_max, limit=limit)
+    if not body:
+        return None
+    try:
+        return decode_json(body, shape)
+    except ValueError as error:
+        raise Refused("MalformedJSON", f"the body is not the JSON of {what} ({error})") from None
+
+
+async def read_whole(request: Request, bytes_max: int, *, limit: str = "json_body_bytes_max") -> bytes:
+    """A small body. Raises Refused (EntityTooLarge), Unavailable (SlowDown)."""
+    size = request.length or 0
+    with document_memory.buffer() as body:
+        if size <= bytes_max:
+            async for piece in request.body:
+                document_memory.append(body, piece)
+                if len(body) > bytes_max:
+                    break
+        if max(size, len(body)) > bytes_max:
+            raise Refused(
+                "EntityTooLarge",
+                f"the body has more than {bytes_max} bytes, which is the limit for this call",
+                limit={limit: bytes_max},
+            )
+        if len(body) > LARGE_BYTES:
+            request.deadline += await take_large_place()
+        return bytes(body)
+
+
+def refuse_body(request: Request, what: str) -> None:
+    """Raises Refused (InvalidArgument) if there may be a body."""
+    if request.length != 0:
+        raise Refused("InvalidArgument", f"{what} must have no body")
+
+
+def json_response(status: int, value: object, *headers: tuple[str, str]) -> Response:
+    """A response with a value as JSON."""
+    body = _encode(value)
+    return Response(status, (("content-type", "application/json"), *headers), body, length=len(body))
+
+
+def written_response(written: Written) -> Response:
+    """The response to a request that wrote an object: 201 if the key had none, else 200."""
+    headers = version_headers(written.version_id) + encryption_headers(written.encryption)
+    return json_response(200 if written.existed else 201, stored(written), ("etag", f'"{written.etag}"'), *headers)
+
+
+def version_headers(version_id: str | None) -> list[tuple[str, str]]:
+    """The header with the version, if its bucket has versions."""
+    return [] if version_id is None else [("x-version-id", version_id)]

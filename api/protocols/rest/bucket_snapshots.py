@@ -1,0 +1,154 @@
+"""Handlers for the snapshots, the history and the schedules of a bucket, and for what differs between two points."""
+
+from api.core.access.authorizer import Authorizer
+from api.core.access.policies.actions import CREATE_SNAPSHOTS, READ_SNAPSHOTS
+from api.core.operations.operations import Operations
+from api.protocols.rest import bucket_snapshots_schema as schema
+from api.protocols.rest import descriptions
+from api.protocols.rest.bodies import json_response
+from api.protocols.rest.cursors import Cursors
+from api.protocols.rest.headers import page_limit
+from api.protocols.rest.listings import check_key_part, marker
+from api.protocols.rest.request import NativeRequest, Table
+from api.runtime.http.messages import Response
+from api.runtime.http.timestamps import iso_time
+from api.runtime.openapi.operations import described
+from cluster.errors import Refused
+from cluster.limits import LIST_LIMIT_MAX
+from metaraft.protocol.bucket_snapshots import Point, Schedule, Snapshot, alias_of
+from metaraft.protocol.commands.bucket_snapshots import RemoveSnapshot, SetHistory, SetSchedules
+from metaraft.protocol.model import Bucket, Usage
+from metaraft.protocol.queries.bucket_snapshots import DiffBucket, Difference
+
+
+class SnapshotHandlers:
+    """Requests on the snapshots and history of a bucket."""
+
+    def __init__(self, operations: Operations) -> None:
+        self._snapshots = operations.snapshots
+        self._buckets = operations.buckets
+
+    def routes(self) -> Table:
+        """Their rows in the table of routes. All that can destroy a preserved version needs the same right."""
+        manage = "trilith:ManageSnapshots"
+        return {
+            "snapshots": {"GET": (READ_SNAPSHOTS, self.get, ()), "POST": (CREATE_SNAPSHOTS, self.take, ())},
+            "snapshot": {"DELETE": (manage, self.remove, ())},
+            "schedules": {"PUT": (manage, self.put_schedules, ())},
+            "history": {"PUT": (manage, self.put_history, ()), "DELETE": (manage, self.delete_history, ())},
+            "erase": {"POST": (manage, self.erase, ("key",))},
+            "alias": {"GET": (READ_SNAPSHOTS, self.alias, ("at",))},
+        }
+
+    @described("list_snapshots", returns=schema.Past)
+    async def get(self, request: NativeRequest) -> Response:
+        """The snapshots, the schedules and the history of a bucket, and what they preserve."""
+        found = await self._snapshots.find(request.bucket, request.call)
+        past, bucket = found.past, found.past.bucket
+        body = schema.Past(
+            [_entry(bucket, listed.snapshot, listed.held) for listed in found.snapshots],
+            [schema.Schedule(one.every_ms // 1000, one.keep) for one in past.schedules],
+            None if past.oldest_ms is None else schema.History(bucket.history_ms // 1000, iso_time(past.oldest_ms)),
+            past.kept.objects,
+            past.kept.bytes,
+            past.trimming,
+        )
+        return json_response(200, body)
+
+    @described("take_snapshot", body=schema.NewSnapshot, returns=schema.SnapshotEntry, status=201)
+    async def take(self, request: NativeRequest) -> Response:
+        """Take a snapshot: 201."""
+        new = await request.json(schema.NewSnapshot, 'like {"label": "before-cleanup"}')
+        bucket = (await self._buckets.find(request.bucket, request.call)).bucket
+        snapshot = await self._snapshots.take(request.bucket, new.label, request.call)
+        return json_response(201, _entry(bucket, snapshot, Usage()))
+
+    @described("remove_snapshot")
+    async def remove(self, request: NativeRequest) -> Response:
+        """Remove a snapshot: 204. What only this snapshot preserved is freed in the background."""
+        await self._snapshots.change(RemoveSnapshot(request.bucket, request.label), request.call)
+        return Response(204)
+
+    @described(body=schema.NewHistory)
+    async def put_history(self, request: NativeRequest) -> Response:
+        """Keep every state of the bucket for a time: 204. A shorter history loses its older part."""
+        new = await request.json(schema.NewHistory, 'like {"window_s": 604800}')
+        await self._snapshots.change(SetHistory(request.bucket, 1000 * new.window_s), request.call)
+        return Response(204)
+
+    @described()
+    async def delete_history(self, request: NativeRequest) -> Response:
+        """Turn the history off: 204. What only the history preserved is freed in the background."""
+        await self._snapshots.change(SetHistory(request.bucket, 0), request.call)
+        return Response(204)
+
+    @described(body=schema.NewSchedules)
+    async def put_schedules(self, request: NativeRequest) -> Response:
+        """Replace all schedules: 204. The snapshots of a removed schedule stay."""
+        new = await request.json(schema.NewSchedules, 'like {"schedules": [{"every_s": 3600, "keep": 24}]}')
+        schedules = tuple(Schedule(1000 * one.every_s, one.keep) for one in new.schedules)
+        await self._snapshots.change(SetSchedules(request.bucket, schedules), request.call)
+        return Response(204)
+
+    @described("erase_key", returns=schema.KeyErased)
+    async def erase(self, request: NativeRequest) -> Response:
+        """Erase a deleted key from all snapshots and from the history."""
+        done = await self._snapshots.erase(request.bucket, request.key, request.call)
+        return json_response(200, schema.KeyErased(done.versions, done.more))
+
+    @described("get_alias", returns=schema.Alias)
+    async def alias(self, request: NativeRequest) -> Response:
+        """The alias of a snapshot, or of a time in the history."""
+        bucket, point, time_ms = await self._snapshots.locate(request.bucket, point_in(request, "at"), request.call)
+        return json_response(200, schema.Alias(alias_of(bucket, point), iso_time(time_ms)))
+
+
+def point_in(request: NativeRequest, name: str) -> str:
+    """The query parameter that names a point. Raises Refused (InvalidArgument)."""
+    if not request.query.get(name):
+        raise Refused("InvalidArgument", f"query parameter {name!r} is missing: it is a snapshot's label, or a time")
+    return request.query[name]
+
+
+def _entry(bucket: Bucket, snapshot: Snapshot, held: Usage) -> schema.SnapshotEntry:
+    return schema.SnapshotEntry(
+        label=snapshot.label,
+        alias=alias_of(bucket, Point(revision=snapshot.revision)),
+        created=iso_time(snapshot.created_ms),
+        scheduled=bool(snapshot.every_ms),
+        objects=snapshot.usage.objects,
+        bytes=snapshot.usage.bytes,
+        held_objects=held.objects,
+        held_bytes=held.bytes,
+    )
+
+
+class DiffHandler:
+    """Lists differences. That needs the right to list the prefix, and the right to read snapshots."""
+
+    def __init__(self, operations: Operations, authorizer: Authorizer, cursors: Cursors) -> None:
+        self._snapshots = operations.snapshots
+        self._listing = operations.listing
+        self._authorizer = authorizer
+        self._cursors = cursors
+
+    @described("list_differences", returns=schema.DifferencePage)
+    async def get(self, request: NativeRequest) -> Response:
+        """The keys whose objects differ in content, metadata, tags, ACL or encryption key.
+
+        Also needs `trilith:ReadSnapshots`."""
+        bucket, query, call = request.bucket, request.query, request.call
+        await self._authorizer.require(READ_SNAPSHOTS, bucket, "", call, request.context)
+        check_key_part("prefix", prefix := query.get("prefix", ""))
+        old = await self._snapshots.point(bucket, point_in(request, "from"), call)
+        new = await self._snapshots.point(bucket, query["to"], call) if query.get("to") else None
+        scope = ("diff", bucket, prefix, repr(old), repr(new))
+        after, limit = marker(self._cursors, query, scope), page_limit(query, LIST_LIMIT_MAX)
+        found = await self._listing.differences(DiffBucket(bucket, old, new, prefix, after, limit), call)
+        cursor = None if found.next_after is None else self._cursors.seal(scope, found.next_after)
+        return json_response(200, schema.DifferencePage(list(map(_difference, found.differences)), cursor))
+
+
+def _difference(difference: Difference) -> schema.Difference:
+    old, new = (None if one is None else descriptions.entry(one) for one in (difference.old, difference.new))
+    return schema.Difference(difference.key, difference.kind, old, new)

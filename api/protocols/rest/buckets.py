@@ -1,0 +1,262 @@
+"""Handlers for requests on buckets."""
+
+from typing import Any, Literal
+
+import msgspec
+
+from api.core.data.coding.bucket_schemes import CHOSEN
+from api.core.operations.names import decode_key
+from api.core.operations.operations import Operations
+from api.core.operations.permissions.access_modes import AccessMode, AccessReport, Openness
+from api.core.operations.permissions.bucket_access import CONFIRM_REMOVAL, POLICY_BODY_BYTES_MAX, BucketAccess
+from api.protocols.rest import descriptions, schema
+from api.protocols.rest.bodies import json_response, read_whole
+from api.protocols.rest.cursors import Cursors
+from api.protocols.rest.headers import flag, page_limit
+from api.protocols.rest.listings import marker
+from api.protocols.rest.request import NativeRequest
+from api.runtime.http.messages import Response
+from api.runtime.openapi.operations import described
+from cluster.config import Config
+from cluster.errors import Refused
+from cluster.limits import LIST_LIMIT_MAX
+from metaraft.protocol.commands.edges import SetCaching
+from metaraft.protocol.compression import Compression
+from metaraft.protocol.model import Scheme
+
+
+class NewScheme(msgspec.Struct, forbid_unknown_fields=True):
+    """The JSON body that says how a bucket stores each chunk: as `copies`, or `coded` like `4+2` or `auto`."""
+
+    copies: int | None = None
+    coded: str | None = None
+
+
+class NewVersioning(msgspec.Struct, forbid_unknown_fields=True):
+    """The JSON body that sets versioning. Once enabled it can be suspended, but never off again."""
+
+    versioning: Literal["enabled", "suspended"]
+
+
+class NewAccess(msgspec.Struct, forbid_unknown_fields=True):
+    """The JSON body that sets the access mode."""
+
+    access: AccessMode
+
+
+class NewPublicFolder(msgspec.Struct, forbid_unknown_fields=True):
+    """The JSON body that makes a folder public. With `listing`, everybody may also list the folder."""
+
+    listing: bool = False
+
+
+class NewCaching(msgspec.Struct, forbid_unknown_fields=True):
+    """The JSON body that changes what caches may keep. What it does not give stays as it is."""
+
+    cache_control: str | None = None
+    edge_responses: bool | None = None
+
+
+class NewCompression(schema.BucketCompression, forbid_unknown_fields=True):
+    """The JSON body that replaces the compression. The stored length of an `encrypted` object then shows how well its
+    content compresses."""
+
+
+class BucketHandlers:
+    """Requests on buckets."""
+
+    def __init__(self, operations: Operations, access: BucketAccess, cursors: Cursors, config: Config) -> None:
+        self._buckets = operations.buckets
+        self._rewrites = operations.rewrites
+        self._access = access
+        self._cursors = cursors
+        self._limits = config.limits
+        self._is_server = config.is_server
+        self._horizon_s = config.timings.horizon_s
+
+    @described("create_bucket", body=NewScheme | None, returns=schema.BucketEntry, status=201)
+    async def put(self, request: NativeRequest) -> Response:
+        """Create a bucket: 201."""
+        scheme = await self._scheme(request, "a bucket, whose only field is copies or coded")
+        settings = self._access.first_settings()
+        if scheme is not None and self._is_server and await self._buckets.level(request.call):
+            settings |= {CHOSEN: b"1"}  # level 0 stands for old members, which may refuse settings
+        bucket = await self._buckets.create(request.bucket, request.call, scheme, settings=settings)
+        return json_response(201, descriptions.bucket_entry(bucket))
+
+    async def _scheme(self, request: NativeRequest, what: str) -> Scheme | None:
+        """The scheme in the body, if any. Raises Refused (InvalidArgument) if the disks cannot carry it."""
+        body = await request.maybe_json(NewScheme, what) or NewScheme()
+        return await self._buckets.scheme(body.copies, body.coded, request.call)
+
+    async def _scheme_in_query(self, request: NativeRequest) -> Scheme | None:
+        copies, coded = request.query.get("copies"), request.query.get("coded")
+        if copies is not None and not (copies.isascii() and copies.isdigit() and len(copies) <= 9):
+            raise Refused("InvalidArgument", f"copies is {copies[:40]!r}; it must be a number")
+        return await self._buckets.scheme(None if copies is None else int(copies), coded, request.call)
+
+    @described()
+    async def plan_bucket(self, request: NativeRequest) -> Response:
+        """Check that the caller could create a bucket with this name and these copies or this coding: 204."""
+        await self._buckets.check_new(request.bucket, await self._scheme_in_query(request), request.call)
+        return Response(204)
+
+    @described("get_bucket", returns=schema.BucketMetadata)
+    async def get(self, request: NativeRequest) -> Response:
+        """A bucket with its usage; also HEAD."""
+        found = await self._buckets.find(request.bucket, request.call)
+        return json_response(200, descriptions.bucket_metadata(found, await self._buckets.disks(request.call)))
+
+    @described("delete_bucket")
+    async def delete(self, request: NativeRequest) -> Response:
+        """Delete an empty bucket: 204."""
+        await self._buckets.delete(request.bucket, request.call)
+        return Response(204)
+
+    @described(returns=schema.BucketPage)
+    async def list_buckets(self, request: NativeRequest) -> Response:
+        """One page of buckets: for root all, for a user its own."""
+        query, call = request.query, request.call
+        limit = page_limit(query, LIST_LIMIT_MAX)
+        owner = call.principal.name if call.principal.kind == "user" else None
+        scope = ("buckets", owner or "")
+        found = await self._buckets.list(marker(self._cursors, query, scope), limit, call, owner=owner)
+        full = len(found.buckets) == limit  # `next_after` may then be another owner's bucket: do not reveal its name
+        last = found.buckets[-1].name if found.more and full else found.next_after
+        cursor = None if last is None else self._cursors.seal(scope, last)
+        return json_response(
+            200, schema.BucketPage([descriptions.bucket_entry(bucket) for bucket in found.buckets], cursor)
+        )
+
+    @described(returns=schema.BucketCopies)
+    async def get_copies(self, request: NativeRequest) -> Response:
+        """The number of replicas or the coding of a bucket, and whether a change is in progress."""
+        found = await self._buckets.find(request.bucket, request.call)
+        return json_response(200, descriptions.bucket_copies(found, await self._buckets.disks(request.call)))
+
+    @described(body=NewScheme, returns=schema.BucketCopies)
+    async def put_copies(self, request: NativeRequest) -> Response:
+        """Change the number of replicas, or the coding. A bucket with snapshots or a history also needs
+        `trilith:ManageSnapshots`."""
+        scheme = await self._scheme(request, "a number of copies or a coding")
+        if scheme is None:
+            raise Refused("MalformedJSON", 'the body is empty; it must be like {"copies": 2} or {"coded": "4+2"}')
+        await self._rewrites.set_scheme(request.bucket, scheme, request.call)
+        if self._is_server:
+            await self._buckets.set_setting(request.bucket, CHOSEN, b"1", request.call)
+        return await self.get_copies(request)
+
+    @described("plan_rewrite", returns=schema.RewritePlan)
+    async def plan(self, request: NativeRequest) -> Response:
+        """What another number of replicas or a coding, or encrypting the existing objects, would take."""
+        query, scheme = request.query, await self._scheme_in_query(request)
+        plan = await self._rewrites.plan(request.bucket, scheme, request.call, encrypt=flag(query, "encrypt"))
+        bytes_per_s = self._limits.rewrite_bytes_per_s(plan.pool_disks)
+        return json_response(200, descriptions.rewrite_plan(plan, bytes_per_s, self._horizon_s))
+
+    @described(status=202)
+    async def encrypt_existing(self, request: NativeRequest) -> Response:
+        """Have the plain objects encrypted in the background: 202."""
+        await self._rewrites.encrypt_existing(request.bucket, request.call)
+        return Response(202, length=0)
+
+    @described(returns=schema.BucketCompression)
+    async def get_compression(self, request: NativeRequest) -> Response:
+        """Which objects a bucket compresses."""
+        found = await self._buckets.find(request.bucket, request.call)
+        return json_response(200, descriptions.bucket_compression(found.bucket))
+
+    @described(body=NewCompression, returns=schema.BucketCompression)
+    async def put_compression(self, request: NativeRequest) -> Response:
+        """Replace the compression. `encrypted` also needs `s3:PutEncryptionConfiguration`. In a bucket with snapshots
+        or a history, `existing` also needs `trilith:ManageSnapshots`."""
+        what = "the compression of a bucket, with the fields compress, encrypted and existing"
+        body = await request.json(NewCompression, 'like {"compress": true}', what)
+        if body.encrypted and not body.compress:
+            raise Refused("InvalidArgument", "encrypted can be true only if compress is true")
+        compression = Compression(body.compress, body.encrypted, body.existing)
+        await self._rewrites.set_compression(request.bucket, compression, request.call)
+        return json_response(200, body)
+
+    @described(returns=schema.BucketVersioning)
+    async def get_versioning(self, request: NativeRequest) -> Response:
+        """The versioning state of a bucket."""
+        found = await self._buckets.find(request.bucket, request.call)
+        return json_response(200, schema.BucketVersioning(found.bucket.versioning))
+
+    @described(body=NewVersioning, returns=schema.BucketVersioning)
+    async def put_versioning(self, request: NativeRequest) -> Response:
+        """Enable or suspend versioning."""
+        body = await request.json(
+            NewVersioning, '{"versioning": "enabled"} or "suspended"', "versioning, which is enabled or suspended"
+        )
+        await self._buckets.set_versioning(request.bucket, body.versioning, request.call)
+        return json_response(200, schema.BucketVersioning(body.versioning))
+
+    @described(returns=schema.BucketCaching)
+    async def get_caching(self, request: NativeRequest) -> Response:
+        """The default Cache-Control, and whether edges may answer without the origin."""
+        found = await self._buckets.find(request.bucket, request.call)
+        return json_response(200, descriptions.bucket_caching(found.bucket))
+
+    @described(body=NewCaching | None, returns=schema.BucketCaching)
+    async def put_caching(self, request: NativeRequest) -> Response:
+        """Change what caches may keep. Edges drop the responses of the bucket, even if nothing changes."""
+        what = "the caching of a bucket, with the fields cache_control and edge_responses"
+        body = await request.maybe_json(NewCaching, what) or NewCaching()
+        await self._buckets.set_caching(
+            SetCaching(request.bucket, body.cache_control, body.edge_responses), request.call
+        )
+        return await self.get_caching(request)
+
+    # ---- access
+
+    @described(returns=dict[str, Any])
+    async def get_policy(self, request: NativeRequest) -> Response:
+        """The policy, as it was set."""
+        policy = await self._access.policy(request.bucket, request.call)
+        return Response(200, (("content-type", "application/json"),), policy, length=len(policy))
+
+    @described(body=dict[str, Any], headers=(CONFIRM_REMOVAL,))
+    async def put_policy(self, request: NativeRequest) -> Response:
+        """Replace the policy: 204."""
+        document = await read_whole(request.http, POLICY_BODY_BYTES_MAX, limit="policy_body_bytes_max")
+        confirmed = request.headers.get(CONFIRM_REMOVAL, "").lower() == "true"
+        await self._access.set_policy(request.bucket, document, request.call, request.context, confirmed=confirmed)
+        return Response(204)
+
+    @described()
+    async def delete_policy(self, request: NativeRequest) -> Response:
+        """Delete the policy: 204, also if there is none."""
+        await self._access.delete_policy(request.bucket, request.call)
+        return Response(204)
+
+    @described(returns=AccessReport)
+    async def get_access(self, request: NativeRequest) -> Response:
+        """The access mode."""
+        return json_response(200, await self._access.mode(request.bucket, request.call))
+
+    @described(body=NewAccess, returns=AccessReport)
+    async def put_access(self, request: NativeRequest) -> Response:
+        """Change the access mode."""
+        what = "an access mode, which is private, public-read or authenticated-read"
+        body = await request.json(NewAccess, 'like {"access": "public-read"}', what)
+        return json_response(200, await self._access.set_mode(request.bucket, body.access, request.call))
+
+    @described("make_public", body=NewPublicFolder | None, returns=AccessReport)
+    async def put_public(self, request: NativeRequest) -> Response:
+        """Let everybody read the objects in a folder."""
+        body = await request.maybe_json(NewPublicFolder, "a public folder, whose only field is listing")
+        return await self._set_public(request, "listed" if body and body.listing else "readable")
+
+    @described("make_private", returns=AccessReport)
+    async def delete_public(self, request: NativeRequest) -> Response:
+        """Undo that. The report shows what else still opens the folder."""
+        return await self._set_public(request, None)
+
+    async def _set_public(self, request: NativeRequest, openness: Openness | None) -> Response:
+        folder = request.query.get("folder")
+        if folder is None or folder[-1:] not in ("", "/"):
+            raise Refused("InvalidArgument", "the parameter folder must end with a slash, or be empty for all objects")
+        folder = folder and decode_key(folder.encode())
+        return json_response(200, await self._access.set_folder(request.bucket, folder, openness, request.call))

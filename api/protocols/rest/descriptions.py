@@ -1,0 +1,281 @@
+"""Describes buckets, objects, uploads and parts as the JSON types of `api.protocols.rest.schema`."""
+
+import base64
+from collections.abc import Mapping
+
+import msgspec
+
+from api.core.data.segments import parts_count
+from api.core.operations.replication.states import replication_status
+from api.core.operations.rewrites import Plan
+from api.core.operations.values import PartStored, Written, shown_version, upload_id
+from api.protocols.rest.schema import (
+    BucketCaching,
+    BucketCompression,
+    BucketCopies,
+    BucketEntry,
+    BucketMetadata,
+    DefaultRetention,
+    ObjectEncryption,
+    ObjectEntry,
+    ObjectLock,
+    ObjectMetadata,
+    ObjectRetention,
+    ObjectStored,
+    PartEntry,
+    QuotaEntry,
+    RateLimits,
+    RewritePlan,
+    Rewriting,
+    UploadEntry,
+    UploadMetadata,
+    VersionEntry,
+)
+from api.runtime.http.timestamps import iso_time
+from api.runtime.http.version_ids import id_of
+from metaraft.protocol.classes import STANDARD, class_name
+from metaraft.protocol.compression import NO_COMPRESSION
+from metaraft.protocol.encryption import MODE_NAMES, Encryption
+from metaraft.protocol.iam.rates import Rates
+from metaraft.protocol.locks import BucketLock, Lock
+from metaraft.protocol.model import Bucket, Checksum, ChecksumAlgorithm, Coded, PartHead, Replicated, Scheme, Upload
+from metaraft.protocol.queries.buckets import BucketFound
+from metaraft.protocol.queries.objects import ListedObject, ListedVersion, ObjectFound
+from metaraft.protocol.queries.uploads import PartsListed
+from metaraft.protocol.quotas import Quota
+
+
+def hex_of(checksums: Mapping[ChecksumAlgorithm, Checksum], algorithm: ChecksumAlgorithm) -> str | None:
+    """A full-object checksum in hex, unless it is sealed."""
+    found = checksums.get(algorithm)
+    return None if found is None or found.type != "FULL_OBJECT" else found.value.hex() or None
+
+
+def repr_digest(checksums: Mapping[ChecksumAlgorithm, Checksum]) -> str | None:
+    """The SHA-256 as the value of Repr-Digest (RFC 9530)."""
+    found = checksums.get("SHA256")
+    if found is None or found.type != "FULL_OBJECT" or not found.value:
+        return None
+    return f"sha-256=:{base64.b64encode(found.value).decode()}:"
+
+
+def metadata(key: str, found: ObjectFound, lock: Lock | None, *, is_hidden: bool) -> ObjectMetadata:
+    """A version with all its metadata. `lock` is the part of its lock that the caller may read, and
+    `is_hidden` says that the caller may not read all parts."""
+    version, lock = found.version, lock or Lock()
+    retention = lock.retention
+    return ObjectMetadata(
+        bucket=found.bucket.name,
+        key=key,
+        size=version.size,
+        content_type=version.content_type,
+        metadata=version.user_metadata,
+        headers=version.headers,
+        created=iso_time(version.created_ms),
+        etag=version.etag,
+        sha256=hex_of(version.checksums, "SHA256"),
+        blake3=hex_of(version.checksums, "BLAKE3"),
+        crc64nvme=hex_of(version.checksums, "CRC64NVME"),
+        revision=version.revision,
+        version_id=shown_version(found.bucket, version),
+        parts=parts_count(version),
+        retention=ObjectRetention(retention.mode, iso_time(retention.until_ms)) if retention else msgspec.UNSET,
+        legal_hold=msgspec.UNSET if lock.hold is None else lock.hold,
+        archived=version.is_archived or msgspec.UNSET,
+        restored_until=iso_time(found.restored_until_ms) if found.restored_until_ms else msgspec.UNSET,
+        lock_hidden=is_hidden or msgspec.UNSET,
+        encryption=msgspec.UNSET if version.encryption is None else _encryption(version.encryption),
+        replication=replication_status(found.bucket, version) or msgspec.UNSET,
+        storage_class=_unless_standard(class_name(version)),
+    )
+
+
+def _unless_standard(name: str) -> str | msgspec.UnsetType:
+    return msgspec.UNSET if name == STANDARD else name
+
+
+def _encryption(encryption: Encryption) -> ObjectEncryption:
+    return ObjectEncryption(MODE_NAMES[encryption.mode], encryption.key.name if encryption.mode == "kms" else "")
+
+
+def stored(written: Written) -> ObjectStored:
+    """The object that a request wrote."""
+    return ObjectStored(
+        bucket=written.bucket,
+        key=written.key,
+        size=written.size,
+        etag=written.etag,
+        sha256=hex_of(written.checksums, "SHA256"),
+        blake3=hex_of(written.checksums, "BLAKE3"),
+        created=iso_time(written.created_ms),
+        revision=written.revision,
+        version_id=written.version_id,
+    )
+
+
+def entry(listed: ListedObject, *, is_unreadable: bool = False) -> ObjectEntry:
+    """An object in a listing."""
+    return ObjectEntry(
+        key=listed.key,
+        size=listed.size,
+        etag=listed.etag,
+        sha256=None if listed.sha256 is None else listed.sha256.hex(),
+        content_type=listed.content_type,
+        created=iso_time(listed.created_ms),
+        revision=listed.revision,
+        storage_class=_unless_standard(listed.storage_class),
+        unreadable=is_unreadable or msgspec.UNSET,
+    )
+
+
+def version_entry(listed: ListedVersion) -> VersionEntry:
+    """A version or delete marker in a listing."""
+    return VersionEntry(
+        key=listed.key,
+        version_id=id_of(listed),
+        latest=listed.latest,
+        delete_marker=listed.delete_marker,
+        size=listed.size,
+        etag=None if listed.delete_marker else listed.etag,
+        sha256=hex_of(listed.checksums, "SHA256"),
+        created=iso_time(listed.created_ms),
+        revision=listed.revision,
+        storage_class=_unless_standard(listed.storage_class),
+    )
+
+
+def bucket_entry(bucket: Bucket) -> BucketEntry:
+    """A bucket without its usage."""
+    locked = msgspec.UNSET if bucket.lock is None else True
+    return BucketEntry(
+        bucket.name,
+        iso_time(bucket.created_ms),
+        bucket.owner,
+        _copies(bucket.scheme),
+        bucket.versioning,
+        locked,
+        bucket.feed or msgspec.UNSET,
+        (bucket.encryption is not None and bucket.encryption.mode is not None) or msgspec.UNSET,
+        coded=_coded(bucket.scheme),
+        caching=bucket_caching(bucket) if bucket.cache_control or bucket.edge_responses else msgspec.UNSET,
+        keeps_past=bool(bucket.snapshot or bucket.history_ms) or msgspec.UNSET,
+        compression=msgspec.UNSET if bucket.compression == NO_COMPRESSION else bucket_compression(bucket),
+    )
+
+
+def bucket_compression(bucket: Bucket) -> BucketCompression:
+    """Which objects a bucket compresses."""
+    return BucketCompression(bucket.compression.plain, bucket.compression.encrypted, bucket.compression.existing)
+
+
+def bucket_caching(bucket: Bucket) -> BucketCaching:
+    """What caches may keep of a bucket."""
+    return BucketCaching(bucket.cache_control, bucket.edge_responses)
+
+
+def bucket_metadata(found: BucketFound, disks: int) -> BucketMetadata:
+    """A bucket with its usage."""
+    return BucketMetadata(
+        **msgspec.structs.asdict(bucket_entry(found.bucket)),
+        objects=found.usage.objects,
+        bytes=found.usage.bytes,
+        converting=found.converting,
+        disks=disks,
+        rewriting=_rewriting(found),
+        compressed_bytes=found.usage.bytes - found.saved_bytes if found.saved_bytes else msgspec.UNSET,
+    )
+
+
+def _rewriting(found: BucketFound) -> Rewriting | msgspec.UnsetType:
+    sums = found.rewriting
+    if sums is None or not sums.left:
+        return msgspec.UNSET
+    left_bytes, done_bytes = sums.left_bytes - sums.staged_bytes, sums.done_bytes + sums.staged_bytes
+    return Rewriting(sums.left, left_bytes, sums.done, done_bytes, sums.failed, sums.failure, sums.obstacle)
+
+
+def rewrite_plan(plan: Plan, bytes_per_s: int, horizon_s: float) -> RewritePlan:
+    """A plan, for a steward that writes at this rate, and for old files that stay for `horizon_s`."""
+    sums, scheme = plan.sums, plan.scheme
+    growth = max(0, sums.planned_bytes - sums.stored_bytes)
+    return RewritePlan(
+        scheme=f"coded {scheme.k}+{scheme.m}" if isinstance(scheme, Coded) else f"copies {scheme.n}",
+        exact=plan.is_exact,
+        versions=sums.rewritten,
+        bytes=sums.rewritten_bytes,
+        stored_bytes=sums.stored_bytes,
+        planned_bytes=sums.planned_bytes,
+        extra_bytes=min(sums.written_bytes - growth, sums.largest_bytes + int(bytes_per_s * horizon_s)),
+        written_bytes=sums.written_bytes,
+        bytes_per_s=bytes_per_s,
+        seconds=-(-sums.written_bytes // max(1, bytes_per_s)),
+        survives_disks=plan.disks,
+        survives_zone=plan.survives_zone,
+    )
+
+
+def rate_limits(rates: Rates | None) -> RateLimits:
+    """The rate limits of a bucket or a user."""
+    rates = rates or Rates()
+    return RateLimits(rates.requests_per_s or None, rates.bytes_per_s or None)
+
+
+def quota_entry(quota: Quota, upload_bytes: int = 0) -> QuotaEntry:
+    """A quota with its usage."""
+    used, limit = quota.used, quota.limit
+    return QuotaEntry(
+        quota.kind, quota.name, used.bytes, limit.bytes or None, used.objects, limit.objects or None, upload_bytes
+    )
+
+
+def bucket_copies(found: BucketFound, disks: int) -> BucketCopies:
+    """The number of replicas in a bucket."""
+    return BucketCopies(
+        _copies(found.bucket.scheme), found.converting, disks, _coded(found.bucket.scheme), _rewriting(found)
+    )
+
+
+def bucket_lock(lock: BucketLock | None) -> ObjectLock:
+    """The object lock of a bucket."""
+    if lock is None or (default := lock.default) is None:
+        return ObjectLock(lock is not None, None)
+    return ObjectLock(enabled=True, default=DefaultRetention(default.mode, default.days, default.years))
+
+
+def _coded(scheme: Scheme) -> str | msgspec.UnsetType:
+    return f"{scheme.k}+{scheme.m}" if isinstance(scheme, Coded) else msgspec.UNSET
+
+
+def _copies(scheme: Scheme) -> int | None:
+    return scheme.n if isinstance(scheme, Replicated) else None
+
+
+def upload_entry(bucket: str, upload: Upload) -> UploadEntry:
+    """An upload without its parts."""
+    return UploadEntry(upload_id(upload.upload_id), bucket, upload.key, iso_time(upload.created_ms))
+
+
+def upload_metadata(bucket: str, listed: PartsListed, cursor: str | None) -> UploadMetadata:
+    """An upload with one page of its parts."""
+    upload = listed.upload
+    return UploadMetadata(
+        **msgspec.structs.asdict(upload_entry(bucket, upload)),
+        content_type=upload.content_type,
+        metadata=upload.user_metadata,
+        headers=upload.headers,
+        parts=[part_entry(head.number, head) for head in listed.parts],
+        cursor=cursor,
+    )
+
+
+def part_entry(number: int, part: PartHead | PartStored) -> PartEntry:
+    """A part of an upload."""
+    return PartEntry(
+        number=number,
+        size=part.size,
+        etag=part.etag,
+        sha256=hex_of(part.checksums, "SHA256"),
+        blake3=hex_of(part.checksums, "BLAKE3"),
+        crc64nvme=hex_of(part.checksums, "CRC64NVME"),
+        created=iso_time(part.created_ms),
+    )

@@ -1,0 +1,444 @@
+"""The native REST dialect: authentication, routing, authorization, handlers, errors as JSON."""
+
+import time
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from contextlib import suppress
+from copy import replace
+from functools import cached_property, partial
+from urllib.parse import unquote_to_bytes
+
+from api.core.access.authorizer import Authorizer
+from api.core.access.bearer import Authenticator
+from api.core.access.call import Call
+from api.core.access.encryption import ENCRYPTION_KEYS
+from api.core.access.preconditions import needs_read
+from api.core.access.principal import Context, Facts, Principal, common_facts, denied
+from api.core.operations.names import decode_key
+from api.core.operations.operations import Operations
+from api.core.operations.permissions.bucket_access import BucketAccess
+from api.core.operations.quotas import require_operator
+from api.core.operations.transactions.transactions import Transactions
+from api.core.operations.values import ObjectToCopy, maybe_upload_id
+from api.protocols.rest.bodies import json_response
+from api.protocols.rest.bucket_snapshots import DiffHandler, SnapshotHandlers
+from api.protocols.rest.buckets import BucketHandlers
+from api.protocols.rest.cursors import Cursors
+from api.protocols.rest.encryption import EncryptionHandlers
+from api.protocols.rest.errors import error_response, no_route
+from api.protocols.rest.feeds import FeedHandlers
+from api.protocols.rest.headers import (
+    COPY_SOURCE,
+    METADATA_DIRECTIVE,
+    copied,
+    copy_source,
+    idempotency_key,
+    known_parameters,
+    named_version,
+    refuse_lock_headers,
+)
+from api.protocols.rest.lifecycle import LifecycleHandlers
+from api.protocols.rest.listings import ListingHandlers
+from api.protocols.rest.locks import LockHandlers
+from api.protocols.rest.objects import ObjectHandlers
+from api.protocols.rest.quotas import QuotaHandlers
+from api.protocols.rest.replication import ReplicationHandlers
+from api.protocols.rest.request import NativeRequest, Table
+from api.protocols.rest.routes import PREFIXES, Target, match_path, path_of
+from api.protocols.rest.schema import ErrorBody
+from api.protocols.rest.search import SearchHandler
+from api.protocols.rest.transactions import TransactionHandler
+from api.protocols.rest.uploads import UploadHandlers
+from api.protocols.rest.websites import WebsiteHandlers
+from api.runtime.http.messages import Request, Response, parse_query
+from api.runtime.http.storage_classes import STORAGE_CLASS
+from api.runtime.openapi.document import Json, Route, document
+from api.runtime.openapi.operations import Operation, operation_of
+from cluster.config import Config
+from cluster.errors import Refused, TrilithError, suppress_refused
+from cluster.limits import Limits
+from metaraft.protocol.envelope import ObjectName
+from metaraft.protocol.model import Which
+
+type Signed = Callable[[Request], Awaitable[tuple[Principal, Request, Context]]]
+"""Authenticates a request by its AWS signature. Returns the request with the body that was signed."""
+
+_OF_SIGNATURES = ("ExpiredToken", "InvalidAccessKeyId", "InvalidToken", "RequestTimeTooSkewed", "SignatureDoesNotMatch")
+"""Refusals of an AWS signature that have the status 403, as in S3."""
+
+_OF_VERSION = {"s3:GetObject": "s3:GetObjectVersion", "s3:DeleteObject": "s3:DeleteObjectVersion"}
+"""The action if the request names a version."""
+
+_OF_LOCKS = ("s3:PutObjectRetention", "s3:PutObjectLegalHold")
+"""Actions that their handlers authorize, when they know the lock."""
+
+_OF_JOBS = ("jobs", "jobs_plan", "job")
+"""Paths whose handlers authorize them, when they know the job."""
+
+_OF_HANDLERS = (*_OF_JOBS, "links", "link")
+"""All paths whose handlers authorize them."""
+
+_OF_INVENTORY = ("inventory", "PUT")
+"""The request that its handler authorizes, when it knows the fields of the reports."""
+
+_KEY_IN_QUERY = frozenset(
+    {"s3:PutObject", "s3:ListMultipartUploadParts", "s3:AbortMultipartUpload", "s3:RestoreObject", *_OF_LOCKS}
+)
+
+_OF_ADMINISTRATORS = {
+    "quota": "trilith:ManageQuotas",
+    "limits": "trilith:ManageQuotas",
+    "replication": "trilith:ManageTargets",
+}
+"""The actions that give a PUT the powers of the root key."""
+
+_BY_PARAMETER = {"prefix": "s3:prefix", "delimiter": "s3:delimiter", "limit": "s3:max-keys"}
+"""Condition keys by query parameter."""
+
+_CREATES_OBJECT = {"object": "true", "upload": "true", "uploads": "false", "part": "false"}
+"""`s3:ObjectCreationOperation` by the kind of path, where the action is `s3:PutObject`."""
+
+
+class NativeDialect:
+    """Handles requests of the native dialect. TrilithErrors become responses."""
+
+    def __init__(
+        self, authenticator: Authenticator, authorizer: Authorizer, table: Table, signed: Signed | None, limits: Limits
+    ) -> None:
+        self._json_bytes_max = limits.json_body_bytes_max
+        self._signed = signed
+        self._authenticator = authenticator
+        self._authorizer = authorizer
+        self.table = table
+
+    async def handle(self, request: Request) -> Response:
+        """The response to a request."""
+        try:
+            return await self._answer(request)
+        except TrilithError as error:
+            return error_response(error, request.request_id)
+
+    def error(self, error: TrilithError, request_id: str, method: str, path: bytes) -> Response:
+        """The response to a request that failed with this error before it reached a dialect."""
+        del method, path
+        return error_response(error, request_id)
+
+    async def _answer(self, request: Request) -> Response:
+        route = match_path(request.path)
+        methods = self.table[route.target] if route is not None else {}
+        if route is not None and route.target == "transactions":
+            return await self._transaction(request)
+        if request.method in methods:
+            request.notes.action = methods[request.method][0]
+        principal, request, _ = await self._authenticator.sender(request)
+        headers = request.headers
+        if route is None or request.method not in methods:
+            return self._without_route(request, principal, methods)
+        request.notes.operation = f"rest:{request.method} {route.target}"
+        action, handler, parameters = methods[request.method]
+        try:
+            bucket, query = _bucket_name(route.bucket), parse_query(request.query)
+            key, version = "", None
+            if route.target == "object":
+                key = decode_key(unquote_to_bytes(route.key))
+                if "version" in query and action in _OF_VERSION:
+                    action, version = _OF_VERSION[action], named_version(query)
+            elif action in _KEY_IN_QUERY or route.target == "erase":
+                key = _key_in(query)
+                version = named_version(query) if route.target == "restore" else None
+        except Refused:
+            if principal.kind == "anonymous":
+                raise denied(principal, "") from None
+            raise
+        call = Call(principal, request.deadline, request.request_id, idempotency_key(headers), notes=request.notes)
+        context = Context(request.client, partial(_facts, request, route.target, action, query))
+        upload, part = (unquote_to_bytes(raw).decode("latin-1") for raw in (route.upload, route.part))
+        label = unquote_to_bytes(route.label).decode(errors="replace") if route.label else ""
+        native = NativeRequest(request, bucket, key, upload, part, query, call, context, self._json_bytes_max, label)
+        if request.method == "PUT" and route.target in _OF_ADMINISTRATORS and principal.kind != "anonymous":
+            await self._note_administrator(route.target, call, context)
+        source = await self._authorize(native, route.target, action, version)
+        known_parameters(query, *parameters)
+        refuse_lock_headers(headers)
+        try:
+            return await handler(native)
+        except Refused as error:
+            if source is not None:
+                await self._authorizer.hide_missing(error, source.bucket, source.key, call, context)
+            elif request.method in ("GET", "HEAD"):
+                await self._authorizer.hide_missing(error, bucket, key, call, context)
+            raise
+
+    async def _transaction(self, request: Request) -> Response:
+        """A request for a transaction. It needs a key, and its handler authorizes each operation."""
+        methods = self.table["transactions"]
+        if self._signed is not None and request.headers.get("authorization", "").lstrip()[:3].upper() == "AWS":
+            try:
+                principal, request, context = await self._signed(request)
+            except Refused as error:
+                if error.code not in _OF_SIGNATURES:
+                    raise
+                return replace(error_response(error, request.request_id), status=403)
+        else:
+            principal, request, _ = await self._authenticator.sender(request)
+            context = Context(request.client, partial(common_facts, request, time.time()))
+        if request.method not in methods or principal.kind == "anonymous":
+            return self._without_route(request, principal, methods)
+        request.notes.operation = "rest:POST transactions"
+        known_parameters(parse_query(request.query))
+        refuse_lock_headers(request.headers)
+        call = Call(
+            principal, request.deadline, request.request_id, idempotency_key(request.headers), notes=request.notes
+        )
+        native = NativeRequest(request, "", "", "", "", {}, call, context, self._json_bytes_max)
+        return await methods[request.method][1](native)
+
+    def _without_route(self, request: Request, principal: Principal, methods: Iterable[str]) -> Response:
+        """The OpenAPI document. Raises Refused for every other request."""
+        if principal.kind == "anonymous":  # do not reveal paths without authorization
+            raise denied(principal, "")
+        if (request.method, request.path) != ("GET", b"/openapi.json"):
+            raise no_route(request, methods, PREFIXES)
+        return json_response(200, self._document)
+
+    @cached_property
+    def _document(self) -> Json:
+        routes = [
+            Route(
+                method,
+                path_of(target),
+                _in_table(operation, method, query),
+                _tag(target),
+                action and f"Needs `{action}`.",
+            )
+            for target, methods in self.table.items()
+            for method, (action, handler, query) in methods.items()
+            if (operation := operation_of(handler)) is not None
+        ]
+        text = "Buckets and objects of a Trilith cluster. It is served on the object port, by default 9000."
+        return document("Trilith REST API", text, routes, ErrorBody)
+
+    async def _note_administrator(self, target: Target, call: Call, context: Context) -> None:
+        """Mark the call as an operator's if it is one. Raises Refused (AccessDenied) if a quota's is not."""
+        with suppress_refused("AccessDenied"):
+            await self._authorizer.administrators.require(_OF_ADMINISTRATORS[target], call, context)
+        if target in ("quota", "limits"):
+            require_operator(call)  # first, because the refusal of an action of S3 suggests that it would suffice
+
+    async def _authorize(
+        self, request: NativeRequest, target: Target, action: str, version: Which | None
+    ) -> ObjectToCopy | None:
+        """Returns the source if the request is a copy. Raises Refused, Unavailable."""
+        require, headers, call, context = self._authorizer.require, request.headers, request.call, request.context
+        bucket, key = request.bucket, request.key
+        try:
+            if action in _OF_LOCKS or target in _OF_HANDLERS or (target, request.http.method) == _OF_INVENTORY:
+                await self._authorizer.require_any((action,), bucket, call)
+            else:
+                await require(action, bucket, key, call, context, version, upload=maybe_upload_id(request.upload))
+        except Refused as error:
+            if error.code == "NoSuchBucket" and call.principal.kind == "anonymous":  # wget waits for a challenge
+                raise denied(call.principal, "") from None
+            raise
+        if needs_read(action, headers):
+            await self._authorizer.require_read(ObjectName(bucket, key, version), call, context)
+        if COPY_SOURCE not in headers or action != "s3:PutObject":
+            return None
+        source = copied(headers)
+        reading = "s3:GetObject" if source.version is None else "s3:GetObjectVersion"
+        await require(reading, source.bucket, source.key, call, context, source.version)
+        return source
+
+
+def _in_table(operation: Operation, method: str, query: tuple[str, ...]) -> Operation:
+    retries = () if method in ("GET", "HEAD") else ("Idempotency-Key",)
+    return replace(operation, query=query, headers=operation.headers + retries)
+
+
+def _tag(target: Target) -> str:
+    """The group of a route in the OpenAPI document."""
+    if target in ("uploads", "upload", "part"):
+        return "uploads"
+    if target in _OF_JOBS:
+        return "jobs"
+    if target in ("snapshots", "snapshot", "schedules", "history", "alias", "diff", "erase"):
+        return "snapshots"
+    if target in ("transactions", "search"):
+        return "objects"
+    return "objects" if target in ("object", "listing", "versions", "retention", "hold", "restore") else "buckets"
+
+
+def _facts(request: Request, target: Target, action: str, query: Mapping[str, str]) -> Facts:
+    """The condition keys of a request: those that the same request has in S3."""
+    facts = {_BY_PARAMETER[name]: value for name, value in query.items() if name in _BY_PARAMETER}
+    if action == "s3:PutObject":
+        facts["s3:objectcreationoperation"] = _CREATES_OBJECT[target]
+        keys = (*ENCRYPTION_KEYS, f"s3:{STORAGE_CLASS}")
+        facts |= {key: value for key in keys if (value := request.headers.get(key.removeprefix("s3:")))}
+    if COPY_SOURCE in request.headers:
+        with suppress(Refused):  # the handler refuses it
+            facts["s3:x-amz-copy-source"] = "/".join(copy_source(request.headers[COPY_SOURCE]))
+        if METADATA_DIRECTIVE in request.headers:
+            facts["s3:x-amz-metadata-directive"] = request.headers[METADATA_DIRECTIVE].upper()
+    return common_facts(request, time.time()) | facts
+
+
+def _bucket_name(raw: bytes) -> str:
+    try:
+        return unquote_to_bytes(raw).decode()
+    except UnicodeDecodeError:
+        raise Refused("InvalidBucketName", "the bucket name is not UTF-8") from None
+
+
+def _key_in(query: Mapping[str, str]) -> str:
+    if "key" not in query:
+        raise Refused("InvalidArgument", "query parameter 'key' is missing: it names the object")
+    return decode_key(query["key"].encode())
+
+
+def compose_native(
+    config: Config,
+    operations: Operations,
+    access: BucketAccess,
+    authenticator: Authenticator,
+    cursors: Cursors,
+    signed: Signed | None = None,
+    more: Table | None = None,
+) -> NativeDialect:
+    """The dialect over the operations, with its table of routes and `more` rows. `signed` is for transactions."""
+    limits = config.limits
+    buckets = BucketHandlers(operations, access, cursors, config)
+    listings = ListingHandlers(operations.listing, cursors)
+    objects = ObjectHandlers(operations.objects, access.authorizer, limits)
+    uploads = UploadHandlers(operations, cursors, limits)
+    quotas = QuotaHandlers(operations)
+    lifecycle = LifecycleHandlers(operations.lifecycles, access.authorizer, cursors)
+    replication = ReplicationHandlers(operations.replications)
+    locks = LockHandlers(operations, access.authorizer)
+    feeds = FeedHandlers(operations.feeds, access.authorizer, cursors, config.cluster_id)
+    encryption = EncryptionHandlers(operations.buckets, operations.rewrites)
+    websites = WebsiteHandlers(operations.buckets, config)
+    snapshots = SnapshotHandlers(operations)
+    diff = DiffHandler(operations, access.authorizer, cursors)
+    transactions = TransactionHandler(Transactions(operations), access.authorizer, limits)
+    page = ("limit", "prefix", "delimiter", "cursor")
+    return NativeDialect(
+        authenticator,
+        access.authorizer,
+        {
+            "buckets": {"GET": ("s3:ListAllMyBuckets", buckets.list_buckets, ("limit", "after", "cursor"))},
+            "bucket": {
+                "PUT": ("s3:CreateBucket", buckets.put, ()),
+                "GET": ("s3:ListBucket", buckets.get, ()),
+                "HEAD": ("s3:ListBucket", buckets.get, ()),
+                "DELETE": ("s3:DeleteBucket", buckets.delete, ()),
+            },
+            "policy": {
+                "GET": ("s3:GetBucketPolicy", buckets.get_policy, ()),
+                "PUT": ("s3:PutBucketPolicy", buckets.put_policy, ()),
+                "DELETE": ("s3:DeleteBucketPolicy", buckets.delete_policy, ()),
+            },
+            "access": {
+                "GET": ("s3:GetBucketPolicy", buckets.get_access, ()),
+                "PUT": ("s3:PutBucketPolicy", buckets.put_access, ()),
+            },
+            "public": {
+                "PUT": ("s3:PutBucketPolicy", buckets.put_public, ("folder",)),
+                "DELETE": ("s3:PutBucketPolicy", buckets.delete_public, ("folder",)),
+            },
+            "quota": {"GET": ("s3:ListBucket", quotas.get, ()), "PUT": ("s3:PutBucketPolicy", quotas.put, ())},
+            "limits": {
+                "GET": ("s3:ListBucket", quotas.get_rates, ()),
+                "PUT": ("s3:PutBucketPolicy", quotas.put_rates, ()),
+            },
+            "copies": {
+                "GET": ("s3:ListBucket", buckets.get_copies, ()),
+                "PUT": ("s3:PutReplicationConfiguration", buckets.put_copies, ()),
+            },
+            "compression": {
+                "GET": ("s3:ListBucket", buckets.get_compression, ()),
+                "PUT": ("s3:PutReplicationConfiguration", buckets.put_compression, ()),
+            },
+            "bucket_plan": {"GET": ("s3:CreateBucket", buckets.plan_bucket, ("copies", "coded"))},
+            "copies_plan": {"GET": ("s3:ListBucket", buckets.plan, ("copies", "coded", "encrypt"))},
+            "existing": {"PUT": ("s3:PutEncryptionConfiguration", buckets.encrypt_existing, ())},
+            "encryption": {
+                "GET": ("s3:GetEncryptionConfiguration", encryption.get, ()),
+                "PUT": ("s3:PutEncryptionConfiguration", encryption.put, ()),
+                "DELETE": ("s3:PutEncryptionConfiguration", encryption.delete, ()),
+            },
+            "versioning": {
+                "GET": ("s3:GetBucketVersioning", buckets.get_versioning, ()),
+                "PUT": ("s3:PutBucketVersioning", buckets.put_versioning, ()),
+            },
+            "lifecycle": {
+                "GET": ("s3:GetLifecycleConfiguration", lifecycle.get, ()),
+                "PUT": ("s3:PutLifecycleConfiguration", lifecycle.put, ()),
+                "DELETE": ("s3:PutLifecycleConfiguration", lifecycle.delete, ()),
+            },
+            "plan": {"POST": ("s3:PutLifecycleConfiguration", lifecycle.plan, ("days", "cursor"))},
+            "restore": {"POST": ("s3:RestoreObject", lifecycle.restore, ("key", "version", "days"))},
+            "replication": {
+                "GET": ("s3:GetReplicationConfiguration", replication.get, ()),
+                "PUT": ("s3:PutReplicationConfiguration", replication.put, ()),
+                "DELETE": ("s3:PutReplicationConfiguration", replication.delete, ()),
+            },
+            "failures": {"GET": ("s3:ListBucketVersions", replication.failures, ())},
+            "replication_check": {"POST": ("s3:PutReplicationConfiguration", replication.check, ())},
+            "verification": {
+                "GET": ("s3:ListBucketVersions", replication.differences, ()),
+                "POST": ("s3:PutReplicationConfiguration", replication.verify, ()),
+                "DELETE": ("s3:PutReplicationConfiguration", replication.cancel, ("target",)),
+            },
+            "website": {
+                "GET": ("s3:GetBucketWebsite", websites.get, ()),
+                "PUT": ("s3:PutBucketWebsite", websites.put, ()),
+                "DELETE": ("s3:DeleteBucketWebsite", websites.delete, ()),
+            },
+            "caching": {
+                "GET": ("s3:ListBucket", buckets.get_caching, ()),
+                "PUT": ("s3:PutBucketPolicy", buckets.put_caching, ()),
+            },
+            "lock": {
+                "GET": ("s3:GetBucketObjectLockConfiguration", locks.get, ()),
+                "PUT": ("s3:PutBucketObjectLockConfiguration", locks.put, ()),
+            },
+            "retention": {
+                "PUT": ("s3:PutObjectRetention", locks.put_retention, ("key", "version", "bypass")),
+                "DELETE": ("s3:PutObjectRetention", locks.delete_retention, ("key", "version", "bypass")),
+            },
+            "hold": {
+                "PUT": ("s3:PutObjectLegalHold", locks.put_hold, ("key", "version")),
+                "DELETE": ("s3:PutObjectLegalHold", locks.delete_hold, ("key", "version")),
+            },
+            **snapshots.routes(),
+            **SearchHandler(operations.meta, access.authorizer, cursors).routes(),
+            **(more or {}),
+            "diff": {"GET": ("s3:ListBucket", diff.get, ("from", "to", "prefix", "limit", "cursor"))},
+            "feed": {
+                "GET": ("s3:GetBucketNotification", feeds.get, ()),
+                "PUT": ("s3:PutBucketNotification", feeds.put, ()),
+            },
+            "changes": {"GET": ("s3:ListBucket", feeds.changes, ("since", "prefix", "limit", "wait"))},
+            "listing": {"GET": ("s3:ListBucket", listings.objects, (*page, "after"))},
+            "versions": {"GET": ("s3:ListBucketVersions", listings.versions, page)},
+            "object": {
+                "PUT": ("s3:PutObject", objects.put, ()),
+                "GET": ("s3:GetObject", objects.get, ("metadata", "version")),
+                "HEAD": ("s3:GetObject", objects.get, ("metadata", "version")),
+                "DELETE": ("s3:DeleteObject", objects.delete, ("version", "bypass")),
+            },
+            "uploads": {
+                "GET": ("s3:ListBucketMultipartUploads", listings.uploads, page),
+                "POST": ("s3:PutObject", uploads.create, ("key",)),
+            },
+            "upload": {
+                "GET": ("s3:ListMultipartUploadParts", uploads.get, ("key", "limit", "cursor")),
+                "POST": ("s3:PutObject", uploads.complete, ("key",)),
+                "DELETE": ("s3:AbortMultipartUpload", uploads.abort, ("key",)),
+            },
+            "part": {"PUT": ("s3:PutObject", uploads.put_part, ("key",))},
+            "transactions": {"POST": ("", transactions.post, ())},
+        },
+        signed,
+        limits,
+    )

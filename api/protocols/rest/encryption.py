@@ -1,0 +1,64 @@
+"""Handlers for the default encryption of a bucket. Objects and uploads take the headers of
+`api.core.encryption.headers`."""
+
+from dataclasses import dataclass
+
+from api.core.operations.buckets import Buckets
+from api.core.operations.rewrites import Rewrites
+from api.protocols.rest.bodies import json_response
+from api.protocols.rest.request import NativeRequest
+from api.protocols.rest.schema import DefaultEncryption
+from api.runtime.http.messages import Response
+from api.runtime.openapi.operations import described
+from cluster.errors import Refused
+from metaraft.protocol.encryption import BucketEncryption
+
+
+@dataclass(frozen=True, slots=True)
+class EncryptionHandlers:
+    """Requests on the encryption of a bucket's new objects."""
+
+    buckets: Buckets
+    rewrites: Rewrites
+
+    @described("get_encryption", returns=DefaultEncryption)
+    async def get(self, request: NativeRequest) -> Response:
+        """The default encryption, whose mode is null if the bucket has none."""
+        found = await self.buckets.find(request.bucket, request.call)
+        return json_response(200, default_encryption(found.bucket.encryption))
+
+    @described("put_encryption", body=DefaultEncryption, returns=DefaultEncryption)
+    async def put(self, request: NativeRequest) -> Response:
+        """Replace the default encryption."""
+        what = "mode, which is SSE-S3, SSE-KMS or null"
+        body = await request.json(DefaultEncryption, 'like {"mode": "SSE-S3"}', what)
+        if body.key and body.mode != "SSE-KMS":
+            raise Refused("InvalidArgument", "only the mode SSE-KMS has a key")
+        await self.buckets.require_key(body.key or "", request.call)
+        blocks = body.block_customer_keys or None
+        match body.mode:
+            case None:
+                encryption = BucketEncryption(blocks_customer_keys=True) if blocks else None
+            case mode:
+                encryption = BucketEncryption(
+                    "s3" if mode == "SSE-S3" else "kms", body.key or "", body.bucket_key, blocks
+                )
+        await self.rewrites.set_encryption(request.bucket, encryption, request.call)
+        return json_response(200, default_encryption(encryption))
+
+    @described("delete_encryption")
+    async def delete(self, request: NativeRequest) -> Response:
+        """Leave new objects plain: 204."""
+        await self.buckets.set_encryption(request.bucket, None, request.call)
+        return Response(204)
+
+
+def default_encryption(encryption: BucketEncryption | None) -> DefaultEncryption:
+    """The default encryption of a bucket as JSON has it."""
+    found = encryption or BucketEncryption()
+    return DefaultEncryption(
+        None if found.mode is None else "SSE-S3" if found.mode == "s3" else "SSE-KMS",
+        found.key or None,
+        found.bucket_key,
+        bool(found.blocks_customer_keys),
+    )

@@ -1,0 +1,144 @@
+"""Errors in the native dialect: the HTTP status of each error code, and the JSON."""
+
+from collections.abc import Iterable
+
+import msgspec
+
+from api.core.access.bearer import CHALLENGES
+from api.protocols.rest.schema import ErrorBody
+from api.runtime.http.messages import Request, Response
+from api.runtime.http.signatures import SERVER_TIME
+from cluster.errors import Kind, Refused, TrilithError
+
+STATUS: dict[str, int] = {
+    "AccessDenied": 403,
+    "BadDigest": 400,
+    "BucketAlreadyExists": 409,
+    "BucketNotEmpty": 409,
+    "CannotDrain": 409,
+    "CheckRunning": 409,
+    "CodingNotCarried": 409,
+    "ClassExists": 409,
+    "ClassInUse": 409,
+    "QuotaExceeded": 403,
+    "RestoreRunning": 409,
+    "CursorExpired": 410,
+    "DeleteConflict": 409,
+    "EdgeExists": 409,
+    "EntityTooLarge": 413,
+    "ExpectationFailed": 417,
+    "FeedOff": 409,
+    "IncompleteBody": 400,
+    "InternalError": 500,
+    "InvalidBucketState": 409,
+    "InvalidCredentials": 401,
+    "InvalidEdgeToken": 403,
+    "InvalidObjectState": 403,
+    "InvalidRange": 416,
+    "JobConflict": 409,
+    "KeyExists": 409,
+    "ContentLost": 409,
+    "KeyInUse": 409,
+    "KeyTooLong": 400,
+    "LastCopies": 409,
+    "LevelTooLow": 501,
+    "LogFull": 507,
+    "MethodNotAllowed": 405,
+    "MetadataTooLarge": 400,
+    "NamedKeyDisabled": 409,
+    "NamedKeyExists": 409,
+    "NamedKeyInUse": 409,
+    "NamedKeyUnusable": 409,
+    "NoObjectLock": 409,
+    "NoSpace": 507,
+    "NoSuchAccessKey": 404,
+    "NoSuchBucket": 404,
+    "NoSuchBucketPolicy": 404,
+    "NoSuchEdge": 404,
+    "NoSuchClass": 404,
+    "NoSuchInventory": 404,
+    "NoSuchJob": 404,
+    "NoSuchLink": 404,
+    "NoSuchKey": 404,
+    "NoSuchPath": 404,
+    "NoSuchRule": 404,
+    "NoSuchSnapshot": 404,
+    "NoSuchTarget": 404,
+    "NoSuchUpload": 404,
+    "NoSuchUser": 404,
+    "NoSuchVersion": 404,
+    "NotDrained": 409,
+    "NotImplemented": 501,
+    "ObjectLocked": 409,
+    "OutsideHistory": 404,
+    "PreconditionFailed": 412,
+    "ReportRunning": 409,
+    "RequestHeadTooLarge": 431,
+    "RequestTargetTooLong": 414,
+    "RequestTimeout": 408,
+    "SnapshotExists": 409,
+    "TargetExists": 409,
+    "TargetInUse": 409,
+    "TooManyConfigurations": 409,
+    "TooManyHeaders": 431,
+    "TooManySnapshots": 409,
+    "TooManyJobs": 409,
+    "TooManyLinks": 409,
+    "Unauthorized": 401,
+    "UnknownNode": 404,
+    "UserExists": 409,
+    "WrongClusterKey": 503,
+    "WrongCustomerKey": 403,
+}
+"""Codes whose status is not that of their kind."""
+
+KIND_STATUS: dict[Kind, int] = {"refused": 400, "unavailable": 503, "outcome_unknown": 503, "corrupt": 500}
+
+_DETAIL_HEADERS = (
+    ("content_range", "content-range"),
+    ("allow", "allow"),
+    ("delete_marker", "x-delete-marker"),
+    ("server_time", SERVER_TIME),
+    ("version_id", "x-version-id"),
+)
+
+_RETRY_AFTER_S = 1
+
+
+def status_of(error: TrilithError) -> int:
+    """The HTTP status of an error."""
+    return STATUS.get(error.code, KIND_STATUS[error.kind])
+
+
+def error_code(error: TrilithError) -> str:
+    """The code in the response: a single one for all unknown outcomes, whatever the cause."""
+    return "OutcomeUnknown" if error.kind == "outcome_unknown" else error.code
+
+
+def error_response(error: TrilithError, request_id: str) -> Response:
+    """The response for an error."""
+    status = status_of(error)
+    code = error_code(error)
+    detail = error.detail or {}
+    operation = int(detail["operation"]) if "operation" in detail else msgspec.UNSET
+    body = msgspec.json.encode(ErrorBody(code, error.message, request_id, error.limit or msgspec.UNSET, operation))
+    headers: list[tuple[str, str]] = [("content-type", "application/json"), ("x-error-code", code)]
+    if status == 401:
+        headers += [("www-authenticate", challenge) for challenge in CHALLENGES]
+    elif status == 503:
+        wait = _RETRY_AFTER_S if error.retry_after_s is None else max(1, round(error.retry_after_s))
+        headers.append(("retry-after", str(wait)))
+    headers += [(header, detail[name]) for name, header in _DETAIL_HEADERS if name in detail]
+    if status == 405 and "allow" not in detail:  # a delete marker, which can only be deleted
+        headers.append(("allow", "DELETE"))
+    return Response(status, tuple(headers), body, length=len(body), error_code=code)
+
+
+def no_route(request: Request, methods: Iterable[str], prefixes: Iterable[bytes]) -> Refused:
+    """The error for a path that does not exist, or for a method that is not one of the path's `methods`."""
+    shown, allowed = request.path[:200].decode("latin-1"), ", ".join(sorted(methods))
+    if allowed:
+        message = f"{request.method} is not possible on {shown!r}; allowed: {allowed}"
+        return Refused("MethodNotAllowed", message, detail={"allow": allowed})
+    paths = " or ".join(prefix.decode() for prefix in prefixes)
+    return Refused("NoSuchPath", f"there is nothing at {shown!r}; paths begin with {paths}")

@@ -1,0 +1,176 @@
+"""Handlers for the change feed of a bucket, and their documents.
+
+A cursor names the cluster, the bucket and a revision. It is not signed, because it grants nothing and must outlive a
+change of the cluster key. A cluster that was restored from a backup has a new id, and so accepts no earlier cursor.
+
+Everybody may list a public bucket, but must not learn what it had while it was private. So a reader of such a bucket
+that lacks `_PAST_ACTIONS` begins at the present. Its cursors have a signed suffix with the access revision, and expire
+when the bucket's rules change.
+"""
+
+import re
+from functools import partial
+
+import msgspec
+from blake3 import blake3
+
+from api.core.access.authorizer import Authorizer
+from api.core.operations.feeds import ORIGIN_ACTION, Feeds
+from api.core.operations.permissions.access_modes import report
+from api.protocols.rest.bodies import json_response
+from api.protocols.rest.cursors import Cursors
+from api.protocols.rest.request import NativeRequest
+from api.protocols.rest.schema import BucketFeed, ChangeEntry, ChangePage
+from api.runtime.http.messages import Response
+from api.runtime.http.timestamps import iso_time, parse_iso_ms
+from api.runtime.openapi.operations import described
+from cluster.errors import Refused, suppress_refused
+from cluster.limits import KEY_BYTES_MAX, LIST_LIMIT_MAX
+from metaraft.protocol.envelope import ObjectName
+from metaraft.protocol.feed import Change
+from metaraft.protocol.model import Bucket
+from metaraft.protocol.queries.feeds import OLDEST, ReadChanges
+
+WAIT_S, WAIT_S_MAX = 20, 50
+"""How long a request waits for a change, by default and at most: proxies give up after a minute (chosen)."""
+
+_CURSOR = re.compile(r"([0-9a-f]{8}\.[0-9a-f]{1,15})\.([1-9a-f][0-9a-f]{0,14})(?:\.([\w-]+))?")
+
+_PAST_ACTIONS = ("s3:ListBucketVersions", ORIGIN_ACTION)
+"""Either lets a caller read all changes of a public bucket."""
+
+
+class NewFeed(msgspec.Struct, forbid_unknown_fields=True):
+    """The JSON body that switches a feed on or off."""
+
+    feed: bool
+
+
+class FeedHandlers:
+    """Requests on the feeds of the cluster `cluster_id`."""
+
+    def __init__(self, feeds: Feeds, authorizer: Authorizer, cursors: Cursors, cluster_id: str) -> None:
+        self._cursors = cursors
+        self._feeds = feeds
+        self._authorizer = authorizer
+        self._cluster = blake3(cluster_id.encode()).hexdigest(4)
+
+    @described("get_feed", returns=BucketFeed)
+    async def get(self, request: NativeRequest) -> Response:
+        """Whether the feed is on, why, and what it stores."""
+        state = await self._feeds.state(request.bucket, request.call)
+        if state is None:
+            return json_response(200, BucketFeed(feed=False))
+        feed, targets = state.feed, sorted({one.subscription.name for one in state.subscriptions})
+        found = BucketFeed(True, feed.switched, targets, iso_time(feed.floor_ms), state.stored.bytes, feed.full)
+        return json_response(200, found)
+
+    @described("put_feed", body=NewFeed, returns=BucketFeed)
+    async def put(self, request: NativeRequest) -> Response:
+        """Switch the feed on or off."""
+        body = await request.json(NewFeed, '{"feed": true} or false', "a feed, whose only field is feed")
+        await self._feeds.switch(request.bucket, request.call, on=body.feed)
+        return await self.get(request)
+
+    @described("list_changes", returns=ChangePage)
+    async def changes(self, request: NativeRequest) -> Response:
+        """The next changes. The response waits for one, and has none if `wait` seconds have passed."""
+        call, since = request.call, request.query.get("since")
+        limit, wait_s = _number(request, "limit", 1, LIST_LIMIT_MAX), _number(request, "wait", 0, WAIT_S_MAX, WAIT_S)
+        prefix = request.query.get("prefix", "")
+        if len(prefix.encode()) > KEY_BYTES_MAX:
+            raise Refused("InvalidArgument", f"a prefix has at most {KEY_BYTES_MAX} bytes")
+        bucket = await self._feeds.bucket(request.bucket, call)
+        is_guest = await self._is_guest(request)
+        since = None if is_guest and since == "start" else since
+        query = ReadChanges(bucket.bucket_id, *self._start(bucket, since), prefix, limit)
+        admitted = self._admitted_at(since) if is_guest else None
+        try:
+            found = await self._feeds.changes(bucket, query, wait_s, call)
+        except Refused as error:
+            if error.code == "FeedOff" and query.after not in (None, OLDEST):
+                raise Refused("CursorExpired", f"{error.message}, so it lacks the changes after the cursor") from None
+            raise
+        if admitted is not None and not self._authorizer.has_same_rules(bucket.name, admitted):
+            raise Refused("CursorExpired", "the access rules of the bucket have changed since the cursor")
+        cursor = partial(self._guests_cursor, self._authorizer.revision) if is_guest else self._cursor
+        name = ObjectName(request.bucket, "")
+        with_origin = bool(found.changes) and await self._authorizer.allows(ORIGIN_ACTION, name, call, request.context)
+        entries = [
+            self._entry(cursor(bucket, change.revision), change, with_origin=with_origin) for change in found.changes
+        ]
+        page = ChangePage(entries, cursor(bucket, found.cursor), found.more)
+        return json_response(200, page, ("cache-control", "no-store"))
+
+    async def _is_guest(self, request: NativeRequest) -> bool:
+        """Whether the caller may owe its right to the bucket being public."""
+        call, name = request.call, request.bucket
+        access = report(await self._authorizer.check(name, call, lambda _: None), name)
+        is_public = access.access != "private" or any(one.certain for one in access.still_public)
+        if not is_public and call.principal.kind != "anonymous":
+            return False
+        for action in _PAST_ACTIONS:
+            if await self._authorizer.allows(action, ObjectName(name, ""), call, request.context):
+                return False
+        return True
+
+    def _admitted_at(self, since: str | None) -> int:
+        """The access revision at which a guest got its cursor. Raises Refused (CursorExpired)."""
+        if since is None:
+            return self._authorizer.revision
+        cursor, _, suffix = since.rpartition(".")
+        with suppress_refused("InvalidCursor"):
+            return int(self._cursors.open(("feed", cursor), suffix))
+        raise Refused("CursorExpired", f"the earlier changes of a public bucket need the right {_PAST_ACTIONS[0]}")
+
+    def _guests_cursor(self, access_revision: int, bucket: Bucket, revision: int) -> str:
+        cursor = self._cursor(bucket, revision)
+        return f"{cursor}.{self._cursors.seal(('feed', cursor), str(access_revision))}"
+
+    def _start(self, bucket: Bucket, since: str | None) -> tuple[int | None, int | None]:
+        """The revision or the time that `since` names. Raises Refused (InvalidCursor, CursorExpired)."""
+        if since is None:
+            return None, None
+        if since == "start":
+            return OLDEST, None
+        if (cursor := _CURSOR.fullmatch(since)) is not None:
+            if cursor[1] != self._feed_id(bucket):
+                message = "the cursor is of another bucket, of a deleted one, or from before a backup was restored"
+                raise Refused("CursorExpired", message)
+            return int(cursor[2], 16), None
+        if (since_ms := parse_iso_ms(since)) is None:
+            raise Refused("InvalidCursor", f"since must be a cursor, a time in ISO 8601 or `start`, not {since[:60]!r}")
+        return None, since_ms
+
+    def _feed_id(self, bucket: Bucket) -> str:
+        return f"{self._cluster}.{bucket.bucket_id:x}"
+
+    def _cursor(self, bucket: Bucket, revision: int) -> str:
+        return f"{self._feed_id(bucket)}.{revision:x}"
+
+    def _entry(self, cursor: str, change: Change, *, with_origin: bool) -> ChangeEntry:
+        entry = ChangeEntry(
+            cursor=cursor,
+            time=iso_time(change.time_ms),
+            kind=change.kind,
+            key=change.key,
+            version_id=change.version_id if change.versioned else None,
+            delete_marker=change.is_marker,
+            size=change.size,
+            etag=change.etag,
+            transaction=f"{change.transaction:x}" if change.transaction else "",
+            continues=change.more,
+        )
+        if with_origin:
+            origin = change.origin
+            entry.user, entry.address, entry.request_id = origin.principal, origin.address, origin.request_id
+        return entry
+
+
+def _number(request: NativeRequest, name: str, least: int, most: int, default: int | None = None) -> int:
+    text = request.query.get(name)
+    if text is None:
+        return most if default is None else default
+    if not (text.isascii() and text.isdigit() and len(text) < 10 and least <= int(text) <= most):
+        raise Refused("InvalidArgument", f"{name} must be a number from {least} to {most}, not {text[:40]!r}")
+    return int(text)

@@ -1,0 +1,85 @@
+"""Handlers for the inventories of a bucket."""
+
+import time
+from dataclasses import dataclass
+
+from api.core.operations.inventory.configuration import InventoryConfiguration, decode_configuration
+from api.core.operations.inventory.inventories import Inventories
+from api.core.operations.inventory.permissions import CONFIGURE
+from api.core.operations.jobs.actors import Acting
+from api.protocols.rest.bodies import json_response
+from api.protocols.rest.inventory_schema import InventoryEntry, InventoryList, ReportEntry, ReportStarted
+from api.protocols.rest.request import NativeRequest, Table
+from api.runtime.http.messages import Response
+from api.runtime.http.timestamps import iso_time
+from api.runtime.openapi.operations import described
+from metaraft.protocol.inventory import Inventory, Report
+
+
+@dataclass(frozen=True, slots=True)
+class InventoryHandlers:
+    """Requests on inventories."""
+
+    inventories: Inventories
+
+    def routes(self) -> Table:
+        """Their rows in the table of routes."""
+        reading = "s3:GetInventoryConfiguration"
+        return {
+            "inventories": {"GET": (reading, self.all, ())},
+            "inventory": {
+                "GET": (reading, self.get, ()),
+                "PUT": (CONFIGURE, self.put, ()),
+                "DELETE": (CONFIGURE, self.delete, ()),
+            },
+            "reports": {"POST": (CONFIGURE, self.start, ())},
+        }
+
+    @described("list_inventories", returns=InventoryList)
+    async def all(self, request: NativeRequest) -> Response:
+        """All inventories of a bucket."""
+        return json_response(
+            200, InventoryList([*map(_entry, await self.inventories.all(request.bucket, request.call))])
+        )
+
+    @described("get_inventory", returns=InventoryEntry)
+    async def get(self, request: NativeRequest) -> Response:
+        """An inventory with the state of its reports."""
+        return json_response(200, _entry(await self.inventories.find(request.bucket, request.label, request.call)))
+
+    @described("put_inventory", body=InventoryConfiguration)
+    async def put(self, request: NativeRequest) -> Response:
+        """Add or replace an inventory: 204. Its reports are made with the caller's rights."""
+        given = await request.json(InventoryConfiguration, "an InventoryConfiguration of S3", "an inventory")
+        await self.inventories.put(request.bucket, request.label, given, Acting(request.call, request.context))
+        return Response(204)
+
+    @described("delete_inventory")
+    async def delete(self, request: NativeRequest) -> Response:
+        """Remove an inventory if there is one: 204. Its reports stay."""
+        await self.inventories.remove(request.bucket, request.label, request.call)
+        return Response(204)
+
+    @described("start_report", returns=ReportStarted, status=202)
+    async def start(self, request: NativeRequest) -> Response:
+        """Start a report of the bucket as it is now: 202."""
+        return json_response(
+            202, ReportStarted(await self.inventories.start(request.bucket, request.label, request.call))
+        )
+
+
+def _entry(one: Inventory) -> InventoryEntry:
+    return InventoryEntry(
+        configuration=decode_configuration(one.definition.configuration),
+        user=one.definition.starter.name,
+        running=_report(one.running),
+        last=_report(one.last),
+        next=None if one.running or one.due_ms is None else iso_time(one.due_ms or int(time.time() * 1000)),
+        error=one.error or None,
+    )
+
+
+def _report(one: Report | None) -> ReportEntry | None:
+    if one is None:
+        return None
+    return ReportEntry(one.revision, iso_time(one.created_ms), one.objects, one.files, one.manifest or None)

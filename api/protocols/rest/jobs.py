@@ -1,0 +1,119 @@
+"""Handlers for jobs."""
+
+import msgspec
+
+from api.core.operations.bucket_snapshots import Snapshots
+from api.core.operations.jobs.actors import Acting
+from api.core.operations.jobs.jobs import Jobs
+from api.protocols.rest.bodies import json_response
+from api.protocols.rest.cursors import Cursors
+from api.protocols.rest.jobs_schema import (
+    CloneOrder,
+    JobEntry,
+    JobList,
+    JobOrder,
+    PlannedStep,
+    PlanPage,
+    RenameOrder,
+    RestoreOrder,
+    job_entry,
+)
+from api.protocols.rest.request import NativeRequest, Table
+from api.runtime.http.messages import Response
+from api.runtime.openapi.operations import described
+from cluster.errors import Refused
+from metaraft.protocol.jobs import Counts, Reserved, Scope
+
+_decode_reserved = msgspec.json.Decoder(Reserved).decode
+
+
+class JobHandlers:
+    """Requests on the jobs of a bucket."""
+
+    def __init__(self, jobs: Jobs, snapshots: Snapshots, cursors: Cursors) -> None:
+        self._jobs = jobs
+        self._snapshots = snapshots
+        self._cursors = cursors
+
+    def routes(self) -> Table:
+        """Their rows in the table of routes. The handlers authorize each request, when they know its prefix."""
+        action = "s3:ListBucket"
+        return {
+            "jobs": {"GET": (action, self.list, ()), "POST": (action, self.start, ())},
+            "jobs_plan": {"POST": (action, self.plan, ("cursor",))},
+            "job": {"GET": (action, self.get, ()), "DELETE": (action, self.cancel, ())},
+        }
+
+    @described("start_job", body=JobOrder, returns=JobEntry, status=(200, 202))
+    async def start(self, request: NativeRequest) -> Response:
+        """Start a restore, a clone or a rename: 202. A rename of few keys is done at once and atomically: 200.
+
+        Each key needs the rights of a copy and a delete. A snapshot or a time needs `trilith:ReadSnapshots`, and a
+        restore or a clone of the present also `trilith:CreateSnapshots`."""
+        job = await self._jobs.start(await self._scope(request), _acting(request))
+        return json_response(202 if job.state == "running" else 200, job_entry(job))
+
+    @described("plan_job", body=JobOrder, returns=PlanPage)
+    async def plan(self, request: NativeRequest) -> Response:
+        """One page of what a job would do. This changes nothing."""
+        scope, cursor = await self._scope(request), request.query.get("cursor")
+        listing = ("plan", scope.kind, scope.bucket, scope.prefix)
+        after, _, reserved = ("" if cursor is None else self._cursors.open(listing, cursor)).partition("\0")
+        batch = await self._jobs.plan(scope, after, _decode_reserved(reserved or "{}"), _acting(request))
+        counts = Counts(kept=len(batch.kept), unchanged=batch.unchanged, skipped=len(batch.skipped), plain=batch.plain)
+        counts.weaker = batch.weaker
+        steps = [PlannedStep(skip.key, "skip", 0, skip.code, skip.message) for skip in batch.skipped]
+        steps += [PlannedStep(pair.key, "keep", pair.size) for pair in batch.kept]
+        for pair in batch.allowed:
+            counts.count(pair.source, pair.target)
+            if pair.source is None:
+                steps.append(PlannedStep(pair.key, "delete", pair.size))
+            else:
+                steps.append(PlannedStep(pair.key, "create" if pair.target is None else "replace", pair.size))
+        forecast = f"\0{msgspec.json.encode(batch.reserved).decode()}" if batch.reserved else ""
+        next_cursor = None if batch.until is None else self._cursors.seal(listing, batch.until + forecast)
+        return json_response(200, PlanPage(counts, sorted(steps, key=lambda step: step.key), next_cursor))
+
+    async def _scope(self, request: NativeRequest) -> Scope:
+        """The scope that the body orders, if the caller may read it."""
+        what, bucket = "a job, whose kind is restore, clone or rename", request.bucket
+        order: JobOrder
+        order = await request.json(JobOrder, 'like {"kind": "restore", "to": "monday"}', what)  # type: ignore[arg-type]
+        reads_snapshots = not isinstance(order, RenameOrder)
+        await self._jobs.require_source(bucket, order.prefix, _acting(request), reads_snapshots=reads_snapshots)
+        match order:
+            case RestoreOrder(to, prefix, keep_new):
+                point = await self._snapshots.point(bucket, to, request.call)
+                return Scope("restore", bucket, point, prefix, bucket, prefix, keeps_new=keep_new)
+            case CloneOrder(into, at, prefix):
+                origin = None if at is None else await self._snapshots.point(bucket, at, request.call)
+                return Scope("clone", bucket, origin, prefix, into, prefix)
+            case RenameOrder(prefix, to_prefix, to_bucket, overwrite):
+                return Scope("rename", bucket, None, prefix, to_bucket or bucket, to_prefix, overwrites=overwrite)
+
+    @described("list_jobs", returns=JobList)
+    async def list(self, request: NativeRequest) -> Response:
+        """The running and the recently ended jobs that the caller has started, or whose source it may list."""
+        jobs = await self._jobs.list(request.bucket, _acting(request))
+        return json_response(200, JobList([*map(job_entry, jobs)]))
+
+    @described("get_job", returns=JobEntry)
+    async def get(self, request: NativeRequest) -> Response:
+        """One of the jobs in that list."""
+        return json_response(200, job_entry(await self._jobs.find(request.bucket, _id(request), _acting(request))))
+
+    @described("cancel_job", returns=JobEntry)
+    async def cancel(self, request: NativeRequest) -> Response:
+        """Stop a job; what it has done stays. Another caller's job needs `trilith:ManageSnapshots`."""
+        return json_response(200, job_entry(await self._jobs.cancel(request.bucket, _id(request), _acting(request))))
+
+
+def _acting(request: NativeRequest) -> Acting:
+    return Acting(request.call, request.context)
+
+
+def _id(request: NativeRequest) -> int:
+    text = request.label
+    if not (text.isascii() and text.isdigit() and len(text) < 19):
+        raise Refused("NoSuchJob", f"the id of a job is a number, not {text[:40]!r}")
+    return int(text)

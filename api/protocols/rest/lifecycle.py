@@ -1,0 +1,143 @@
+"""Handlers for the lifecycle rules of a bucket, which have the JSON of the AWS CLI, and for restores."""
+
+import msgspec
+from blake3 import blake3
+
+from api.core.access.authorizer import Authorizer
+from api.core.operations.lifecycle.configuration import DOCUMENT_BYTES_MAX, Configuration
+from api.core.operations.lifecycle.json_form import parse_json
+from api.core.operations.lifecycle.scan import Due
+from api.core.operations.lifecycles import Lifecycles
+from api.core.operations.values import upload_id
+from api.protocols.rest.bodies import json_response, read_whole
+from api.protocols.rest.cursors import Cursors
+from api.protocols.rest.headers import named_version
+from api.protocols.rest.request import NativeRequest
+from api.runtime.http.messages import Response
+from api.runtime.http.timestamps import iso_time
+from api.runtime.openapi.operations import described
+from cluster.errors import Refused, refused_as
+from metaraft.protocol.commands.lifecycle import Action
+from metaraft.protocol.envelope import ObjectName
+
+_DAYS_DIGITS_MAX = 6
+
+
+class LastScan(msgspec.Struct):
+    """The latest scan of the bucket. `examined` counts versions and uploads; `skipped` ones were due, but were locked
+    or had changed."""
+
+    began: str
+    complete: bool
+    examined: int
+    expired: int
+    skipped: int
+    moved: int = 0
+
+
+class BucketLifecycle(msgspec.Struct):
+    """The rules of a bucket. `revision` changes with them, and is what `If-Match` names."""
+
+    config: Configuration
+    revision: int
+    scan: LastScan
+
+
+class Planned(msgspec.Struct):
+    """What a rule would end, or move to the storage class `to`. `id` is that of the version or the upload."""
+
+    action: Action
+    key: str
+    id: str
+    size: int
+    rule: str
+    to: str | None = None
+
+
+class PlanPage(msgspec.Struct):
+    """One page of a plan, which may be empty although more pages follow. `locked` versions would be due but for
+    object lock."""
+
+    due: list[Planned]
+    examined: int
+    locked: int
+    next_cursor: str | None
+
+
+class ObjectRestored(msgspec.Struct):
+    """A version in an archive is readable until that time."""
+
+    restored_until: str
+
+
+class LifecycleHandlers:
+    """Requests on lifecycle rules."""
+
+    def __init__(self, lifecycles: Lifecycles, authorizer: Authorizer, cursors: Cursors) -> None:
+        self._lifecycles = lifecycles
+        self._authorizer = authorizer
+        self._cursors = cursors
+
+    @described("get_lifecycle", returns=BucketLifecycle)
+    async def get(self, request: NativeRequest) -> Response:
+        """The rules and their latest scan."""
+        found = await self._lifecycles.get(request.bucket, request.call)
+        if found is None:
+            raise Refused("NoSuchRule", f"the bucket {request.bucket!r} has no lifecycle rules")
+        configuration, revision, scan = found
+        examined = max(scan.rows, scan.expired + scan.moved)  # a step counts its rows only with its last command
+        last = LastScan(iso_time(scan.began_ms), scan.cursor is None, examined, scan.expired, scan.skipped, scan.moved)
+        return json_response(200, BucketLifecycle(configuration, revision, last))
+
+    @described("put_lifecycle", body=Configuration, headers=("If-Match",))
+    async def put(self, request: NativeRequest) -> Response:
+        """Replace the rules: 204."""
+        return await self._replace(request, await _configuration(request))
+
+    @described("delete_lifecycle", headers=("If-Match",))
+    async def delete(self, request: NativeRequest) -> Response:
+        """Remove the rules: 204, also if there are none."""
+        return await self._replace(request, None)
+
+    async def _replace(self, request: NativeRequest, new: Configuration | None) -> Response:
+        condition = request.headers.get("if-match")
+        replaces = None if condition is None else _number("If-Match", condition.strip('"'), digits_max=18)
+        with refused_as("RulesChanged", "PreconditionFailed"):
+            await self._lifecycles.put(request.bucket, new, request.call, replaces)
+        return Response(204)
+
+    @described("plan_lifecycle", body=Configuration, returns=PlanPage)
+    async def plan(self, request: NativeRequest) -> Response:
+        """One page of what the rules in the body would end. It shows keys, so it needs the right to list them."""
+        await self._authorizer.require("s3:ListBucketVersions", request.bucket, "", request.call, request.context)
+        configuration, query = await _configuration(request), request.query
+        days = _number("days", query.get("days", "0"), _DAYS_DIGITS_MAX)
+        scope = ("lifecycle", request.bucket, blake3(msgspec.msgpack.encode(configuration)).hexdigest())
+        cursor = bytes.fromhex(self._cursors.open(scope, query["cursor"])) if "cursor" in query else b""
+        page = await self._lifecycles.plan(request.bucket, configuration, cursor, days, request.call)
+        after = None if page.cursor is None else self._cursors.seal(scope, page.cursor.hex())
+        return json_response(200, PlanPage([_planned(due) for due in page.due], page.rows, page.locked, after))
+
+    @described("restore_object", returns=ObjectRestored)
+    async def restore(self, request: NativeRequest) -> Response:
+        """Make a version in an archive readable for `?days`."""
+        name = ObjectName(request.bucket, request.key, named_version(request.query))
+        days = _number("days", request.query.get("days", ""), _DAYS_DIGITS_MAX)
+        done = await self._lifecycles.restore(name, days, request.call)
+        return json_response(200, ObjectRestored(iso_time(done.until_ms)))
+
+
+async def _configuration(request: NativeRequest) -> Configuration:
+    return parse_json(await read_whole(request.http, DOCUMENT_BYTES_MAX, limit="lifecycle_body_bytes_max"))
+
+
+def _number(name: str, text: str, digits_max: int) -> int:
+    if not (text.isascii() and text.isdigit() and len(text) <= digits_max):
+        raise Refused("InvalidArgument", f"{name} must be a number of at most {digits_max} digits, not {text[:40]!r}")
+    return int(text)
+
+
+def _planned(due: Due) -> Planned:
+    expiry = due.expiry
+    name = upload_id(expiry.upload_id) if expiry.action == "upload" else due.version_id
+    return Planned(expiry.action, expiry.key, name, due.size, due.rule_id, expiry.storage_class or None)

@@ -1,0 +1,79 @@
+"""The routes of links that can be withdrawn (`api.core.operations.permissions.links`)."""
+
+from typing import Annotated
+
+import msgspec
+
+from api.core.operations.permissions.links import Link, Links
+from api.protocols.rest.bodies import json_response
+from api.protocols.rest.request import NativeRequest, Table
+from api.runtime.http.messages import Response
+from api.runtime.http.timestamps import iso_time
+from api.runtime.openapi.operations import described
+
+
+class NewLink(msgspec.Struct, forbid_unknown_fields=True):
+    """The JSON body that creates a link. A `key` that is empty or ends with a slash is a folder. An `expires_s` of 0
+    means never."""
+
+    key: str
+    expires_s: Annotated[int, msgspec.Meta(ge=0, le=100 * 366 * 86400)]
+    version: str | None = None
+
+
+class LinkEntry(msgspec.Struct):
+    """A link. Its URL is any address of the object port and the `path`, which only the key that made it gets."""
+
+    id: str
+    key: str
+    version: str | None
+    owner: str
+    created: str
+    expires: str | None
+    path: str | None
+
+
+class LinkList(msgspec.Struct):
+    """The caller's links in a bucket; all links for a caller who may change the bucket's policy."""
+
+    links: list[LinkEntry]
+
+
+class LinkHandlers:
+    """Requests on links. Each authorizes itself further, when it knows the link."""
+
+    def __init__(self, links: Links) -> None:
+        self._links = links
+
+    def routes(self) -> Table:
+        """Their rows in the table of routes."""
+        return {
+            "links": {"GET": ("s3:GetObject", self.all, ()), "POST": ("s3:GetObject", self.post, ())},
+            "link": {"DELETE": ("s3:GetObject", self.delete, ())},
+        }
+
+    @described("list_links", returns=LinkList)
+    async def all(self, request: NativeRequest) -> Response:
+        """The links that have not expired."""
+        found = await self._links.visible(request.bucket, request.call, request.context)
+        return json_response(200, LinkList([self._entry(request, link) for link in found]))
+
+    @described("create_link", body=NewLink, returns=LinkEntry, status=201)
+    async def post(self, request: NativeRequest) -> Response:
+        """Create a link to an object or a folder: 201."""
+        new = await request.json(NewLink, 'like {"key": "photos/", "expires_s": 86400}', "a link")
+        call, context = request.call, request.context
+        link = await self._links.create(request.bucket, new.key, new.version, new.expires_s, call, context)
+        return json_response(201, self._entry(request, link))
+
+    @described("withdraw_link", status=204)
+    async def delete(self, request: NativeRequest) -> Response:
+        """Withdraw a link: 204."""
+        await self._links.withdraw(request.bucket, request.label, request.call, request.context)
+        return Response(204)
+
+    def _entry(self, request: NativeRequest, link: Link) -> LinkEntry:
+        times = iso_time(link.created_s * 1000), iso_time(link.expires_s * 1000) if link.expires_s else None
+        owner = link.owner.rpartition("/" if "/" in link.owner else ":")[2]
+        path = self._links.own_path(request.bucket, link, request.call.principal)
+        return LinkEntry(link.id, link.key, link.version, owner, *times, path)

@@ -1,0 +1,115 @@
+"""Handlers for listings of objects, versions and multipart uploads: page by page, keys in byte order."""
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+from api.core.operations.listings import Listing
+from api.protocols.rest import descriptions, schema
+from api.protocols.rest.bodies import json_response
+from api.protocols.rest.cursors import Cursors
+from api.protocols.rest.headers import page_limit
+from api.protocols.rest.request import NativeRequest
+from api.runtime.http.content_check import CHECK_CONTENT, checks_content
+from api.runtime.http.messages import Response
+from api.runtime.openapi.operations import described
+from cluster.errors import Refused
+from cluster.limits import KEY_BYTES_MAX, LIST_LIMIT_MAX
+from metaraft.protocol.model import Which
+
+_KEY_END = "\0"
+"""Separates the key from the rest of a marker; neither contains it."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Page:
+    """The requested page. `scope` is that of its cursors, `marker` where it begins."""
+
+    prefix: str
+    delimiter: str
+    limit: int
+    scope: tuple[str, ...]
+    marker: str
+
+
+class ListingHandlers:
+    """Requests that list the content of a bucket."""
+
+    def __init__(self, listing: Listing, cursors: Cursors) -> None:
+        self._listing = listing
+        self._cursors = cursors
+
+    @described("list_objects", returns=schema.ObjectPage, headers=(*CHECK_CONTENT,))
+    async def objects(self, request: NativeRequest) -> Response:
+        """Current versions of objects."""
+        page = self._page(request, "objects")
+        found = await self._listing.page(
+            request.bucket, page.prefix, page.delimiter, page.marker, page.limit, request.call
+        )
+        unreadable: set[int] = set()
+        if checks_content(request.headers):
+            found, unreadable = await self._listing.checked_page(request.bucket, found, request.call)
+        cursor = None if found.next_after is None else self._cursors.seal(page.scope, found.next_after)
+        entries = [descriptions.entry(one, is_unreadable=one.revision in unreadable) for one in found.objects]
+        return json_response(200, schema.ObjectPage(entries, found.prefixes, cursor))
+
+    @described("list_versions", returns=schema.VersionPage)
+    async def versions(self, request: NativeRequest) -> Response:
+        """Versions and delete markers, the newest of a key first."""
+        page = self._page(request, "versions")
+        key, _, revision = page.marker.rpartition(_KEY_END)
+        after = Which(int(revision)) if revision else None
+        found = await self._listing.versions(
+            request.bucket, page.prefix, page.delimiter, key, after, page.limit, request.call
+        )
+        cursor = None
+        if found.next_after is not None:
+            last, at = found.next_after
+            cursor = self._cursors.seal(page.scope, f"{last}{_KEY_END}{'' if at is None else at}")
+        entries = list(map(descriptions.version_entry, found.versions))
+        return json_response(200, schema.VersionPage(entries, found.prefixes, cursor))
+
+    @described("list_uploads", returns=schema.UploadPage)
+    async def uploads(self, request: NativeRequest) -> Response:
+        """Multipart uploads in progress, the oldest of a key first."""
+        page = self._page(request, "uploads")
+        key, _, upload = page.marker.rpartition(_KEY_END)
+        found = await self._listing.uploads(
+            request.bucket, page.prefix, page.delimiter, key, bytes.fromhex(upload), page.limit, request.call
+        )
+        cursor = None
+        if found.next_after is not None:
+            last, at = found.next_after
+            cursor = self._cursors.seal(page.scope, f"{last}{_KEY_END}{at.hex()}")
+        entries = [descriptions.upload_entry(request.bucket, upload) for upload in found.uploads]
+        return json_response(200, schema.UploadPage(entries, found.prefixes, cursor))
+
+    def _page(self, request: NativeRequest, what: str) -> _Page:
+        query = request.query
+        for name in ("prefix", "delimiter", "after"):
+            check_key_part(name, query.get(name, ""))
+        prefix, delimiter = query.get("prefix", ""), query.get("delimiter", "")
+        scope = (what, request.bucket, prefix, delimiter)
+        limit = page_limit(query, LIST_LIMIT_MAX)
+        return _Page(prefix, delimiter, limit, scope, marker(self._cursors, query, scope))
+
+
+def marker(cursors: Cursors, query: Mapping[str, str], scope: tuple[str, ...]) -> str:
+    """Where the page begins, from `cursor` or `after`. Raises Refused (InvalidArgument, InvalidCursor)."""
+    if "cursor" not in query:
+        return query.get("after", "")
+    if "after" in query:
+        raise Refused("InvalidArgument", "cursor and after exclude each other: a cursor says where the page begins")
+    return cursors.open(scope, query["cursor"])
+
+
+def check_key_part(name: str, value: str) -> None:
+    """Raises Refused (InvalidArgument) unless the value of a parameter can be a part of a key."""
+    size = len(value.encode())
+    if size > KEY_BYTES_MAX:
+        raise Refused(
+            "InvalidArgument",
+            f"{name} has {size} bytes; keys have at most {KEY_BYTES_MAX}",
+            limit={"key_bytes_max": KEY_BYTES_MAX},
+        )
+    if "\0" in value:
+        raise Refused("InvalidArgument", f"{name} has a NUL, which no key has")

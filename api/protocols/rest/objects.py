@@ -1,0 +1,233 @@
+"""Handlers for requests on objects: PUT (also copies), GET, HEAD, DELETE."""
+
+from functools import partial
+
+from api.core.access.authorizer import Authorizer
+from api.core.access.locks import may_bypass, sees_whole_lock, visible_lock
+from api.core.access.sharing import WITH_304, with_cache_headers
+from api.core.encryption.headers import SOURCE_CUSTOMER, encryption_headers, parse_choice, parse_customer_key
+from api.core.operations.object_reads import refuse_archived
+from api.core.operations.objects import Objects
+from api.core.operations.values import Changes, NewObject, Unlocked, shown_version
+from api.protocols.rest import descriptions, schema
+from api.protocols.rest.bodies import json_response, refuse_body, version_headers, written_response
+from api.protocols.rest.headers import (
+    COPY_SOURCE,
+    METADATA_PREFIX,
+    body_size,
+    copied,
+    description,
+    expected_digests,
+    flag,
+    named_version,
+    replaces_metadata,
+)
+from api.protocols.rest.request import NativeRequest
+from api.runtime.http.conditions import (
+    CONDITION_HEADERS,
+    decide_read,
+    decided_by,
+    http_date,
+    parse_conditions,
+    precondition_failed,
+    range_applies,
+)
+from api.runtime.http.content_check import CHECK_CONTENT, checks_content
+from api.runtime.http.messages import Response
+from api.runtime.http.ranges import Span, content_range, parse_range, range_hint
+from api.runtime.http.storage_classes import class_headers, requested_class
+from api.runtime.openapi.operations import described
+from api.runtime.openapi.parameters import CONDITIONS, CONTENT, NEW_OBJECT
+from cluster.errors import Refused
+from cluster.limits import Limits
+from metaraft.protocol.envelope import ObjectName
+from metaraft.protocol.model import Version
+from metaraft.protocol.queries.objects import ObjectFound
+
+
+class ObjectHandlers:
+    """Requests on one object."""
+
+    def __init__(self, objects: Objects, authorizer: Authorizer, limits: Limits) -> None:
+        self._authorizer = authorizer
+        self._objects = objects
+        self._limits = limits
+
+    @described(
+        "put_object",
+        body=bytes | None,
+        returns=schema.ObjectStored,
+        status=(200, 201),
+        headers=CONTENT + CONDITIONS + NEW_OBJECT,
+    )
+    async def put(self, request: NativeRequest) -> Response:
+        """Store the body, or copy from X-Copy-Source: 201 if the key had no object, else 200."""
+        headers = request.headers
+        condition = parse_conditions(headers)
+        if COPY_SOURCE in headers:
+            return await self._copy(request)
+        expected = expected_digests(headers)
+        if "content-range" in headers:
+            raise Refused("InvalidArgument", "content-range is not possible with PUT: an object is written whole")
+        written = await self._objects.put(
+            request.bucket,
+            request.key,
+            NewObject(
+                description(headers, self._limits),
+                encryption=parse_choice(request.http),
+                storage_class=requested_class(headers),
+            ),
+            request.http.body,
+            size=body_size(request.http.length, self._limits),
+            expected=expected,
+            condition=condition,
+            call=request.call,
+        )
+        return written_response(written)
+
+    async def _copy(self, request: NativeRequest) -> Response:
+        headers = request.headers
+        refuse_body(request.http, f"a request with {COPY_SOURCE}")
+        source = copied(headers)
+        names = ObjectName(source.bucket, source.key, source.version), ObjectName(request.bucket, request.key)
+        written = await self._objects.copy(
+            source,
+            (request.bucket, request.key),
+            NewObject(
+                Changes(description(headers, self._limits) if replaces_metadata(headers) else None),
+                encryption=parse_choice(request.http),
+                storage_class=requested_class(headers),
+            ),
+            source_condition=parse_conditions(headers, f"{COPY_SOURCE}-"),
+            condition=parse_conditions(headers),
+            call=request.call,
+            require_tags=partial(self._authorizer.require_tags, *names, request.call, request.context),
+            source_key=parse_customer_key(request.http, SOURCE_CUSTOMER),
+        )
+        return written_response(written)
+
+    @described(
+        "get_object",
+        returns=(bytes, schema.ObjectMetadata),
+        status=(200, 206, 304),
+        headers=("Range", *CONDITIONS, *CHECK_CONTENT),
+    )
+    async def get(self, request: NativeRequest) -> Response:
+        """The bytes, or a range of them; with `?metadata` the metadata as JSON. Of the current version, or of
+        `?version=ID`. HEAD: the same without a body."""
+        headers, key = request.headers, request.key
+        head = request.http.method == "HEAD"
+        as_json = "metadata" in request.query
+        offset, length = range_hint(headers.get("range"))
+        found = await self._objects.find(
+            request.bucket,
+            key,
+            request.call,
+            with_holders=not (head or as_json),
+            version=named_version(request.query),
+            offset=offset,
+            length=length,
+        )
+        unlocked = await self._unlock(request, found)
+        found, version = unlocked.found, unlocked.found.version
+        fields = with_cache_headers(_representation(found), found, headers, request.call)
+        for name in CONDITION_HEADERS:
+            if name in headers:
+                condition = parse_conditions(headers)
+                match decide_read(condition, version.etag, version.created_ms):
+                    case "failed":
+                        raise precondition_failed(key, decided_by(condition, "failed"))
+                    case "not_modified":
+                        return Response(304, (*_validators(found), *(one for one in fields if one[0] in WITH_304)))
+                    case "go":
+                        break
+        if as_json:
+            return await self._metadata(request, found)
+        span: Span | None = None
+        if "range" in headers and range_applies(headers.get("if-range"), version.etag, version.created_ms):
+            span = parse_range(headers["range"], version.size)
+        fields += encryption_headers(unlocked.encryption)
+        status = 200
+        if span is None:
+            span = Span(0, version.size)
+        else:
+            status = 206
+            fields.append(("content-range", content_range(span, version.size)))
+        length = span.stop - span.start
+        if head:
+            return Response(status, tuple(fields), length=length)
+        content = self._objects.content(found, span, request.call, unlocked.key)
+        if isinstance(content, bytes):
+            return Response(status, tuple(fields), content, length=length)
+        return Response(status, tuple(fields), stream=content, length=length)
+
+    async def _unlock(self, request: NativeRequest, found: ObjectFound) -> Unlocked:
+        """The metadata needs no key, but has sealed checksums only with one."""
+        arguments = found, request.key, parse_customer_key(request.http), request.call
+        if "metadata" in request.query:
+            return await self._objects.maybe_unlock(*arguments)
+        if request.http.method == "HEAD":
+            return await self._objects.unlock(*arguments, "checksums")
+        refuse_archived(found, request.key)
+        return await self._objects.unlock(*arguments)
+
+    async def _metadata(self, request: NativeRequest, found: ObjectFound) -> Response:
+        name = ObjectName(request.bucket, request.key, named_version(request.query))
+        lock, call, context = found.version.lock, request.call, request.context
+        is_hidden = found.bucket.lock is not None and not await sees_whole_lock(self._authorizer, name, call, context)
+        if is_hidden:
+            lock = await visible_lock(self._authorizer, name, lock, call, context)
+        described = descriptions.metadata(name.key, found, lock, is_hidden=is_hidden)
+        if checks_content(request.headers) and await self._objects.is_unreadable(found, name.key, call):
+            described.unreadable = True
+        return json_response(200, described, ("etag", f'"{found.version.etag}"'), *_version_headers(found))
+
+    @described("delete_object", headers=CONDITIONS)
+    async def delete(self, request: NativeRequest) -> Response:
+        """Delete the object, or create a delete marker if the bucket has versions; delete `?version=ID` permanently.
+        204, also if there was none."""
+        name, call = ObjectName(request.bucket, request.key, named_version(request.query)), request.call
+        asks = flag(request.query, "bypass") and name.which is not None
+        bypass = asks and await may_bypass(self._authorizer, name, call, request.context)
+        deleted = await self._objects.delete(
+            name.bucket, name.key, parse_conditions(request.headers), call, version=name.which, bypass=bypass
+        )
+        marker = [("x-delete-marker", "true")] if deleted.delete_marker else []
+        return Response(204, (*marker, *version_headers(deleted.version_id)))
+
+
+def _version_headers(found: ObjectFound) -> list[tuple[str, str]]:
+    return version_headers(shown_version(found.bucket, found.version))
+
+
+def _validators(found: ObjectFound) -> list[tuple[str, str]]:
+    version = found.version
+    modified = http_date(version.created_ms)
+    return [("etag", f'"{version.etag}"'), ("last-modified", modified), *_version_headers(found)]
+
+
+def _representation(found: ObjectFound) -> list[tuple[str, str]]:
+    version = found.version
+    headers = [
+        ("content-type", version.content_type),
+        ("etag", f'"{version.etag}"'),
+        ("last-modified", http_date(version.created_ms)),
+        ("accept-ranges", "bytes"),
+        ("x-revision", str(version.revision)),
+        ("x-content-type-options", "nosniff"),
+        *_version_headers(found),
+        *class_headers(found.version),
+        *_digest(version),
+    ]
+    headers += version.headers.items()
+    headers += [(METADATA_PREFIX + name, value) for name, value in version.user_metadata.items()]
+    return headers
+
+
+def _digest(version: Version) -> list[tuple[str, str]]:
+    """A full-object checksum: the SHA-256, or the CRC if the object was uploaded in parts."""
+    sha256 = descriptions.repr_digest(version.checksums)
+    if sha256 is not None:
+        return [("repr-digest", sha256)]
+    crc = descriptions.hex_of(version.checksums, "CRC64NVME")
+    return [] if crc is None else [("x-crc64nvme", crc)]

@@ -1,0 +1,93 @@
+"""The handler of a search for objects."""
+
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+from api.core.access.authorizer import Authorizer
+from api.core.operations.search import search
+from api.protocols.rest import descriptions, schema
+from api.protocols.rest.bodies import json_response
+from api.protocols.rest.cursors import Cursors
+from api.protocols.rest.headers import page_limit
+from api.protocols.rest.listings import check_key_part, marker
+from api.protocols.rest.request import NativeRequest, Table
+from api.runtime.http.messages import Response, parse_query
+from api.runtime.http.timestamps import parse_iso_ms
+from api.runtime.openapi.operations import described
+from cluster.errors import Refused
+from cluster.limits import LIST_LIMIT_MAX
+from metaraft.protocol.client import Metadata
+from metaraft.protocol.queries.objects import FindObjects
+from metaraft.protocol.search import Filter
+
+_CONDITIONS = ("tags", "meta", "type", "match", "path", "larger", "smaller", "created_before", "created_after")
+
+
+@dataclass(frozen=True, slots=True)
+class SearchHandler:
+    """Lists the objects that meet conditions."""
+
+    meta: Metadata
+    authorizer: Authorizer
+    cursors: Cursors
+
+    def routes(self) -> Table:
+        """Its row in the table of routes."""
+        return {"search": {"GET": ("s3:ListBucket", self.get, (*_CONDITIONS, "prefix", "limit", "cursor"))}}
+
+    @described("find_objects", returns=schema.SearchPage)
+    async def get(self, request: NativeRequest) -> Response:
+        """The current versions that meet all conditions. A page may be empty before the end.
+
+        `tags` also needs `s3:GetObjectTagging` on each object, and `meta` needs `s3:GetObject`."""
+        given = request.query
+        check_key_part("prefix", prefix := given.get("prefix", ""))
+        scope = ("search", request.bucket, prefix)
+        after, limit = marker(self.cursors, given, scope), page_limit(given, LIST_LIMIT_MAX)
+        query = FindObjects(request.bucket, _filter(given), prefix, after, limit)
+        found = await search(self.meta, self.authorizer, query, request.call, request.context)
+        cursor = None if found.next_after is None else self.cursors.seal(scope, found.next_after)
+        return json_response(200, schema.SearchPage([*map(descriptions.entry, found.objects)], found.denied, cursor))
+
+
+def _filter(given: Mapping[str, str]) -> Filter:
+    wanted = Filter(
+        match=given.get("match"),
+        path=given.get("path"),
+        larger=_size(given, "larger"),
+        smaller=_size(given, "smaller"),
+        before_ms=_time(given, "created_before"),
+        after_ms=_time(given, "created_after"),
+        content_type=given.get("type"),
+        tags=parse_query(given.get("tags", "").encode()),
+        metadata=_metadata(given.get("meta", "")),
+    )
+    if (reason := wanted.invalid()) is not None:
+        raise Refused("InvalidArgument", reason)
+    return wanted
+
+
+def _metadata(text: str) -> dict[str, str]:
+    """The entries by their stored names. A name may be given with the prefix of its header."""
+    given = parse_query(text.encode())
+    stored = {name.lower().removeprefix("x-amz-meta-"): value for name, value in given.items()}
+    if len(stored) < len(given):
+        raise Refused("InvalidArgument", "meta has a name more than once; the letter case of names has no meaning")
+    return stored
+
+
+def _size(given: Mapping[str, str], name: str) -> int | None:
+    if name not in given:
+        return None
+    if not re.fullmatch("[0-9]{1,19}", given[name]):
+        raise Refused("InvalidArgument", f"{name} is {given[name][:40]!r}; it must be a number of bytes")
+    return int(given[name])
+
+
+def _time(given: Mapping[str, str], name: str) -> int | None:
+    if name not in given:
+        return None
+    if (time_ms := parse_iso_ms(given[name])) is None:
+        raise Refused("InvalidArgument", f"{name} is {given[name][:40]!r}; it must be a time in ISO 8601")
+    return time_ms

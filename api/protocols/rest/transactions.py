@@ -1,0 +1,246 @@
+"""The handler of `POST /_trilith/transactions`. It checks the JSON of each operation, and turns it into a step."""
+
+import re
+from dataclasses import dataclass, replace
+
+from msgspec import UNSET
+
+from api.core.access.authorizer import Authorizer
+from api.core.encryption.choice import Choice
+from api.core.operations.names import decode_key
+from api.core.operations.transactions.permissions import Rights
+from api.core.operations.transactions.steps import (
+    Check,
+    Complete,
+    Copy,
+    Delete,
+    Put,
+    Rename,
+    Step,
+    Tag,
+    numbered,
+    operation_of,
+)
+from api.core.operations.transactions.transactions import Transactions
+from api.core.operations.values import Changes, Description, NamedPart, NewObject, done_version, parse_upload_id
+from api.protocols.rest.bodies import json_response, read_whole
+from api.protocols.rest.errors import error_code
+from api.protocols.rest.headers import METADATA_PREFIX, STORED_HEADERS, description, expected_digests
+from api.protocols.rest.request import NativeRequest
+from api.protocols.rest.transactions_schema import (
+    AnyOperation,
+    CheckOperation,
+    CopyOperation,
+    CopySource,
+    DeleteOperation,
+    OperationResult,
+    PutOperation,
+    RenameOperation,
+    RenameSource,
+    TagOperation,
+    Transaction,
+    TransactionDone,
+)
+from api.runtime.http.conditions import parse_tags
+from api.runtime.http.digests import Digester
+from api.runtime.http.messages import Notes, ObjectNote, Response
+from api.runtime.http.storage_classes import STORAGE_CLASS, requested_class
+from api.runtime.http.tags import OBJECT_TAGS_MAX, check_tags
+from api.runtime.http.timestamps import iso_time
+from api.runtime.http.version_ids import parse_version, which_id
+from api.runtime.openapi.operations import described
+from cluster.errors import Refused, TrilithError
+from cluster.limits import KIB, Limits
+from cluster.text import decode_json
+from metaraft.protocol.commands.objects import Condition
+from metaraft.protocol.commands.transactions import OPERATIONS_MAX
+from metaraft.protocol.envelope import ObjectName
+from metaraft.protocol.results import ObjectDone
+
+_OF_OPERATIONS = (
+    "if-",
+    "x-amz-acl",
+    "x-amz-expected-bucket-owner",
+    "x-amz-grant-",
+    "x-amz-meta-",
+    "x-amz-server-side-encryption",
+    "x-amz-storage-class",
+    "x-amz-tagging",
+)
+"""Headers that are refused, because a client may wrongly expect them to apply to the operations."""
+
+
+@dataclass(frozen=True, slots=True)
+class TransactionHandler:
+    """Requests that run a transaction."""
+
+    transactions: Transactions
+    authorizer: Authorizer
+    limits: Limits
+
+    @described("run_transaction", body=Transaction, returns=TransactionDone)
+    async def post(self, request: NativeRequest) -> Response:
+        """Apply up to 100 operations together or not at all. Each needs the rights that it would need alone. An error
+        names its `operation`, counted from 0; a false condition is 412. Signature Version 4 is accepted too."""
+        operations = await self._operations(request)
+        steps: list[Step] = []
+        notes = [Notes() for _ in operations]
+        code = "OutcomeUnknown"  # for the audit log, if the request is cancelled
+        try:
+            for number, operation in enumerate(operations):
+                with numbered(number):
+                    steps.append(step_of(operation, self.limits))
+            done = await self.transactions.run(steps, Rights(self.authorizer, request.context), request.call, notes)
+            code = ""
+        except TrilithError as error:
+            code = error_code(error)
+            if (failed := operation_of(error)) is not None:
+                error.message = f"operation {failed} ({_shown(operations[failed])}): {error.message}"
+            raise
+        finally:
+            request.call.notes.objects = [
+                note for one in zip(steps, notes, strict=False) for note in _noted(*one, code)
+            ]
+        results = [_result(*one) for one in zip(operations, steps, done.results, strict=True)]
+        return json_response(200, TransactionDone(iso_time(done.time_ms), results))
+
+    async def _operations(self, request: NativeRequest) -> list[AnyOperation]:
+        for name in request.headers:
+            if name.startswith(_OF_OPERATIONS):
+                raise Refused("InvalidHeader", f"header {name[:80]!r} has no effect here; use the operations' fields")
+        expected = expected_digests(request.headers)
+        body = await read_whole(request.http, self.limits.transaction_bytes_max, limit="transaction_bytes_max")
+        request.call.deadline = max(request.call.deadline, request.http.deadline)  # the body may have waited for memory
+        if expected.values:
+            digester = Digester(expected.values)
+            digester.update(body)
+            digester.digests().check(expected)
+        try:
+            operations = decode_json(body, Transaction).operations
+        except ValueError as error:
+            raise Refused("MalformedJSON", f"the body is not the JSON of a transaction ({error})") from None
+        if not operations:
+            raise Refused("InvalidArgument", "a transaction has at least one operation")
+        if len(operations) > OPERATIONS_MAX:
+            message = f"a transaction has at most {OPERATIONS_MAX} operations, not {len(operations)}"
+            raise Refused("TransactionTooLarge", message, limit={"operations_max": OPERATIONS_MAX})
+        return operations
+
+
+def _op(operation: AnyOperation) -> str:
+    return str(operation.__struct_config__.tag)
+
+
+def _shown(operation: AnyOperation) -> str:
+    return f"{_op(operation)} {f'{operation.bucket}/{operation.key}'[:200]!r}"
+
+
+def _result(operation: AnyOperation, step: Step, done: ObjectDone) -> OperationResult:
+    result = OperationResult(_op(operation), operation.bucket, operation.key, done.existed)
+    if isinstance(step, Check) and not done.existed:
+        return result
+    result.version_id = done_version(done) if step.name.which is None else which_id(step.name.which)
+    result.delete_marker = done.delete_marker
+    if not isinstance(step, Delete | Tag):  # their rights do not cover a read
+        result.etag, result.size = done.etag, done.size
+    return result
+
+
+def _noted(step: Step, notes: Notes, code: str) -> list[ObjectNote]:
+    """The entries of a step in the audit log. A rename has two: its decision is about the deletion of the source."""
+    decision = "" if notes.decision is None else f"{notes.action}: {notes.decision}"
+    named = [(step.source, decision), (step.name, "")] if isinstance(step, Rename) else [(step.name, decision)]
+    return [
+        ObjectNote(f"{name.bucket}/{name.key}", "" if name.which is None else which_id(name.which), code, decided_by)
+        for name, decided_by in named
+    ]
+
+
+HEADER_CHARACTERS_MAX = 8 * KIB
+"""A stored header or a condition (S3 allows as many bytes for all headers of a PUT)."""
+
+_HEADER_NAME = re.compile(r"[!#$%&'*+.^_`|~0-9a-z-]+")
+_CONTROL = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]")
+
+
+def step_of(operation: AnyOperation, limits: Limits) -> Step:
+    """The step of an operation. Raises Refused."""
+    bucket, condition = operation.bucket, _condition(operation)
+    name = _name(bucket, operation.key, getattr(operation, "version_id", None))
+    match operation:
+        case PutOperation():
+            return _put(operation, name, condition, limits)
+        case CopyOperation(source=source):
+            replaces = (operation.content_type, operation.headers, operation.metadata) != (None, None, None)
+            described = _description(operation, limits)
+            changes = Changes(described if replaces else None, None if operation.tags is None else described.tags)
+            copied = _name(bucket if source.bucket is None else source.bucket, source.key, source.version_id)
+            return Copy(name, condition, copied, _condition(source), _new(operation, changes))
+        case RenameOperation(source=old):
+            return Rename(name, condition, _name(bucket, old.key, None), _condition(old))
+        case DeleteOperation():
+            return Delete(name, condition, operation.bypass and name.which is not None)
+        case TagOperation():
+            return Tag(name, condition, check_tags(operation.tags, OBJECT_TAGS_MAX))
+        case CheckOperation():
+            return Check(name, condition)
+
+
+def _put(put: PutOperation, name: ObjectName, condition: Condition, limits: Limits) -> Put | Complete:
+    if [put.text, put.base64, put.upload_id].count(None) != 2:
+        raise _invalid("a put has exactly one of text, base64 and upload_id")
+    if put.upload_id is None:
+        if put.parts is not None:
+            raise _invalid("only a put with an upload_id has parts")
+        content = put.base64 or (put.text or "").encode()
+        return Put(name, condition, _new(put, _description(put, limits)), content)
+    if {put.content_type, put.storage_class, put.encryption} != {None} or put.headers or put.metadata or put.tags:
+        raise _invalid("an upload gets its metadata, tags, storage class and encryption when it is created")
+    parts = None if put.parts is None else tuple(NamedPart(part.number, part.etag) for part in put.parts)
+    return Complete(name, condition, parse_upload_id(put.upload_id), parts)
+
+
+def _new[D: (Description, Changes)](operation: PutOperation | CopyOperation, described: D) -> NewObject[D]:
+    asked, choice = operation.encryption, None
+    if asked is not None:
+        if asked.key and asked.mode != "SSE-KMS":
+            raise _invalid("only the mode SSE-KMS has a key")
+        choice = Choice("kms" if asked.mode == "SSE-KMS" else "s3", asked.key)
+    storage_class = "" if operation.storage_class is None else requested_class({STORAGE_CLASS: operation.storage_class})
+    return NewObject(described, encryption=choice, storage_class=storage_class)
+
+
+def _description(operation: PutOperation | CopyOperation, limits: Limits) -> Description:
+    headers = {name.lower(): value for name, value in (operation.headers or {}).items()}
+    if other := headers.keys() - STORED_HEADERS:
+        raise _invalid(f"the header {min(other)[:80]!r} is not stored; allowed: {', '.join(STORED_HEADERS)}")
+    headers["content-type"] = operation.content_type or ""
+    for name, value in (operation.metadata or {}).items():
+        if not name.isascii() or not _HEADER_NAME.fullmatch(name.lower()):
+            raise _invalid(f"the metadata name {name[:80]!r} is not possible in the name of a header")
+        headers[METADATA_PREFIX + name.lower()] = value
+    described = description({name: _header_value(name, value) for name, value in headers.items()}, limits)
+    return replace(described, tags=check_tags(operation.tags or {}, OBJECT_TAGS_MAX))
+
+
+def _header_value(name: str, value: str) -> str:
+    if len(value) > HEADER_CHARACTERS_MAX or _CONTROL.search(value):
+        raise _invalid(f"{name[:80]} has at most {HEADER_CHARACTERS_MAX} characters, and no control characters")
+    return value.strip()
+
+
+def _name(bucket: str, key: str, version_id: str | None) -> ObjectName:
+    return ObjectName(bucket, decode_key(key.encode()), None if version_id is None else parse_version(version_id))
+
+
+def _condition(given: AnyOperation | CopySource | RenameSource) -> Condition:
+    match = None if given.if_match is UNSET else _header_value("if_match", given.if_match)
+    none_match = None if given.if_none_match is UNSET else _header_value("if_none_match", given.if_none_match)
+    condition = Condition(parse_tags(match, weak=False), parse_tags(none_match, weak=True))
+    if condition.if_none_match == ():  # it would hold for every object
+        raise _invalid('if_none_match must be an ETag or "*"')
+    return condition
+
+
+def _invalid(message: str) -> Refused:
+    return Refused("InvalidArgument", message)

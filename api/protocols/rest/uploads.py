@@ -1,0 +1,175 @@
+"""Handlers for multipart uploads: create, write parts, list parts, complete, abort.
+
+Parts are verified and stored like objects, and nothing is visible before the upload is completed. All parts but the
+last have at least `part_bytes_min`. The request that completes an upload names its parts with their ETags; without a
+body it means all parts.
+"""
+
+import msgspec
+
+from api.core.encryption.headers import (
+    SOURCE_CUSTOMER,
+    encryption_headers,
+    parse_choice,
+    parse_customer_key,
+)
+from api.core.operations.operations import Operations
+from api.core.operations.values import NamedPart, NewObject, PartStored, parse_upload_id
+from api.protocols.rest.bodies import json_response, read_json, refuse_body, written_response
+from api.protocols.rest.cursors import Cursors
+from api.protocols.rest.descriptions import part_entry, upload_entry, upload_metadata
+from api.protocols.rest.headers import (
+    COPY_SOURCE,
+    body_size,
+    copied,
+    description,
+    expected_digests,
+    page_limit,
+    part_number,
+)
+from api.protocols.rest.request import NativeRequest
+from api.protocols.rest.schema import ObjectStored, PartEntry, UploadEntry, UploadMetadata
+from api.runtime.http.conditions import parse_conditions
+from api.runtime.http.messages import Response
+from api.runtime.http.ranges import Span, parse_range
+from api.runtime.http.storage_classes import requested_class
+from api.runtime.openapi.operations import described
+from api.runtime.openapi.parameters import CONDITIONS, CONTENT, NEW_OBJECT
+from cluster.errors import Refused
+from cluster.limits import LIST_LIMIT_MAX, Limits
+
+_COPY_RANGE = "x-copy-source-range"
+
+
+class CompletedPart(msgspec.Struct, forbid_unknown_fields=True):
+    """A part in the request that completes an upload."""
+
+    number: int
+    etag: str
+
+
+class Completion(msgspec.Struct, forbid_unknown_fields=True):
+    """The optional JSON body of the request that completes an upload."""
+
+    parts: list[CompletedPart]
+
+
+class UploadHandlers:
+    """Requests on one upload."""
+
+    def __init__(self, operations: Operations, cursors: Cursors, limits: Limits) -> None:
+        self._uploads = operations.uploads
+        self._parts = operations.upload_parts
+        self._reads = operations.upload_reads
+        self._cursors = cursors
+        self._limits = limits
+
+    @described("create_upload", returns=UploadEntry, status=201, headers=NEW_OBJECT)
+    async def create(self, request: NativeRequest) -> Response:
+        """Create an upload of `key`, with the metadata in the headers: 201."""
+        _refuse_copy(request)
+        refuse_body(request.http, "a request that creates an upload")
+        new = NewObject(
+            description(request.headers, self._limits),
+            encryption=parse_choice(request.http),
+            storage_class=requested_class(request.headers),
+        )
+        upload = await self._uploads.create(request.bucket, request.key, new, None, request.call)
+        return json_response(
+            201, upload_entry(request.bucket, upload), *encryption_headers(self._uploads.shown(upload, new.encryption))
+        )
+
+    @described(body=bytes | None, returns=PartEntry, headers=(*CONTENT, "X-Copy-Source-Range"))
+    async def put_part(self, request: NativeRequest) -> Response:
+        """Store the body as a part, or copy it from X-Copy-Source. It replaces a part with the same number."""
+        headers = request.headers
+        if "content-range" in headers:
+            raise Refused("InvalidArgument", "content-range is not possible with PUT: a part is written whole")
+        upload, number = parse_upload_id(request.upload), part_number(request.part)
+        if COPY_SOURCE in headers:
+            stored = await self._copy(request, upload, number)
+        else:
+            stored = await self._parts.put(
+                request.bucket,
+                request.key,
+                upload,
+                number,
+                request.http.body,
+                size=body_size(request.http.length, self._limits),
+                expected=expected_digests(headers),
+                call=request.call,
+                encryption=parse_choice(request.http),
+            )
+        return json_response(
+            200, part_entry(number, stored), ("etag", f'"{stored.etag}"'), *encryption_headers(stored.encryption)
+        )
+
+    async def _copy(self, request: NativeRequest, upload: bytes, number: int) -> PartStored:
+        headers = request.headers
+        refuse_body(request.http, f"a request with {COPY_SOURCE}")
+        text = headers.get(_COPY_RANGE)
+
+        def span_of(size: int) -> Span:
+            span = parse_range(text, size)
+            if span is None and text is not None:
+                raise Refused("InvalidArgument", f"{_COPY_RANGE} {text[:80]!r} is not 'bytes=FIRST-LAST'")
+            return span or Span(0, size)
+
+        return await self._parts.copy(
+            copied(headers),
+            span_of,
+            (request.bucket, request.key, upload, number),
+            source_condition=parse_conditions(headers, f"{COPY_SOURCE}-"),
+            call=request.call,
+            encryption=parse_choice(request.http),
+            source_key=parse_customer_key(request.http, SOURCE_CUSTOMER),
+        )
+
+    @described("get_upload", returns=UploadMetadata)
+    async def get(self, request: NativeRequest) -> Response:
+        """The upload with one page of its parts, by number."""
+        query = request.query
+        limit = page_limit(query, LIST_LIMIT_MAX)
+        upload = parse_upload_id(request.upload)
+        scope = ("parts", request.bucket, request.key, request.upload)
+        after = int(self._cursors.open(scope, query["cursor"])) if "cursor" in query else 0
+        listed = await self._reads.parts(request.bucket, request.key, upload, after, limit, request.call)
+        listed = await self._reads.maybe_unlock(listed, parse_customer_key(request.http), request.call)
+        cursor = self._cursors.seal(scope, str(listed.parts[-1].number)) if listed.more else None
+        return json_response(200, upload_metadata(request.bucket, listed, cursor))
+
+    @described("complete_upload", body=Completion | None, returns=ObjectStored, status=(200, 201), headers=CONDITIONS)
+    async def complete(self, request: NativeRequest) -> Response:
+        """Write the object from the parts: 201 if the key had none, else 200."""
+        _refuse_copy(request)
+        condition = parse_conditions(request.headers)
+        upload = parse_upload_id(request.upload)
+        body = await read_json(
+            request.http,
+            Completion,
+            self._limits.completion_bytes_max,
+            what="parts, each with number and etag",
+            limit="completion_bytes_max",
+        )
+        written = await self._uploads.complete(
+            request.bucket,
+            request.key,
+            upload,
+            None if body is None else [NamedPart(part.number, part.etag) for part in body.parts],
+            condition=condition,
+            call=request.call,
+            encryption=parse_choice(request.http),
+        )
+        return written_response(written)
+
+    @described("abort_upload")
+    async def abort(self, request: NativeRequest) -> Response:
+        """Abort the upload and discard its parts: 204."""
+        upload = parse_upload_id(request.upload)
+        await self._uploads.abort(request.bucket, request.key, upload, request.call)
+        return Response(204)
+
+
+def _refuse_copy(request: NativeRequest) -> None:
+    if COPY_SOURCE in request.headers:
+        raise Refused("InvalidArgument", f"{COPY_SOURCE} is possible with PUT of an object or of a part")

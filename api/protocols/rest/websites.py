@@ -1,0 +1,47 @@
+"""Handlers for the website of a bucket."""
+
+import msgspec
+
+from api.core.operations.buckets import Buckets
+from api.core.operations.settings.website import WEBSITE, Website, checked, hosts_of
+from api.protocols.rest.bodies import json_response
+from api.protocols.rest.request import NativeRequest
+from api.runtime.http.messages import Response
+from api.runtime.openapi.operations import described
+from cluster.config import Config
+
+
+class WebsiteReport(msgspec.Struct, frozen=True):
+    """The `website` of a bucket, or None, and the `hosts` under which it would be served."""
+
+    website: Website | None
+    hosts: list[str]
+
+
+class WebsiteHandlers:
+    """Requests on the website of a bucket."""
+
+    def __init__(self, buckets: Buckets, config: Config) -> None:
+        self._buckets = buckets
+        self._config = config
+
+    @described("get_website", returns=WebsiteReport)
+    async def get(self, request: NativeRequest) -> Response:
+        """The website."""
+        return self._report(request, await WEBSITE.get(self._buckets, request.bucket, request.call))
+
+    @described("put_website", body=Website, returns=WebsiteReport)
+    async def put(self, request: NativeRequest) -> Response:
+        """Replace the website."""
+        body = await request.json(Website, 'like {"index": "index.html"}', "a website")
+        await WEBSITE.put(self._buckets, request.bucket, checked(body), request.call)
+        return self._report(request, body)
+
+    @described("delete_website", returns=WebsiteReport)
+    async def delete(self, request: NativeRequest) -> Response:
+        """Stop serving the website."""
+        await WEBSITE.put(self._buckets, request.bucket, None, request.call)
+        return self._report(request, None)
+
+    def _report(self, request: NativeRequest, website: Website | None) -> Response:
+        return json_response(200, WebsiteReport(website, hosts_of(request.bucket, self._config.s3.websites)))

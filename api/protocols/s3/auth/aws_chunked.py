@@ -1,0 +1,236 @@
+"""Decodes the aws-chunked framing of a body: a state machine, bytes in, payload out (S3 API Reference, 'Signature
+Calculations: Transferring Payload in Multiple Chunks' and '... Including Trailing Headers').
+
+    10000;chunk-signature=HEX CRLF <65,536 bytes> CRLF    any number; no extension in unsigned framing
+    0;chunk-signature=HEX CRLF                            the last chunk, which is empty
+    x-amz-checksum-crc32c:VALUE CRLF                      with a trailer: the header that x-amz-trailer announced
+    x-amz-trailer-signature:HEX CRLF                      with a signed trailer
+    CRLF                                                  may be missing at the end of the body, as in S3
+
+Rules: each signature covers the previous one, so chunks cannot be left out, reordered or taken from another request.
+The payload of a chunk is returned before its signature is verified: the caller must not commit it before `end` has
+returned. The payload is exactly as long as x-amz-decoded-content-length states. The length of lines and trailers is
+limited. The size of chunks is not, because they are never buffered; the number of small ones is, because each costs
+time.
+"""
+
+import hashlib
+import re
+from collections.abc import Sequence
+from enum import Enum, auto
+
+from api.protocols.s3.auth.payload import Chunked
+from api.protocols.s3.auth.signing_key import EMPTY_SHA256, ChunkKey, does_not_match, new_sha256, same, signature
+from cluster.errors import Refused
+from cluster.limits import KIB
+
+LINE_BYTES_MAX = 4 * KIB
+"""Of the header of a chunk; a typical one has about 90 bytes."""
+
+TRAILER_BYTES_MAX = 16 * KIB
+TRAILERS_MAX = 16
+
+SMALL_CHUNKS_MAX = 1024
+CHUNK_BYTES_MEAN_MIN = KIB
+"""Required mean size of the chunks after the first SMALL_CHUNKS_MAX. S3 requires 8 KiB of each but the last, but some
+clients send less."""
+
+PADDING_BYTES_MAX = 16
+"""Of line ends after the body: some clients send one too many."""
+
+TRAILER_SIGNATURE = "x-amz-trailer-signature"
+
+_INCOMPLETE = "The request body terminated unexpectedly"
+_HEADER = re.compile(rb"[ \t]*([0-9a-fA-F]{1,16})[ \t]*(?:;[ \t]*chunk-signature[ \t]*=[ \t]*([!-:<-~]{1,256})[ \t]*)?")
+_USUAL = re.compile(rb"([0-9a-fA-F]{1,16})(?:;chunk-signature=([0-9a-f]{64}))?\r\n")
+_NAME = re.compile(rb"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
+_VALUE = re.compile(rb"[\x20-\x7e\t]*")
+
+
+class _State(Enum):
+    HEADER = auto()
+    DATA = auto()
+    DATA_END = auto()
+    TRAILER = auto()
+    DONE = auto()
+
+
+class ChunkedDecoder:
+    """Decodes and verifies one body. `trailers` are complete once `end` has returned.
+
+    `size` is the value of x-amz-decoded-content-length, `announced` the names in x-amz-trailer. Both methods raise
+    Refused: IncompleteBody, SignatureDoesNotMatch, MalformedTrailerError, InvalidChunkSizeError. The decoder cannot be
+    used after an error.
+    """
+
+    def __init__(self, form: Chunked, size: int, announced: Sequence[str], key: ChunkKey | None) -> None:
+        assert form.signed == (key is not None), "signed chunks need a key, others have none"
+        self.trailers: dict[str, str] = {}
+        self._form = form
+        self._size = size
+        self._announced = frozenset(announced)
+        self._key = key
+        self._previous = "" if key is None else key.seed
+        self._state = _State.HEADER
+        self._line = bytearray()
+        self._received = 0
+        self._chunks = 0
+        self._left = 0
+        self._signature = ""
+        self._sha256 = new_sha256()
+        self._trailer_bytes = 0
+        self._trailer_signature: str | None = None
+        self._padding = 0
+
+    def feed(self, data: bytes) -> list[bytes]:
+        """The payload in the next bytes of the body, in at most one piece: each piece costs its reader time."""
+        pieces: list[memoryview] = []
+        view, position, stop = memoryview(data), 0, len(data)
+        while position < stop:
+            if self._state is _State.HEADER and not self._line and (usual := _USUAL.match(data, position)):
+                position = usual.end()
+                self._begin(int(usual[1], 16), usual[2])
+            elif self._state is _State.DATA_END and not self._line and data.startswith(b"\r\n", position):
+                position += 2
+                self._state = _State.HEADER
+            elif self._state is _State.DATA:
+                taken = min(self._left, stop - position)
+                piece = view[position : position + taken]
+                self._received += taken
+                self._left -= taken
+                if self._key is not None:
+                    self._sha256.update(piece)
+                if not self._left:
+                    self._check_signature("PAYLOAD", self._signature, f"{EMPTY_SHA256}\n{self._sha256.hexdigest()}")
+                    self._state = _State.DATA_END
+                if taken == stop:
+                    return [data]
+                pieces.append(piece)
+                position += taken
+            elif self._state is _State.DONE:
+                self._pad(data[position:])
+                break
+            else:
+                position = self._read_line(data, position)
+        return [b"".join(pieces)] if pieces else []
+
+    def end(self) -> None:
+        """Verify the whole after the last byte."""
+        if self._state is _State.TRAILER and not self._line:
+            self._finish()
+        if self._state is not _State.DONE:
+            raise Refused("IncompleteBody", _INCOMPLETE)
+
+    # ---- chunks
+
+    def _begin(self, size: int, provided: bytes | None) -> None:
+        if (provided is not None) != self._form.signed:
+            raise _incomplete("the header of a chunk is invalid")
+        self._signature = "" if provided is None else provided.decode()
+        if size > self._size - self._received or (not size and self._received < self._size):
+            raise Refused(
+                "IncompleteBody",
+                "You did not provide the number of bytes specified by the x-amz-decoded-content-length HTTP header",
+                detail={"NumberBytesExpected": str(self._size), "NumberBytesProvided": str(self._received + size)},
+            )
+        self._sha256 = new_sha256()
+        if not size:
+            self._check_signature("PAYLOAD", self._signature, f"{EMPTY_SHA256}\n{EMPTY_SHA256}")
+            self._state = _State.TRAILER
+            return
+        self._left, self._state = size, _State.DATA
+        self._chunks += 1
+        if self._chunks - SMALL_CHUNKS_MAX > self._received // CHUNK_BYTES_MEAN_MIN:
+            raise Refused(
+                "InvalidChunkSizeError",
+                f"{self._chunks} chunks have {self._received} bytes together; "
+                "only the last chunk is allowed to have a size less than 8192 bytes",
+                limit={"chunk_bytes_mean_min": CHUNK_BYTES_MEAN_MIN},
+            )
+
+    def _check_signature(self, kind: str, provided: str, digests: str) -> None:
+        if (key := self._key) is not None:
+            to_sign = f"AWS4-HMAC-SHA256-{kind}\n{key.timestamp}\n{key.scope}\n{self._previous}\n{digests}"
+            if not same(provided, signature(key.key, to_sign)):
+                raise does_not_match(key.access_key, provided, to_sign)
+            self._previous = provided
+
+    # ---- lines
+
+    def _read_line(self, data: bytes, position: int) -> int:
+        """Take bytes up to the next line feed; the position after them."""
+        found = data.find(b"\n", position)
+        stop = len(data) if found < 0 else found + 1
+        self._line += data[position:stop]
+        if self._state is _State.TRAILER:
+            self._trailer_bytes += stop - position
+            if self._trailer_bytes > TRAILER_BYTES_MAX:
+                raise _malformed_trailer(f"the trailers are over {TRAILER_BYTES_MAX} bytes")
+        elif len(self._line) > (2 if self._state is _State.DATA_END else LINE_BYTES_MAX):
+            raise _incomplete("a line is too long, or a chunk is longer than its header states")
+        if found >= 0:
+            self._end_line()
+        return stop
+
+    def _end_line(self) -> None:
+        if not self._line.endswith(b"\r\n"):
+            if self._state is _State.TRAILER:
+                return  # some clients send a line feed before the CRLF
+            raise _incomplete("a line does not end in CRLF")
+        line = bytes(self._line[:-2])
+        self._line.clear()
+        match self._state:
+            case _State.HEADER:
+                if (header := _HEADER.fullmatch(line)) is None:
+                    raise _incomplete("the header of a chunk is invalid")
+                self._begin(int(header[1], 16), header[2])
+            case _State.DATA_END:
+                self._state = _State.HEADER
+            case _ if line:
+                for part in filter(None, line.split(b"\n")):
+                    self._add_trailer(part)
+            case _:
+                self._finish()
+
+    def _add_trailer(self, line: bytes) -> None:
+        raw_name, colon, raw_value = line.partition(b":")
+        raw_name, raw_value = raw_name.strip(b" \t"), raw_value.strip(b" \t")
+        if not colon or not _NAME.fullmatch(raw_name) or not _VALUE.fullmatch(raw_value):
+            raise _malformed_trailer("a line is not NAME:VALUE")
+        name, value = raw_name.decode().lower(), raw_value.decode()
+        if not self._form.trailer or self._trailer_signature is not None:
+            raise _malformed_trailer("a trailer is not allowed there")
+        if self._form.signed and name == TRAILER_SIGNATURE:
+            self._trailer_signature = value
+            return
+        if name in self.trailers or len(self.trailers) == TRAILERS_MAX:
+            raise _malformed_trailer(f"{name[:80]} is duplicate, or there are more than {TRAILERS_MAX}")
+        self.trailers[name] = value
+
+    def _finish(self) -> None:
+        if self.trailers.keys() != self._announced:
+            raise _malformed_trailer("they are not those that x-amz-trailer announced")
+        if self._key is not None and self._form.trailer:
+            if self._trailer_signature is None:
+                raise _incomplete(f"{TRAILER_SIGNATURE} is missing")
+            lines = "".join(f"{name}:{value}\n" for name, value in self.trailers.items()) or "\n"
+            digest = hashlib.sha256(lines.encode()).hexdigest()
+            self._check_signature("TRAILER", self._trailer_signature, digest)
+        self._state = _State.DONE
+
+    def _pad(self, data: bytes) -> None:
+        self._padding += len(data)
+        if data.strip(b"\r\n") or self._padding > PADDING_BYTES_MAX:
+            raise Refused("IncompleteBody", "There are bytes after the end of the request body")
+
+
+def _incomplete(why: str) -> Refused:
+    return Refused("IncompleteBody", f"{_INCOMPLETE}: {why}")
+
+
+def _malformed_trailer(why: str) -> Refused:
+    return Refused(
+        "MalformedTrailerError",
+        "The request contained trailing data that was not well-formed or did not conform to our published schema: "
+        f"{why}.",
+    )

@@ -1,0 +1,87 @@
+"""The canonical request of Signature Version 4 (S3 API Reference, 'Signature Calculations for the Authorization
+Header'): method, path, query, headers and payload as one text. Pure.
+
+Rules: a path is decoded once and encoded once, and never normalised, because `a//b` and `a/../b` are valid keys. Some
+clients sign the path or query as they send it, without encoding all characters that S3 encodes. Those forms are
+accepted too. That is safe, because each accepted form, parsed by `api.runtime.http.messages`, gives the same key and
+parameters as the request itself: no signature is valid for two different requests.
+"""
+
+import re
+from collections.abc import Mapping, Sequence
+from operator import itemgetter
+from urllib.parse import quote_from_bytes, unquote_to_bytes
+
+from api.runtime.http.messages import Request
+
+SIGNATURE_PARAMETER = b"X-Amz-Signature"
+"""The only query parameter that a signature does not cover."""
+
+_SPACES = re.compile(r"[ \t]+")
+_PLAIN_PATH = re.compile(rb"[A-Za-z0-9/_.~-]+")
+_VISIBLE = bytes(range(0x21, 0x7F))
+
+
+def canonical_paths(path: bytes) -> tuple[str, ...]:
+    """The forms in which clients sign a path; the documented one is first."""
+    return _forms(quote_from_bytes(unquote_to_bytes(path), safe="/-_.~") or "/", as_sent(path) or "/")
+
+
+def canonical_queries(query: bytes) -> tuple[str, ...]:
+    """The forms in which clients sign a query; the documented one is first."""
+    if not query:
+        return ("",)
+    items = [item.partition(b"=") for item in query.split(b"&") if item]
+    covered = [(name, value) for name, _, value in items if _decoded(name) != SIGNATURE_PARAMETER]
+    pairs = [(_encoded(name), _encoded(value)) for name, value in covered]
+    sent = b"&".join([b"%s=%s" % item for item in sorted(covered)])
+    forms = _forms(_joined(sorted(pairs)), as_sent(sent))
+    if len(dict(pairs)) == len(pairs):
+        return forms
+    return (*forms, _joined(sorted(pairs, key=itemgetter(0))))  # MinIO's Go client does not sort a repeated parameter
+
+
+def canonical_headers(headers: Mapping[str, str], signed: Sequence[str]) -> str:
+    """The signed headers, one per line. A missing header is left out, so the signature cannot match."""
+    text = "".join([f"{name}:{headers[name]}\n" for name in signed if name in headers])
+    if " " not in text and "\t" not in text:
+        return text
+    return "".join([f"{name}:{fold(headers[name])}\n" for name in signed if name in headers])
+
+
+def canonical_requests(request: Request, signed_headers: Sequence[str], payload_hash: str) -> list[str]:
+    """The canonical forms of a request, one of which must have been signed."""
+    headers = canonical_headers(request.headers, signed_headers)
+    end = f"{headers}\n{';'.join(signed_headers)}\n{payload_hash}"
+    if not request.query and _PLAIN_PATH.fullmatch(request.path):  # nothing is encoded in any form
+        return [f"{request.method}\n{request.path.decode()}\n\n{end}"]
+    queries = canonical_queries(request.query)
+    return [f"{request.method}\n{path}\n{query}\n{end}" for path in canonical_paths(request.path) for query in queries]
+
+
+def fold(value: str) -> str:
+    """The value of a header, trimmed and with each run of spaces as one."""
+    value = value.strip(" \t")
+    return _SPACES.sub(" ", value) if "  " in value or "\t" in value else value
+
+
+def as_sent(raw: bytes) -> str:
+    """A path or query as the client wrote it. Only what is not visible ASCII is encoded, as `api.runtime.server`
+    does."""
+    return quote_from_bytes(raw, safe=_VISIBLE)
+
+
+def _joined(pairs: list[tuple[str, str]]) -> str:
+    return "&".join([f"{name}={value}" for name, value in pairs])
+
+
+def _forms(encoded: str, sent: str) -> tuple[str, ...]:
+    return (encoded,) if sent == encoded else (encoded, sent)
+
+
+def _decoded(raw: bytes) -> bytes:
+    return unquote_to_bytes(raw.replace(b"+", b" "))
+
+
+def _encoded(raw: bytes) -> str:
+    return quote_from_bytes(_decoded(raw), safe="-_.~")

@@ -1,0 +1,56 @@
+"""Claims: the signatures of requests as they were parsed, before they are verified. `token` is the session token of
+temporary credentials."""
+
+from dataclasses import field
+from typing import Final
+
+from api.protocols.s3.auth.payload import Payload
+from api.protocols.s3.auth.signing_key import Scope
+from api.protocols.s3.protocol.request import Signature
+from api.runtime.http.records import record
+
+IN_QUERY: Final = "REST-QUERY-STRING"
+_IN_HEADER: Final = "REST-HEADER"
+
+
+@record
+class ClaimV4:
+    """Signature Version 4. `timestamp` is the signed text, `signed_at` the same time in Unix seconds.
+
+    `expires_s` is the lifetime of a presigned URL, None for a signature in the Authorization header. `covers_md5`:
+    the signature must cover a Content-MD5.
+    """
+
+    access_key: str
+    scope: Scope
+    signed_headers: tuple[str, ...]
+    signature: str
+    timestamp: str
+    signed_at: float
+    payload_hash: str
+    payload: Payload
+    expires_s: int | None = None
+    token: str = field(default="", repr=False)
+    covers_md5: bool = False
+
+
+@record
+class ClaimV2:
+    """Signature Version 2. `expires_at` (Unix seconds) is the end of a presigned URL, None for a signature in the
+    Authorization header."""
+
+    access_key: str
+    signature: str
+    payload: Payload
+    expires_at: int | None = None
+    token: str = field(default="", repr=False)
+
+
+type Claim = ClaimV4 | ClaimV2
+
+
+def signature_of(claim: Claim) -> Signature:
+    """What policies may know of a verified signature."""
+    if isinstance(claim, ClaimV4):
+        return Signature(_IN_HEADER if claim.expires_s is None else IN_QUERY, "AWS4-HMAC-SHA256", claim.signed_at)
+    return Signature(_IN_HEADER if claim.expires_at is None else IN_QUERY, "AWS")

@@ -1,0 +1,64 @@
+"""Parses x-amz-content-sha256, which states how a body is signed and framed (S3 API Reference, 'Authenticating
+Requests: Using the Authorization Header').
+
+The value is the last line of the canonical request, so the signature covers it.
+"""
+
+import re
+from collections.abc import Mapping
+from functools import lru_cache
+
+from api.protocols.s3.protocol.errors import invalid_argument
+from api.runtime.http.records import record
+
+HEADER = "x-amz-content-sha256"
+UNSIGNED_PAYLOAD = "UNSIGNED-PAYLOAD"
+
+_SHA256 = re.compile(r"[0-9a-fA-F]{64}")
+
+
+@record
+class Unsigned:
+    """Any bytes."""
+
+
+@record
+class Whole:
+    """Bytes with this SHA-256."""
+
+    sha256: bytes
+
+
+@record
+class Chunked:
+    """Bytes in aws-chunked framing. `signed`: each chunk has a signature. `trailer`: headers may follow the last."""
+
+    signed: bool
+    trailer: bool
+
+
+type Payload = Unsigned | Whole | Chunked
+
+_CHUNKED: Mapping[str, Chunked] = {
+    "STREAMING-AWS4-HMAC-SHA256-PAYLOAD": Chunked(signed=True, trailer=False),
+    "STREAMING-AWS4-HMAC-SHA256-PAYLOAD-TRAILER": Chunked(signed=True, trailer=True),
+    "STREAMING-UNSIGNED-PAYLOAD-TRAILER": Chunked(signed=False, trailer=True),
+}
+
+
+@lru_cache(maxsize=8)
+def parse_payload(text: str) -> Payload:
+    """Parse a value of x-amz-content-sha256. Raises Refused (InvalidArgument)."""
+    if text == UNSIGNED_PAYLOAD:
+        return Unsigned()
+    if _SHA256.fullmatch(text):
+        return Whole(bytes.fromhex(text))
+    if text in _CHUNKED:
+        return _CHUNKED[text]
+    allowed = f"{UNSIGNED_PAYLOAD}, {', '.join(_CHUNKED)} or a valid sha256 value."
+    raise invalid_argument(HEADER, text, f"{HEADER} must be {allowed}")
+
+
+def payload_of(headers: Mapping[str, str]) -> Payload:
+    """The payload of a request whose signature does not cover it. Raises Refused (InvalidArgument)."""
+    return parse_payload(headers.get(HEADER, UNSIGNED_PAYLOAD))

@@ -1,0 +1,259 @@
+r"""The policy of an HTML form: the allowed fields and their values, the expiration, and the size of the file (S3 API
+Reference, 'POST Policy'; what that leaves open is as S3 behaves). Pure.
+
+    {"expiration": "2007-12-01T12:00:00.000Z",
+     "conditions": [{"bucket": "b"}, ["eq", "$acl", "private"], ["starts-with", "$key", "user/"],
+                    ["content-length-range", 1, 1048576]]}
+
+Rules: a condition must name every field of the form, and the bucket it was sent to, and all conditions must hold. So a
+policy allows no other fields and no other bucket. Names of fields and operators are case-insensitive, values are not.
+Values are compared after the caller has replaced `${filename}` by the name of the file. Exempt are the fields of the
+signature, the file, `x-ignore-*`, and checksums, which can only make an upload fail.
+
+The policy is JSON (RFC 8259) with two extensions, which S3's documentation uses: a comma after the last entry of a
+list, and the escapes `\$` and `\v`. An object with a duplicate name is refused: keeping one of the two would lose a
+condition.
+"""
+
+import base64
+import binascii
+import json
+import re
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Any, Literal, Never
+
+from api.core.encryption.headers import (
+    without_keys,
+)
+from cluster.errors import Refused
+from cluster.limits import KIB
+from cluster.text import unique_fields
+
+POLICY_BYTES_MAX = 20 * KIB
+"""As sent, in base64: S3's limit for everything in a form before the file."""
+
+POLICY_DEPTH_MAX = 8
+"""Of nested lists and objects; a valid policy has 3 levels."""
+
+_EXEMPT = frozenset({"policy", "x-amz-signature", "signature", "awsaccesskeyid", "file"})
+_EXEMPT_PREFIXES = ("x-ignore-", "x-amz-checksum-")
+_EXPIRATION = re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2}T(?!24)[0-9]{2}:[0-9]{2}:[0-9]{2}(\.[0-9]{1,9})?Z")
+"""Hour 24, which is midnight in ISO 8601, is refused, whatever `datetime` accepts."""
+
+_MEMBERS = ("expiration", "conditions")
+
+_PIECE = re.compile(r'"[^"\\]*(?:\\.[^"\\]*)*"?|[^][{}:," \t\r\n]+|[][{}:,]', re.DOTALL)
+"""Matches each character except white space exactly once, so the time is linear. An unterminated string matches all of
+the rest."""
+
+_ESCAPE = re.compile(r"\\(.)", re.DOTALL)
+_ESCAPES = {"$": "$", "v": r"\u000b"}
+
+
+@dataclass(frozen=True, slots=True)
+class Condition:
+    """A condition on a field. `field` is in lower case, `text` is the condition as S3's errors show it."""
+
+    operator: Literal["eq", "starts-with"]
+    field: str
+    value: str
+    text: str
+
+    def holds(self, fields: Mapping[str, str]) -> bool:
+        """Whether the form meets the condition. An empty prefix allows any value, and a missing field."""
+        found = fields.get(self.field)
+        if self.operator == "eq":
+            return found == self.value
+        if found is None:
+            return not self.value
+        values = [item.strip() for item in found.split(",")] if self.field == "content-type" else [found]
+        return all(value.startswith(self.value) for value in values)
+
+
+@dataclass(frozen=True, slots=True)
+class SizeRange:
+    """The allowed sizes of the file in bytes, inclusive."""
+
+    least: int
+    most: int
+
+    def check(self, size: int) -> None:
+        """Raises Refused (EntityTooSmall, EntityTooLarge)."""
+        if size < self.least:
+            raise Refused(
+                "EntityTooSmall",
+                "Your proposed upload is smaller than the minimum allowed size",
+                detail={"ProposedSize": str(size), "MinSizeAllowed": str(self.least)},
+            )
+        if size > self.most:
+            raise Refused(
+                "EntityTooLarge",
+                "Your proposed upload exceeds the maximum allowed size",
+                detail={"ProposedSize": str(size), "MaxSizeAllowed": str(self.most)},
+            )
+
+
+@dataclass(frozen=True, slots=True)
+class Policy:
+    """A parsed policy. `expires_at` is Unix seconds."""
+
+    expires_at: float
+    conditions: tuple[Condition, ...]
+    sizes: tuple[SizeRange, ...]
+
+    @property
+    def size_range(self) -> SizeRange | None:
+        """The sizes that all ranges of the policy allow, None if there is no range."""
+        if not self.sizes:
+            return None
+        return SizeRange(max(each.least for each in self.sizes), min(each.most for each in self.sizes))
+
+    def check(self, fields: Mapping[str, str], *, bucket: str, now: float) -> None:
+        """Raises Refused (AccessDenied) if the policy does not allow a form for a bucket.
+
+        `fields` have lower-case names, and values without `${filename}`. `size_range` has the limits for the file.
+        """
+        if now >= self.expires_at:
+            raise Refused("AccessDenied", "Invalid according to Policy: Policy expired.")
+        given = {**fields, "bucket": bucket}
+        for condition in self.conditions:
+            if not condition.holds(given):
+                raise _failed(condition.text)
+        named = {condition.field for condition in self.conditions}
+        extra = sorted(name for name in given if name not in named and not _is_exempt(name))
+        if extra:
+            raise Refused("AccessDenied", f"Invalid according to Policy: Extra input fields: {', '.join(extra)}")
+
+
+def parse_policy(policy_b64: str) -> Policy:
+    """Parse the policy in a form, whose signature must have been verified.
+
+    Raises Refused: InvalidPolicyDocument; AccessDenied for a condition that no form can meet.
+    """
+    document = _decode(policy_b64)
+    unknown = [name for name in document if name not in _MEMBERS]
+    if unknown:
+        raise _invalid(f"Unexpected: '{unknown[0].lower()[:80]}'")
+    for name in _MEMBERS:
+        if name not in document:
+            raise _invalid(f"Policy missing {name}.")
+    expires_at = _parse_expiration(document["expiration"])
+    listed = document["conditions"]
+    if not isinstance(listed, list):
+        raise _invalid("Invalid 'conditions' value: must be a List.")
+    parsed = [_parse_condition(each) for each in listed]
+    conditions = tuple(each for each in parsed if isinstance(each, Condition))
+    return Policy(expires_at, conditions, tuple(each for each in parsed if isinstance(each, SizeRange)))
+
+
+def _decode(policy_b64: str) -> dict[str, Any]:
+    if len(policy_b64) > POLICY_BYTES_MAX:
+        raise _invalid(f"it has {len(policy_b64)} bytes; at most {POLICY_BYTES_MAX} are allowed.")
+    try:
+        raw = base64.b64decode("".join(policy_b64.split()), validate=True)
+    except (binascii.Error, ValueError):
+        raise _invalid("invalid Base64 encoding.") from None
+    try:
+        document = read_json(raw.decode("utf-8-sig"))
+    except ValueError:
+        raise _invalid("Invalid JSON.") from None
+    if not isinstance(document, dict):
+        raise _invalid("it must be an Object.")
+    return document
+
+
+def read_json(text: str) -> Any:
+    """Parse JSON with the extensions of a policy. Raises ValueError."""
+    pieces: list[str] = []
+    depth = 0
+    for piece in _PIECE.findall(text):
+        if piece in "[{":
+            depth += 1
+            if depth > POLICY_DEPTH_MAX:
+                raise ValueError(f"it has over {POLICY_DEPTH_MAX} levels")
+        elif piece in "]}":
+            depth -= 1
+            if pieces[-1:] == [","] and pieces[-2:-1] not in (["["], ["{"], [","], [":"]):
+                pieces.pop()
+        pieces.append(_ESCAPE.sub(lambda match: _ESCAPES.get(match[1], match[0]), piece) if piece[0] == '"' else piece)
+    value = json.loads(" ".join(pieces), object_pairs_hook=unique_fields, parse_constant=_refuse_constant)
+    json.dumps(value, ensure_ascii=False).encode()  # raises for half of a surrogate pair
+    return value
+
+
+def _refuse_constant(constant: str) -> Never:
+    raise ValueError(f"{constant} is not JSON")
+
+
+def _parse_expiration(value: Any) -> float:
+    with suppress(ValueError):  # such as a 13th month
+        if isinstance(value, str) and _EXPIRATION.fullmatch(value):
+            return datetime.fromisoformat(value).timestamp()
+    raise _invalid(f"Invalid 'expiration' value: '{str(value)[:80]}'")
+
+
+def _parse_condition(value: Any) -> Condition | SizeRange:
+    match value:
+        case dict():
+            return _parse_simple(value)
+        case []:
+            raise _invalid("Invalid Condition: missing operation identifier.")
+        case [str(operator), *operands]:
+            return _parse_operation(value, operator.lower(), operands)
+        case list():
+            raise _invalid("Invalid JSON.")
+    raise _invalid("Invalid condition test: must be a List or Object.")
+
+
+def _parse_simple(value: dict[str, Any]) -> Condition:
+    if len(value) != 1:
+        raise _invalid("Invalid Simple-Condition: Simple-Conditions must have exactly one property specified.")
+    ((name, wanted),) = value.items()
+    if not isinstance(wanted, str):
+        raise _invalid("Invalid Simple-Condition: value must be a string.")
+    return Condition("eq", name.lower(), wanted, _text(["eq", f"${name}", wanted]))
+
+
+def _parse_operation(value: list[Any], operator: str, operands: Sequence[Any]) -> Condition | SizeRange:
+    if operator not in ("eq", "starts-with", "content-length-range"):
+        raise _invalid(f"Invalid Condition: unknown operation '{operator[:80]}'.")
+    if len(operands) != 2:
+        raise _invalid(f"Invalid {operator}: wrong number of arguments.")
+    first, second = operands
+    if operator == "content-length-range":
+        return SizeRange(_size(first, value), _size(second, value))
+    if not isinstance(first, str) or not isinstance(second, str):
+        raise _invalid("Invalid JSON.")
+    if not first.startswith("$"):
+        raise _failed(_text(value))
+    return Condition("eq" if operator == "eq" else "starts-with", first[1:].lower(), second, _text(value))
+
+
+def _size(value: Any, condition: list[Any]) -> int:
+    """A limit of a range, which may be a number or a string of digits."""
+    if isinstance(value, str):
+        if not re.fullmatch(r"[0-9]{1,18}", value):
+            raise _failed(_text(condition))
+        return int(value)
+    if not isinstance(value, int) or isinstance(value, bool) or value < 0:
+        raise _invalid("Invalid JSON.")
+    return value
+
+
+def _is_exempt(name: str) -> bool:
+    return name in _EXEMPT or name.startswith(_EXEMPT_PREFIXES)
+
+
+def _text(condition: list[Any]) -> str:
+    return json.dumps(condition, ensure_ascii=False)
+
+
+def _failed(text: str) -> Refused:
+    return Refused("AccessDenied", f"Invalid according to Policy: Policy Condition failed: {without_keys(text[:2000])}")
+
+
+def _invalid(why: str) -> Refused:
+    return Refused("InvalidPolicyDocument", f"Invalid Policy: {why}")

@@ -1,0 +1,157 @@
+"""Presigned URLs: Signature Version 4 in the query (S3 API Reference, 'Authenticating Requests: Using Query
+Parameters'). Pure.
+
+Rules: a query with some of the parameters and not all is refused, never treated as unsigned. A URL is valid for at most
+seven days. Like S3, a presigned URL cannot have a body in aws-chunked framing.
+"""
+
+import base64
+import re
+from collections.abc import Mapping
+
+from api.protocols.s3.auth import signature_v2
+from api.protocols.s3.auth.claims import ClaimV4
+from api.protocols.s3.auth.payload import HEADER, UNSIGNED_PAYLOAD, Chunked, parse_payload
+from api.protocols.s3.auth.signing_key import (
+    ALGORITHM,
+    EXPIRES_S_MAX,
+    S3_ALONE,
+    SKEW_S_MAX,
+    TOKEN,
+    check_scope_date,
+    iso,
+    parse_credential,
+    parse_signed_headers,
+    parse_timestamp,
+)
+from api.protocols.s3.protocol.checksums import HEADERS
+from api.runtime.http.conditions import CONDITION_HEADERS
+from api.runtime.http.digests import DIGESTS
+from api.runtime.http.messages import Request, parse_query
+from cluster.errors import Refused
+
+_CODE = "AuthorizationQueryParametersError"
+_CREDENTIAL = "Error parsing the X-Amz-Credential parameter; "
+_REQUIRED = (
+    "X-Amz-Algorithm",
+    "X-Amz-Credential",
+    "X-Amz-Signature",
+    "X-Amz-Date",
+    "X-Amz-SignedHeaders",
+    "X-Amz-Expires",
+)
+_OWN = frozenset({name.lower() for name in _REQUIRED} | {TOKEN})
+_SIGNALS = frozenset({"x-amz-algorithm", "x-amz-credential", "x-amz-signature"})
+_SDK_ALGORITHM = "x-amz-sdk-checksum-algorithm"
+_OF_EMPTY_BODY = {algorithm: base64.b64encode(DIGESTS[algorithm].begin().digest()).decode() for algorithm in HEADERS}
+_NUMBER = re.compile(r"-?[0-9]{1,18}")
+
+
+def is_presigned(parameters: Mapping[str, str]) -> bool:
+    """Whether a query has any parameter of a signature, with its name in any case."""
+    return not _SIGNALS.isdisjoint(map(str.lower, parameters))
+
+
+def parse_presigned(
+    request: Request, parameters: Mapping[str, str], services: tuple[str, ...] = S3_ALONE, *, like_minio: bool = False
+) -> ClaimV4:
+    """Parse the signature in a query.
+
+    Raises Refused (AuthorizationQueryParametersError, InvalidArgument, AccessDenied).
+    """
+    if any(not parameters.get(name) for name in _REQUIRED):
+        *names, last = _REQUIRED
+        raise Refused(
+            _CODE, f"Query-string authentication version 4 requires the {', '.join(names)}, and {last} parameters."
+        )
+    if parameters["X-Amz-Algorithm"] != ALGORITHM:
+        raise Refused(_CODE, f'X-Amz-Algorithm only supports "{ALGORITHM}"')
+    expires_s = _expires(parameters["X-Amz-Expires"])
+    timestamp = parameters["X-Amz-Date"]
+    signed_at = parse_timestamp(timestamp)
+    if signed_at is None:
+        raise Refused(_CODE, "X-Amz-Date must be in the ISO8601 Long Format \"yyyyMMdd'T'HHmmss'Z'\"")
+    access_key, scope = parse_credential(
+        parameters["X-Amz-Credential"], _CODE, _CREDENTIAL, services=services, like_minio=like_minio
+    )
+    check_scope_date(scope, timestamp, _CODE, _CREDENTIAL)
+    in_query = {name.lower(): value for name, value in parameters.items()}.get(HEADER)
+    payload_hash = in_query or request.headers.get(HEADER, UNSIGNED_PAYLOAD)
+    payload = parse_payload(payload_hash)
+    if isinstance(payload, Chunked):
+        raise Refused("AccessDenied", "A presigned URL cannot be used with a body in aws-chunked framing.")
+    signed_headers = parse_signed_headers(
+        parameters["X-Amz-SignedHeaders"], _CODE, "Error parsing the X-Amz-SignedHeaders parameter; "
+    )
+    return ClaimV4(
+        access_key=access_key,
+        scope=scope,
+        signed_headers=signed_headers,
+        signature=parameters["X-Amz-Signature"],
+        timestamp=timestamp,
+        signed_at=signed_at,
+        payload_hash=payload_hash,
+        payload=payload,
+        expires_s=expires_s,
+        covers_md5=not like_minio,
+    )
+
+
+def check_lifetime(signed_at: float, expires_s: int, now: float) -> None:
+    """Raises Refused (AccessDenied) after the end of a URL's lifetime, and before its start by more than SKEW_S_MAX."""
+    expires_at = signed_at + expires_s
+    times = {"Expires": iso(expires_at), "ServerTime": iso(now)}
+    if now > expires_at or not expires_s:
+        raise Refused("AccessDenied", "Request has expired", detail={"X-Amz-Expires": str(expires_s), **times})
+    if signed_at - now > SKEW_S_MAX:
+        raise Refused("AccessDenied", "Request is not valid yet", detail={"X-Amz-Date": iso(signed_at), **times})
+
+
+def with_hoisted(request: Request) -> dict[str, str]:
+    """The headers of a request with those of its presigned URL.
+
+    A condition in the URL wins over a header, which the holder of the URL could add without a signature. An x-amz-*
+    header wins over the URL, because Signature Version 2 then covers only the header.
+    """
+    hoisted = hoisted_headers(request)
+    return {**hoisted, **request.headers, **{name: hoisted[name] for name in hoisted.keys() & CONDITION_HEADERS}}
+
+
+def hoisted_headers(request: Request) -> dict[str, str]:
+    """The headers that a presigned URL has as parameters, with their names in any case.
+
+    SDKs move all x-amz-* headers there, so that the holder of the URL need not send them. Some also copy conditions
+    there, which must not be ignored.
+    """
+    parameters = parse_query(request.query)
+    is_v4 = is_presigned(parameters)
+    if not is_v4 and not signature_v2.is_presigned(parameters):
+        return {}
+    found = signature_v2.hoisted_headers(parameters)
+    found |= {name.lower(): value for name, value in parameters.items() if name.lower() in CONDITION_HEADERS}
+    ignored = (_OWN if is_v4 else frozenset()) | (_of_no_body(found) if request.method == "PUT" else frozenset())
+    return {name: value.strip(" ") for name, value in found.items() if name not in ignored}
+
+
+def _of_no_body(hoisted: Mapping[str, str]) -> frozenset[str]:
+    """The names of the checksums that say nothing about the body of a PUT, and of the algorithm that repeats them.
+
+    The AWS SDK for JavaScript signs the checksum of an empty body if it has no body when it makes the URL.
+    """
+    names = (name for algorithm, name in HEADERS.items() if hoisted.get(name) == _OF_EMPTY_BODY[algorithm])
+    return frozenset({_SDK_ALGORITHM, *names})
+
+
+def _expires(text: str) -> int:
+    if not _NUMBER.fullmatch(text):
+        raise Refused(_CODE, "X-Amz-Expires should be a number")
+    expires_s = int(text)
+    if expires_s < 0:
+        raise Refused(_CODE, "X-Amz-Expires must be non-negative")
+    if expires_s > EXPIRES_S_MAX:
+        raise Refused(
+            _CODE,
+            "X-Amz-Expires must be less than a week (in seconds); "
+            f"that is, the given X-Amz-Expires must be less than {EXPIRES_S_MAX} seconds",
+        )
+    return expires_s

@@ -1,0 +1,233 @@
+"""Verifies the signature of a request: `parse` reads the claim, the caller finds the secret, `verify` checks it. Pure.
+
+Rules (S3 API Reference, 'Authenticating Requests'; comparable stores had a vulnerability where one was missing): a
+request uses one mechanism, in the header or in the query. The signature covers the method, the path, the whole query,
+the host and every x-amz-* header, so nothing that changes the effect of a signed request can be added to it. A
+presigned URL can have any holder, so its signature covers Content-MD5 too. A request with an invalid signature is
+refused, never treated as anonymous. A session token is where the signature is, and covered by it.
+"""
+
+import re
+from collections.abc import Mapping
+from dataclasses import replace
+from functools import lru_cache
+from urllib.parse import unquote_to_bytes
+
+import msgspec
+
+from api.protocols.s3.auth import signature_v2
+from api.protocols.s3.auth.canonical_request import canonical_requests
+from api.protocols.s3.auth.claims import Claim, ClaimV2, ClaimV4
+from api.protocols.s3.auth.payload import HEADER as PAYLOAD_HEADER
+from api.protocols.s3.auth.payload import UNSIGNED_PAYLOAD, Chunked, Payload, parse_payload
+from api.protocols.s3.auth.presigned import check_lifetime, is_presigned, parse_presigned
+from api.protocols.s3.auth.proxied import before_proxies, proxy_hint
+from api.protocols.s3.auth.signing_key import (
+    ALGORITHM,
+    EMPTY_SHA256,
+    S3_ALONE,
+    TOKEN,
+    ChunkKey,
+    Scope,
+    SigningKeys,
+    check_scope_date,
+    check_skew,
+    does_not_match,
+    format_timestamp,
+    missing_date,
+    parse_credential,
+    parse_signed_headers,
+    parse_time,
+    parse_timestamp,
+    same,
+    session_token,
+    signature,
+    signing_key,
+    string_to_sign,
+    unsupported_mechanism,
+)
+from api.runtime.http.messages import Request, parse_query
+from cluster.errors import Refused
+
+_CODE = "AuthorizationHeaderMalformed"
+_MALFORMED = "The authorization header is malformed; "
+_NEEDS_SIGNATURE = re.compile(r"host|x-amz-(?!cf-id\Z).*|content-md5", re.DOTALL)  # CloudFront adds its id
+
+_keys = SigningKeys()
+
+
+class Verified(msgspec.Struct, frozen=True):
+    """A verified claim: the access key, the payload, and the key of its chunks if they are signed."""
+
+    access_key: str
+    payload: Payload
+    chunk_key: ChunkKey | None
+
+
+def is_signed(authorization: str, query: bytes) -> bool:
+    """Whether a request has a signature or a part of one. Never raises."""
+    if authorization[:3].upper() == "AWS":
+        return True
+    names = (unquote_to_bytes(item.partition(b"=")[0]).decode("latin-1") for item in query.split(b"&") if item)
+    parameters = dict.fromkeys(names, "")
+    return is_presigned(parameters) or signature_v2.is_presigned(parameters)
+
+
+def parse(
+    request: Request, *, v2: bool = False, services: tuple[str, ...] = S3_ALONE, like_minio: bool = False
+) -> Claim | None:
+    """Parse the signature of a request, None if it has none (anonymous). `v2`: Signature Version 2 is allowed too.
+    `services`: those that the request may be signed for. `like_minio`: the region may be empty, a request without a
+    body needs no x-amz-content-sha256, and the holder of a presigned URL may add a Content-MD5.
+
+    Raises Refused: AuthorizationHeaderMalformed, AuthorizationQueryParametersError, AccessDenied, InvalidArgument,
+    InvalidRequest, InvalidToken.
+    """
+    authorization = request.headers.get("authorization", "").strip()
+    parameters = parse_query(request.query) if request.query else {}
+    in_v4 = parameters and is_presigned(parameters)
+    in_v2 = parameters and signature_v2.is_presigned(parameters)
+    if (in_v4 and in_v2) or (authorization and (in_v4 or in_v2)):
+        raise Refused(
+            "InvalidArgument",
+            "Only one auth mechanism allowed; only the X-Amz-Algorithm query parameter, Signature query string "
+            "parameter or the Authorization header should be specified",
+            detail={"ArgumentName": "Authorization"},
+        )
+    if authorization:
+        scheme, _, rest = authorization.partition(" ")
+        if scheme == ALGORITHM:
+            claim: Claim = _parse_v4(request, rest, services, like_minio)
+        else:
+            claim = _parse_v2(request, scheme, rest, v2=v2)
+        token = session_token(request.headers, parameters) if parameters else request.headers.get(TOKEN, "")
+    elif in_v4:
+        claim = parse_presigned(request, parameters, services, like_minio=like_minio)
+        token = session_token(parameters, request.headers)
+    elif in_v2:
+        if not v2:
+            raise unsupported_mechanism()
+        claim = signature_v2.parse_presigned(request, parameters)
+        token = session_token(parameters, request.headers)
+    else:
+        return None
+    return replace(claim, token=token) if token else claim
+
+
+def verify(claim: Claim, request: Request, secret: str, now: float, *, virtual_bucket: str | None = None) -> Verified:
+    """Verify a claim with the secret of its access key. `now` is Unix seconds.
+
+    `virtual_bucket` is the bucket in the Host header. Raises Refused: SignatureDoesNotMatch, RequestTimeTooSkewed,
+    AccessDenied (expired, not valid yet, unsigned headers).
+    """
+    if isinstance(claim, ClaimV2):
+        signature_v2.verify(claim, request, secret, now, virtual_bucket)
+        return Verified(claim.access_key, claim.payload, None)
+    key, chunk_key = _verify_v4(claim, request, secret, now), None
+    if isinstance(claim.payload, Chunked) and claim.payload.signed:
+        chunk_key = ChunkKey(claim.access_key, key, claim.timestamp, str(claim.scope), claim.signature)
+    return Verified(claim.access_key, claim.payload, chunk_key)
+
+
+def _parse_v2(request: Request, scheme: str, rest: str, *, v2: bool) -> Claim:
+    if scheme == "AWS" and v2:
+        return signature_v2.parse_header(request, rest)
+    if scheme in ("AWS", "AWS4-ECDSA-P256-SHA256"):
+        raise unsupported_mechanism()
+    raise Refused("InvalidArgument", "Unsupported Authorization Type", detail={"ArgumentName": "Authorization"})
+
+
+def _parse_v4(request: Request, text: str, services: tuple[str, ...], like_minio: bool) -> ClaimV4:
+    headers = request.headers
+    before, name, after = text.rpartition("Signature=")
+    provided, comma, others = after.partition(",")
+    if not (provided := provided.rstrip()):
+        raise _incomplete()
+    access_key, scope, signed_headers, timestamp, signed_at = _parse_shared(
+        f"{before}{name}{comma}{others}", headers.get("x-amz-date"), headers.get("date", ""), services, like_minio
+    )
+    payload_hash = headers.get(PAYLOAD_HEADER, EMPTY_SHA256 if like_minio and request.length == 0 else None)
+    if payload_hash is None:
+        raise Refused("InvalidRequest", f"Missing required header for this request: {PAYLOAD_HEADER}")
+    names = parse_signed_headers(signed_headers, _CODE, _MALFORMED)
+    payload = parse_payload(payload_hash or UNSIGNED_PAYLOAD if like_minio else payload_hash)
+    return ClaimV4(access_key, scope, names, provided, timestamp, signed_at, payload_hash, payload)
+
+
+@lru_cache(maxsize=64)
+def _parse_shared(
+    text: str, amz_date: str | None, date: str, services: tuple[str, ...], like_minio: bool
+) -> tuple[str, Scope, str, str, float]:
+    """What a client's requests of one second share: access key, scope, signed headers, and the time as signed and in
+    Unix seconds. The Date header counts if there is no x-amz-date.
+
+    `text` has the three components in any order and with any spaces around them, but without the signature's value.
+    """
+    items = text.split(",", 3)
+    parts = {name: value for name, _, value in (item.strip().partition("=") for item in items)}
+    if len(items) != 3 or not parts.get("Credential") or not parts.get("SignedHeaders") or parts.get("Signature") != "":
+        raise _incomplete()
+    access_key, scope = parse_credential(
+        parts["Credential"], _CODE, _MALFORMED, services=services, like_minio=like_minio
+    )
+    signed_at = parse_time(date) if amz_date is None else parse_timestamp(amz_date)
+    if signed_at is None:
+        raise missing_date()
+    timestamp = amz_date or format_timestamp(signed_at)
+    check_scope_date(scope, timestamp, _CODE, _MALFORMED)
+    return access_key, scope, parts["SignedHeaders"], timestamp, signed_at
+
+
+def _incomplete() -> Refused:
+    message = "The authorization header requires three components: Credential, SignedHeaders, and Signature."
+    return Refused(_CODE, message)
+
+
+def _verify_v4(claim: ClaimV4, request: Request, secret: str, now: float) -> bytes:
+    """The signing key, after the signature was verified."""
+    if claim.expires_s is None:
+        check_skew(claim.signed_at, claim.timestamp, now)
+    else:
+        check_lifetime(claim.signed_at, claim.expires_s, now)
+    if names := _unsigned(claim.signed_headers, *request.headers):
+        _check_coverage(claim, request.headers, names)
+    cached = _keys.cached(secret, claim.scope)
+    key = cached or signing_key(secret, claim.scope)
+    canonicals = canonical_requests(request, claim.signed_headers, claim.payload_hash)
+    for canonical in canonicals:
+        if same(claim.signature, signature(key, string_to_sign(claim.timestamp, claim.scope, canonical))):
+            if cached is None:
+                _keys.keep(secret, claim.scope, key)
+            return key
+    for former in before_proxies(request, claim.signed_headers):
+        for canonical in canonical_requests(former, claim.signed_headers, claim.payload_hash):
+            if same(claim.signature, signature(key, string_to_sign(claim.timestamp, claim.scope, canonical))):
+                return key
+    hint = proxy_hint(request, claim.signed_headers)
+    to_sign = string_to_sign(claim.timestamp, claim.scope, canonicals[0])
+    raise does_not_match(claim.access_key, claim.signature, to_sign, canonicals[0], hint)
+
+
+@lru_cache(maxsize=32)
+def _unsigned(signed: tuple[str, ...], *names: str) -> tuple[str, ...]:
+    """The headers that may need a signature and have none."""
+    return tuple(filter(_NEEDS_SIGNATURE.fullmatch, {"host", *names}.difference(signed)))
+
+
+def _check_coverage(claim: ClaimV4, headers: Mapping[str, str], names: tuple[str, ...]) -> None:
+    """Raises Refused (AccessDenied) if one of these unsigned headers changes the effect of the request.
+
+    x-amz-content-sha256 also counts as signed if its value is the last line of the canonical request.
+    """
+    unsigned = [
+        name
+        for name in names
+        if (name != "content-md5" or claim.covers_md5)
+        and not (name == PAYLOAD_HEADER and headers[name] == claim.payload_hash)
+    ]
+    if unsigned:
+        raise Refused(
+            "AccessDenied",
+            "There were headers present in the request which were not signed",
+            detail={"HeadersNotSigned": ", ".join(sorted(unsigned, key=["host", *headers].index))},
+        )

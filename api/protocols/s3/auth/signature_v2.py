@@ -1,0 +1,237 @@
+"""Signature Version 2, which S3 still accepts from old clients (S3 API Reference, 'Signing and authenticating REST
+requests (AWS signature version 2)'). Pure.
+
+It covers the method, Content-MD5, Content-Type, the date, all x-amz-* headers and the path as sent. Of the query it
+only covers a list of sub-resources, and in a presigned URL the x-amz-* parameters that stand for headers. What it does
+not cover must not change the effect of a request. So a parameter is refused if it is neither covered nor known to be
+harmless, and so is a body in aws-chunked framing, as in S3.
+"""
+
+import base64
+import hmac
+import re
+from collections.abc import Mapping
+
+from api.protocols.s3.auth.canonical_request import as_sent
+from api.protocols.s3.auth.claims import ClaimV2
+from api.protocols.s3.auth.payload import Chunked, Payload, payload_of
+from api.protocols.s3.auth.signing_key import check_skew, does_not_match, iso, missing_date, parse_time, same
+from api.protocols.s3.protocol.routing import REPEATED_HEADERS
+from api.runtime.http.conditions import CONDITION_HEADERS
+from api.runtime.http.messages import Request, parse_query
+from cluster.errors import Refused
+
+COVERED = frozenset(
+    {
+        "accelerate",
+        "acl",
+        "analytics",
+        "attributes",
+        "cors",
+        "defaultObjectAcl",
+        "delete",
+        "encryption",
+        "intelligent-tiering",
+        "inventory",
+        "legal-hold",
+        "lifecycle",
+        "location",
+        "logging",
+        "metrics",
+        "notification",
+        "object-lock",
+        "ownershipControls",
+        "partNumber",
+        "policy",
+        "policyStatus",
+        "publicAccessBlock",
+        "replication",
+        "requestPayment",
+        "restore",
+        "retention",
+        "select",
+        "select-type",
+        "storageClass",
+        "tagging",
+        "torrent",
+        "uploadId",
+        "uploads",
+        "versionId",
+        "versioning",
+        "versions",
+        "website",
+        "response-cache-control",
+        "response-content-disposition",
+        "response-content-encoding",
+        "response-content-language",
+        "response-content-type",
+        "response-expires",
+    }
+)
+"""Signed parameters: the documented list, and the sub-resources that S3 added later."""
+
+UNCOVERED = frozenset(
+    {
+        "AWSAccessKeyId",
+        "Expires",
+        "Signature",
+        "bucket-region",
+        "continuation-token",
+        "delimiter",
+        "encoding-type",
+        "fetch-owner",
+        "key-marker",
+        "list-type",
+        "marker",
+        "max-buckets",
+        "max-keys",
+        "max-parts",
+        "max-uploads",
+        "part-number-marker",
+        "prefix",
+        "start-after",
+        "upload-id-marker",
+        "version-id-marker",
+        "x-id",
+    }
+)
+"""Allowed parameters that are not signed: those of the mechanism itself, and those that only change a listing."""
+
+_HEADERS = REPEATED_HEADERS.union(CONDITION_HEADERS)
+"""Also allowed, in any case. They have no effect, or that of a header which is not signed either."""
+
+_QUERY = ("AWSAccessKeyId", "Expires", "Signature")
+_SIGNALS = frozenset({"awsaccesskeyid", "signature"})
+_SECONDS = re.compile(r"[0-9]{1,15}")
+_CONTROL = re.compile(r"[\x00-\x1f\x7f]")
+
+
+def is_presigned(parameters: Mapping[str, str]) -> bool:
+    """Whether a query has any parameter of a signature, with its name in any case."""
+    return not _SIGNALS.isdisjoint(map(str.lower, parameters))
+
+
+def sign(secret: str, to_sign: str) -> str:
+    """The signature of a text, in base64."""
+    return base64.b64encode(hmac.digest(secret.encode(), to_sign.encode(), "sha1")).decode()
+
+
+def parse_header(request: Request, text: str) -> ClaimV2:
+    """Parse `Authorization: AWS KEY:SIGNATURE`. Raises Refused (InvalidArgument, AccessDenied)."""
+    access_key, _, signature = text.strip().rpartition(":")
+    if not access_key or not signature:
+        raise Refused(
+            "InvalidArgument",
+            "AWS authorization header is invalid.  Expected AwsAccessKeyId:signature",
+            detail={"ArgumentName": "Authorization"},
+        )
+    return ClaimV2(access_key, signature, _payload(request))
+
+
+def parse_presigned(request: Request, parameters: Mapping[str, str]) -> ClaimV2:
+    """Parse the signature in a query. Raises Refused (AccessDenied)."""
+    if any(not parameters.get(name) for name in _QUERY):
+        raise Refused(
+            "AccessDenied",
+            "Query-string authentication requires the Signature, Expires and AWSAccessKeyId parameters",
+        )
+    expires = parameters["Expires"]
+    if not _SECONDS.fullmatch(expires):
+        raise Refused("AccessDenied", f"Invalid date (should be seconds since epoch): {expires[:40]}")
+    signature = parameters["Signature"].replace(" ", "+")  # some clients do not encode the base64
+    return ClaimV2(parameters["AWSAccessKeyId"], signature, _payload(request), int(expires))
+
+
+def verify(claim: ClaimV2, request: Request, secret: str, now: float, virtual_bucket: str | None) -> None:
+    """Raises Refused: SignatureDoesNotMatch, RequestTimeTooSkewed, AccessDenied, InvalidRequest."""
+    _check_time(claim, request, now)
+    strings = strings_to_sign(claim, request, virtual_bucket)
+    if not any(same(claim.signature, sign(secret, to_sign)) for to_sign in strings):
+        raise does_not_match(claim.access_key, claim.signature, strings[0])
+
+
+def strings_to_sign(claim: ClaimV2, request: Request, virtual_bucket: str | None) -> tuple[str, ...]:
+    """The texts that clients may have signed. Some sign `?acl=` with its `=` and others without, and botocore signs a
+    path of only a bucket with a slash at the end, as if the host had named the bucket.
+
+    Raises Refused (InvalidRequest) for parameters that are not covered, or that could be mistaken for others.
+    """
+    headers = request.headers
+    if claim.expires_at is not None:
+        date = str(claim.expires_at)
+    else:
+        date = "" if "x-amz-date" in headers else headers.get("date", "")
+    lines = [request.method, headers.get("content-md5", ""), headers.get("content-type", ""), date]
+    parameters = parse_query(request.query)
+    hoisted = {} if claim.expires_at is None else hoisted_headers(parameters)
+    amz = {**hoisted, **{name: value for name, value in headers.items() if name.startswith("x-amz-")}}
+    lines += [f"{name}:{value.strip()}" for name, value in sorted(amz.items())]
+    covered = _covered({name: value for name, value in parameters.items() if name.lower() not in hoisted})
+    written = {item[:-1] for item in as_sent(request.query).split("&") if item.endswith("=")}
+    forms = [
+        "&".join([f"{name}={value}" if value or name in with_equals else name for name, value in covered])
+        for with_equals in (set[str](), written)
+    ]
+    head = "\n".join(lines)
+    signed = (
+        f"{head}\n{resource}{'?' if form else ''}{form}"
+        for resource in _resources(request, virtual_bucket)
+        for form in forms
+    )
+    return tuple(dict.fromkeys(signed))
+
+
+def _resources(request: Request, virtual_bucket: str | None) -> tuple[str, ...]:
+    path = as_sent(request.path)
+    if virtual_bucket is not None:
+        return (f"/{virtual_bucket}{path}",)
+    return (path,) if "/" in path[1:] else (path, f"{path}/")
+
+
+def hoisted_headers(parameters: Mapping[str, str]) -> dict[str, str]:
+    """The x-amz-* parameters of a presigned URL, which stand for headers. Raises Refused (InvalidArgument) for a value
+    that a header cannot have."""
+    hoisted = {name.lower(): value for name, value in parameters.items() if name.lower().startswith("x-amz-")}
+    for name, value in hoisted.items():
+        if _CONTROL.search(value):  # a line feed would start another header in the signed text
+            raise Refused("InvalidArgument", f"the query parameter {name[:80]!r} has a control character")
+    return hoisted
+
+
+def _covered(parameters: Mapping[str, str]) -> list[tuple[str, str]]:
+    """The signed parameters in order. Their values are signed without encoding, so a value must not contain an `&` that
+    starts another signed parameter."""
+    unknown = [name for name in parameters.keys() - COVERED - UNCOVERED if name.lower() not in _HEADERS]
+    if unknown:
+        raise _not_covered(min(unknown))
+    covered = sorted((name, value) for name, value in parameters.items() if name in COVERED)
+    for name, value in covered:
+        if not COVERED.isdisjoint(item.partition("=")[0] for item in value.split("&")[1:]):
+            raise _not_covered(name)
+    return covered
+
+
+def _not_covered(name: str) -> Refused:
+    return Refused(
+        "InvalidRequest", f"Signature Version 2 cannot cover the query parameter {name[:80]!r}; use Version 4"
+    )
+
+
+def _check_time(claim: ClaimV2, request: Request, now: float) -> None:
+    if claim.expires_at is not None:
+        if now > claim.expires_at:
+            detail = {"Expires": iso(claim.expires_at), "ServerTime": iso(now)}
+            raise Refused("AccessDenied", "Request has expired", detail=detail)
+        return
+    sent = request.headers.get("x-amz-date") or request.headers.get("date", "")
+    signed_at = parse_time(sent)
+    if signed_at is None:
+        raise missing_date()
+    check_skew(signed_at, sent, now)
+
+
+def _payload(request: Request) -> Payload:
+    payload = payload_of(request.headers)
+    if isinstance(payload, Chunked):
+        raise Refused("AccessDenied", "Signature Version 2 cannot be used with a body in aws-chunked framing.")
+    return payload

@@ -1,0 +1,153 @@
+"""Reads the body of a request: removes the framing, and verifies everything that the signature covers.
+
+Rules: the caller may process pieces as they arrive, but must not commit anything before the iteration has ended,
+because the last signature or hash is checked then. Trailers are available only after that, too.
+"""
+
+import hashlib
+import re
+from collections.abc import AsyncIterator, Mapping
+from types import MappingProxyType
+from typing import Protocol
+
+import msgspec
+
+from api.protocols.s3.auth.aws_chunked import ChunkedDecoder
+from api.protocols.s3.auth.payload import Chunked, Payload, Whole
+from api.protocols.s3.auth.signing_key import ChunkKey, new_sha256
+from api.protocols.s3.protocol.checksums import HEADERS, multiple_checksums
+from api.protocols.s3.protocol.errors import invalid_argument
+from api.runtime.http.messages import Request, RequestBody
+from cluster.errors import Refused
+
+CHECKSUM_TRAILERS = frozenset(HEADERS.values())
+"""The trailers that S3 allows in x-amz-trailer."""
+
+_LENGTH = re.compile(r"[0-9]{1,15}")
+
+
+class Decoder(Protocol):
+    """Turns the bytes of a body into its payload."""
+
+    trailers: dict[str, str]
+
+    def feed(self, data: bytes) -> list[bytes]:
+        """The payload in the next bytes."""
+
+    def end(self) -> None:
+        """Verify the whole after the last byte. Raises Refused."""
+
+
+class Unframed(msgspec.Struct):
+    """Decodes a body without framing, and verifies its SHA-256 if that is signed."""
+
+    _signed: bytes | None = None
+    _sha256: "hashlib._Hash" = msgspec.field(default_factory=new_sha256)
+    trailers: dict[str, str] = {}
+
+    def feed(self, data: bytes) -> list[bytes]:
+        """The bytes themselves."""
+        if self._signed is not None:
+            self._sha256.update(data)
+        return [data]
+
+    def end(self) -> None:
+        """Raises Refused (XAmzContentSHA256Mismatch)."""
+        if self._signed is not None and self._signed != (computed := self._sha256.digest()):
+            raise Refused(
+                "XAmzContentSHA256Mismatch",
+                "The provided 'x-amz-content-sha256' header does not match what was computed.",
+                detail={"ClientComputedContentSHA256": self._signed.hex(), "S3ComputedContentSHA256": computed.hex()},
+            )
+
+
+class Body(msgspec.Struct):
+    """The payload of one request, which can be read once.
+
+    `length` is in bytes, None if unknown. `sha256` is the hash in x-amz-content-sha256, None if there is none.
+    `announced` has the names of the announced trailers, in lower case.
+    """
+
+    _source: RequestBody
+    _decoder: Decoder
+    length: int | None
+    sha256: bytes | None
+    announced: tuple[str, ...]
+    _pieces: list[bytes] = []
+    _packets: AsyncIterator[bytes] | None = None
+    _is_whole: bool = False
+
+    @property
+    def trailers(self) -> Mapping[str, str]:
+        """The trailers by lower-case name; empty before the iteration has ended."""
+        return MappingProxyType(self._decoder.trailers if self._is_whole else {})
+
+    def skip_hash(self) -> None:
+        """Do not hash the body: the caller does, and must compare the result with `sha256` before it commits."""
+        assert self._packets is None, "the body is not being read yet"
+        if self.sha256 is not None:
+            self._decoder = Unframed()
+
+    def __aiter__(self) -> "Body":
+        return self
+
+    async def __anext__(self) -> bytes:
+        """The next piece. Raises Refused: IncompleteBody, SignatureDoesNotMatch, MalformedTrailerError,
+        InvalidChunkSizeError, XAmzContentSHA256Mismatch, and what the body of the connection raises."""
+        while not self._pieces:
+            if self._is_whole:
+                raise StopAsyncIteration
+            packets = self._packets = self._packets or aiter(self._source)
+            try:
+                packet = await anext(packets)
+            except StopAsyncIteration:
+                self._decoder.end()
+                self._is_whole = True
+            else:
+                self._pieces = self._decoder.feed(packet)
+                self._pieces.reverse()
+        return self._pieces.pop()
+
+
+def open_body(request: Request, payload: Payload, chunk_key: ChunkKey | None) -> Body:
+    """The body of a request.
+
+    Raises Refused: MissingContentLength, InvalidArgument, InvalidRequest, MalformedTrailerError, and AccessDenied for
+    signed chunks in an unsigned request.
+    """
+    announced = _announced(request.headers, payload) if "x-amz-trailer" in request.headers else ()
+    if not isinstance(payload, Chunked):
+        sha256 = payload.sha256 if isinstance(payload, Whole) else None
+        return Body(request.body, Unframed(sha256), request.length, sha256, announced)
+    if payload.signed and chunk_key is None:
+        raise Refused("AccessDenied", "The chunks of the body are signed, but the request is not.")
+    length = _decoded_length(request.headers)
+    return Body(request.body, ChunkedDecoder(payload, length, announced, chunk_key), length, None, announced)
+
+
+def _decoded_length(headers: Mapping[str, str]) -> int:
+    name = "x-amz-decoded-content-length"
+    text = headers.get(name)
+    if text is None:
+        raise Refused("MissingContentLength", f"You must provide the {name} HTTP header.")
+    if not _LENGTH.fullmatch(text):
+        raise invalid_argument(name, text[:80], f"{name} must be a number of bytes")
+    return int(text)
+
+
+def _announced(headers: Mapping[str, str], payload: Payload) -> tuple[str, ...]:
+    """The names in x-amz-trailer, which is only allowed if the payload has a trailer."""
+    text = headers.get("x-amz-trailer", "").rstrip(", ")
+    if not text:
+        return ()
+    names = tuple(name.strip().lower() for name in text.split(","))
+    if not CHECKSUM_TRAILERS.issuperset(names):
+        raise Refused("InvalidRequest", "The value specified in the x-amz-trailer header is not supported")
+    if len(names) > 1:
+        raise multiple_checksums()
+    if not isinstance(payload, Chunked) or not payload.trailer:
+        raise Refused(
+            "MalformedTrailerError",
+            "x-amz-trailer announces a trailer, so x-amz-content-sha256 must end in -TRAILER",
+        )
+    return names

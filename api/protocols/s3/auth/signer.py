@@ -1,0 +1,87 @@
+"""Signs requests with Signature Version 4, for the command line, the import and the console. Pure.
+
+A path is signed as it is given, so the caller encodes it. Source: S3 API Reference, 'Signature Calculations for the
+Authorization Header' and 'Authenticating Requests: Using Query Parameters'.
+"""
+
+from collections.abc import Mapping
+from typing import Protocol
+from urllib.parse import quote, urlencode
+
+from api.protocols.s3.auth.canonical_request import canonical_headers, canonical_queries
+from api.protocols.s3.auth.signing_key import (
+    ALGORITHM,
+    Scope,
+    SigningKeys,
+    format_timestamp,
+    signature,
+    signing_key,
+    string_to_sign,
+)
+
+DEFAULT_REGION = "us-east-1"
+"""Trilith accepts a signature for any region."""
+
+_keys = SigningKeys(8)
+
+
+class Key(Protocol):
+    """An access key with its secret."""
+
+    @property
+    def access_key(self) -> str: ...
+
+    @property
+    def secret_key(self) -> str: ...
+
+
+def sign_headers(
+    key: Key,
+    method: str,
+    target: str,
+    headers: Mapping[str, str],
+    now: float,
+    service: str,
+    region: str = DEFAULT_REGION,
+) -> dict[str, str]:
+    """The headers `x-amz-date` and `authorization` for a request, signed at the Unix time `now`.
+
+    `target` is the path with the query. The signature covers all `headers`. Their names are in lower case, and include
+    `host` and `x-amz-content-sha256`.
+    """
+    timestamp = format_timestamp(now)
+    scope = Scope(timestamp[:8], region, service)
+    covered = {**headers, "x-amz-date": timestamp}
+    made = _sign(key, timestamp, scope, method, target, covered, headers["x-amz-content-sha256"])
+    fields = f"Credential={key.access_key}/{scope}, SignedHeaders={';'.join(sorted(covered))}, Signature={made}"
+    return {"x-amz-date": timestamp, "authorization": f"{ALGORITHM} {fields}"}
+
+
+def presign(
+    key: Key, method: str, host: str, path: str, parameters: Mapping[str, str], now: float, expires_s: int
+) -> str:
+    """The query of a presigned S3 request: `parameters`, and a signature that is valid from the Unix time `now`."""
+    timestamp = format_timestamp(now)
+    scope = Scope(timestamp[:8], DEFAULT_REGION)
+    claim = {
+        "X-Amz-Algorithm": ALGORITHM,
+        "X-Amz-Credential": f"{key.access_key}/{scope}",
+        "X-Amz-Date": timestamp,
+        "X-Amz-Expires": str(expires_s),
+        "X-Amz-SignedHeaders": "host",
+    }
+    query = urlencode(sorted({**claim, **parameters}.items()), quote_via=quote)
+    made = _sign(key, timestamp, scope, method, f"{path}?{query}", {"host": host}, "UNSIGNED-PAYLOAD")
+    return f"{query}&X-Amz-Signature={made}"
+
+
+def _sign(
+    key: Key, timestamp: str, scope: Scope, method: str, target: str, headers: Mapping[str, str], payload_hash: str
+) -> str:
+    path, _, query = target.partition("?")
+    names = sorted(headers)
+    lines = (method, path, canonical_queries(query.encode())[0], canonical_headers(headers, names), ";".join(names))
+    request = "\n".join((*lines, payload_hash))
+    if (day_key := _keys.cached(key.secret_key, scope)) is None:
+        _keys.keep(key.secret_key, scope, day_key := signing_key(key.secret_key, scope))
+    return signature(day_key, string_to_sign(timestamp, scope, request))

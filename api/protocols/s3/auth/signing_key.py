@@ -1,0 +1,286 @@
+"""Signature Version 4: credential scope, signing keys, signatures and times (S3 API Reference, 'Authenticating Requests
+(AWS Signature Version 4)'). Pure, except for a bounded cache of keys.
+
+The errors that all mechanisms share are here too. Any region is accepted: there is one store, and the signature covers
+the name of the region.
+"""
+
+import hashlib
+import hmac
+import re
+from collections import OrderedDict
+from collections.abc import Collection, Mapping
+from datetime import UTC, datetime
+from functools import lru_cache
+from typing import NamedTuple
+
+from api.core.encryption.headers import without_keys
+from api.runtime.http.conditions import parse_date_ms
+from api.runtime.http.records import record
+from cluster.errors import Refused
+
+ALGORITHM = "AWS4-HMAC-SHA256"
+SKEW_S_MAX = 900
+"""Largest difference between the clocks of client and server (S3: 15 minutes)."""
+
+EXPIRES_S_MAX = 604_800
+"""Seven days, the lifetime of a signing key (S3)."""
+
+new_sha256 = hashlib.sha256().copy
+"""Takes half as long as the constructor, which looks the algorithm up."""
+
+EMPTY_SHA256 = new_sha256().hexdigest()
+
+_TIMESTAMP = re.compile(r"[0-9]{8}T[0-9]{6}Z")
+_DATE = re.compile(r"[0-9]{8}")
+_UTC = re.compile(r"([+-]0000|UTC)$")
+_SIGNED_HEADERS = re.compile(r"[a-z0-9!#$%&'*+.^_`|~-]+(;[a-z0-9!#$%&'*+.^_`|~-]+)*")
+_KEYS_MAX = 1024
+_BLOCK_BYTES = new_sha256().block_size
+TOKEN = "x-amz-security-token"  # noqa: S105 - the name of a header
+
+
+class Scope(NamedTuple):
+    """The credential scope: the day (yyyymmdd), region and service for which a key signs."""
+
+    date: str
+    region: str
+    service: str = "s3"
+
+    def __str__(self) -> str:
+        return "/".join(self) + "/aws4_request"
+
+
+_scope_text = lru_cache(maxsize=32)(Scope.__str__)
+
+
+@record
+class ChunkKey:
+    """What signs the chunks of a body: the signing key, and in `seed` the signature of the request's headers, which the
+    signature of the first chunk covers."""
+
+    access_key: str
+    key: bytes
+    timestamp: str
+    scope: str
+    seed: str
+
+
+class SigningKeys:
+    """A cache of signing keys, by digest of secret and scope.
+
+    A key is only stored after a signature made with it was verified, so unauthenticated clients cannot evict others.
+    """
+
+    def __init__(self, most: int = _KEYS_MAX) -> None:
+        self._most = most
+        self._keys: OrderedDict[tuple[bytes, Scope], bytes] = OrderedDict()
+
+    def __len__(self) -> int:
+        return len(self._keys)
+
+    def cached(self, secret: str, scope: Scope) -> bytes | None:
+        """The key for a scope, if it is stored."""
+        return self._keys.get(_cache_key(secret, scope))
+
+    def keep(self, secret: str, scope: Scope, key: bytes) -> None:
+        """Store a key, and evict the oldest one if there are too many."""
+        self._keys[_cache_key(secret, scope)] = key
+        if len(self._keys) > self._most:
+            self._keys.popitem(last=False)
+
+
+def _cache_key(secret: str, scope: Scope) -> tuple[bytes, Scope]:
+    return hashlib.blake2s(secret.encode()).digest(), scope  # no secret outlives its access key here
+
+
+def signing_key(secret: str, scope: Scope) -> bytes:
+    """Derive the key for a scope from a secret."""
+    key = f"AWS4{secret}".encode()
+    for part in (scope.date, scope.region, scope.service, "aws4_request"):
+        key = hmac.digest(key, part.encode(), "sha256")
+    return key
+
+
+def signature(key: bytes, string_to_sign: str) -> str:
+    """The signature of a text, in hex."""
+    inner, outer = _keyed(key)
+    inner, outer = inner.copy(), outer.copy()
+    inner.update(string_to_sign.encode())
+    outer.update(inner.digest())
+    return outer.hexdigest()
+
+
+@lru_cache(maxsize=64)
+def _keyed(key: bytes) -> "list[hashlib._Hash]":
+    """The inner and outer hash of HMAC after the key (RFC 2104, section 4). `hmac.HMAC` copies more state for each
+    signature, and `hmac.digest` looks the algorithm up and releases the interpreter's lock."""
+    assert len(key) <= _BLOCK_BYTES, "a signing key is a digest"
+    return [hashlib.sha256(bytes(byte ^ pad for byte in key.ljust(_BLOCK_BYTES, b"\0"))) for pad in (0x36, 0x5C)]
+
+
+def string_to_sign(timestamp: str, scope: Scope, canonical_request: str) -> str:
+    """The text whose signature authenticates a canonical request."""
+    digest = new_sha256()
+    digest.update(canonical_request.encode())
+    return f"{ALGORITHM}\n{timestamp}\n{_scope_text(scope)}\n{digest.hexdigest()}"
+
+
+def same(provided: str, computed: str) -> bool:
+    """Compare two signatures in constant time."""
+    return hmac.compare_digest(provided.encode(), computed.encode())
+
+
+# ---- parts of a claim
+
+
+S3_ALONE = ("s3",)
+"""The services for which requests of the S3 API may be signed."""
+
+
+def parse_credential(
+    text: str,
+    code: str,
+    prefix: str,
+    detail: dict[str, str] | None = None,
+    services: tuple[str, ...] = S3_ALONE,
+    *,
+    like_minio: bool = False,
+) -> tuple[str, Scope]:
+    """Access key and scope of `KEY/yyyymmdd/region/SERVICE/aws4_request`; the key itself may contain slashes.
+
+    With `like_minio` the region may be empty. Raises Refused (`code`) with S3's messages, each after `prefix`.
+    """
+
+    def malformed(why: str) -> Refused:
+        return Refused(code, f"{prefix}{why}", detail=detail)
+
+    parts = text.rsplit("/", 4)
+    if len(parts) != 5:
+        raise malformed('the Credential is mal-formed; expecting "<YOUR-AKID>/YYYYMMDD/REGION/SERVICE/aws4_request".')
+    access_key, date, region, service, terminal = parts
+    if not access_key:
+        raise malformed("a non-empty Access Key (AKID) must be provided in the credential.")
+    if not _DATE.fullmatch(date):
+        raise malformed(
+            f'incorrect date format "{date[:40]}". This date in the credential must be in the format "yyyyMMdd".'
+        )
+    if not region and service in S3_ALONE and not like_minio:  # clients of MinIO sign for STS without a region
+        raise malformed("a non-empty region must be provided in the credential.")
+    if service not in services:
+        raise malformed(f'incorrect service "{service[:40]}". This endpoint belongs to "{services[0]}".')
+    if terminal != "aws4_request":
+        raise malformed(f'incorrect terminal "{terminal[:40]}". This endpoint uses "aws4_request".')
+    return access_key, Scope(date, region, service)
+
+
+def check_scope_date(scope: Scope, timestamp: str, code: str, prefix: str) -> None:
+    """Raises Refused (`code`) if a request was signed on another day than that of its credential."""
+    if scope.date != timestamp[:8]:
+        raise Refused(
+            code,
+            f'{prefix}Invalid credential date "{scope.date}". '
+            f'This date is not the same as X-Amz-Date: "{timestamp[:8]}".',
+        )
+
+
+@lru_cache(maxsize=8)
+def parse_signed_headers(text: str, code: str, prefix: str) -> tuple[str, ...]:
+    """The names in a list of signed headers. Raises Refused (`code`) if one cannot be the name of a header."""
+    if not _SIGNED_HEADERS.fullmatch(text):
+        raise Refused(code, f"{prefix}the SignedHeaders are mal-formed; expecting lower-case names between semicolons.")
+    return tuple(text.split(";"))
+
+
+def session_token(signed: Mapping[str, str], others: Collection[str] = ()) -> str:
+    """The session token among headers, parameters or fields that the signature covers, '' if there is none.
+
+    An empty token is none: clients send it if AWS_SESSION_TOKEN is set and empty.
+
+    Raises Refused (InvalidToken) if it is given twice, or if one of the `others` has that name.
+    """
+    if TOKEN not in map(str.lower, (*signed, *others)):
+        return ""
+    tokens = [value for name, value in signed.items() if name.lower() == TOKEN]
+    if len(tokens) > 1 or any(name.lower() == TOKEN for name in others):
+        raise Refused("InvalidToken", "The provided token is malformed or otherwise invalid.")
+    return tokens[0] if tokens else ""
+
+
+# ---- times
+
+
+@lru_cache(maxsize=64)
+def parse_timestamp(text: str) -> float | None:
+    """Unix seconds of a `yyyymmddThhmmssZ`, None if it is invalid. Cached, because concurrent requests share theirs."""
+    if not _TIMESTAMP.fullmatch(text):
+        return None
+    try:
+        return datetime.strptime(text, "%Y%m%dT%H%M%S%z").timestamp()
+    except ValueError:
+        return None
+
+
+def format_timestamp(seconds: float) -> str:
+    """A time in the format that is signed."""
+    return datetime.fromtimestamp(seconds, UTC).strftime("%Y%m%dT%H%M%SZ")
+
+
+def parse_time(text: str) -> float | None:
+    """Unix seconds of a Date header or a timestamp, None if it is neither. `+0000` is GMT too (RFC 5322)."""
+    signed_at = parse_timestamp(text)
+    if signed_at is not None:
+        return signed_at
+    milliseconds = parse_date_ms(_UTC.sub("GMT", text.strip()))
+    return None if milliseconds is None else milliseconds / 1000
+
+
+def iso(seconds: float) -> str:
+    """A time as S3's errors show it, limited to the years that a datetime can have."""
+    return datetime.fromtimestamp(min(max(seconds, 0), 253402300799), UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+
+
+def check_skew(signed_at: float, sent: str, now: float) -> None:
+    """Raises Refused (RequestTimeTooSkewed). `sent` is the time as the client wrote it."""
+    if abs(now - signed_at) > SKEW_S_MAX:
+        raise Refused(
+            "RequestTimeTooSkewed",
+            "The difference between the request time and the current time is too large.",
+            detail={
+                "RequestTime": sent,
+                "ServerTime": iso(now),
+                "MaxAllowedSkewMilliseconds": str(SKEW_S_MAX * 1000),
+            },
+        )
+
+
+# ---- errors
+
+
+def does_not_match(
+    access_key: str, provided: str, to_sign: str, canonical_request: str = "", hint: str = ""
+) -> Refused:
+    """SignatureDoesNotMatch with S3's details: the text that was signed here, but never the right signature, nor
+    a client's key."""
+    detail = {"AWSAccessKeyId": access_key, "StringToSign": without_keys(to_sign), "SignatureProvided": provided}
+    if canonical_request:
+        detail["CanonicalRequest"] = without_keys(canonical_request)
+    return Refused(
+        "SignatureDoesNotMatch",
+        "The request signature we calculated does not match the signature you provided. "
+        f"Check your key and signing method.{hint}",
+        detail=detail,
+    )
+
+
+def missing_date() -> Refused:
+    """The error for a request without the time at which it was signed."""
+    return Refused("AccessDenied", "AWS authentication requires a valid Date or x-amz-date header")
+
+
+def unsupported_mechanism() -> Refused:
+    """The error for a mechanism that is unknown or switched off."""
+    return Refused(
+        "InvalidRequest",
+        f"The authorization mechanism you have provided is not supported. Please use {ALGORITHM}.",
+    )

@@ -1,0 +1,217 @@
+"""Handlers that list, create and delete buckets, and for their region and versioning.
+
+An owner can create an existing bucket again in `us-east-1`; in other regions that is a conflict, as in S3. In MinIO it
+is a conflict unless the request forces it. Source: S3 API reference, the page of each operation.
+"""
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+from operator import and_
+
+from api.core.access.authorizer import DECIDING_SETTINGS
+from api.core.operations.buckets import Buckets
+from api.core.operations.settings.tags import TAGS
+from api.protocols.s3.formats.continuation_tokens import decode_token, encode_token
+from api.protocols.s3.formats.headers import KEEPS_PAST
+from api.protocols.s3.formats.listing_parameters import parse_integer, parse_text
+from api.protocols.s3.formats.locks import parse_flag
+from api.protocols.s3.formats.originals import KEEPS_ORIGINALS
+from api.protocols.s3.formats.owners import owner_element
+from api.protocols.s3.formats.regions import US_EAST_1, Regions
+from api.protocols.s3.formats.replication import ACCEPTS_REPLICAS
+from api.protocols.s3.formats.tagging import parse_tags
+from api.protocols.s3.permissions.new_buckets import NewBuckets
+from api.protocols.s3.permissions.originals import Originals
+from api.protocols.s3.protocol import xml
+from api.protocols.s3.protocol.documents import parse_document, read_body, read_document
+from api.protocols.s3.protocol.request import Handler, S3Request
+from api.protocols.s3.protocol.responses import empty_response, no_content, xml_response
+from api.protocols.s3.protocol.unsupported_headers import FORCE_CREATE, not_implemented
+from api.runtime.http.messages import Response
+from api.runtime.http.tags import BUCKET_TAGS_MAX
+from api.runtime.http.timestamps import iso_second
+from cluster.errors import Refused, Unavailable
+from metaraft.protocol.envelope import ObjectName
+from metaraft.protocol.model import Bucket
+from metaraft.protocol.queries.buckets import BucketsFound
+
+BUCKETS_LISTED_MAX = 10_000
+"""The most buckets in one response (S3: ListBuckets, max-buckets)."""
+
+_LIST = "s3:ListAllMyBuckets"
+_USES = (("s3:ListBucket", ""), ("s3:GetBucketLocation", ""))
+_CREATION = "CreateBucketConfiguration"
+
+
+@dataclass(frozen=True, slots=True)
+class BucketHandlers:
+    """Handlers for buckets."""
+
+    buckets: Buckets
+    new_buckets: NewBuckets
+    regions: Regions
+    originals: Originals
+
+    def table(self) -> dict[str, Handler]:
+        return {
+            "ListBuckets": self.list,
+            "CreateBucket": self.create,
+            "HeadBucket": self.head,
+            "DeleteBucket": self.delete,
+            "GetBucketLocation": self.location,
+            "GetBucketVersioning": self.versioning,
+            "PutBucketVersioning": self.set_versioning,
+        }
+
+    async def list(self, request: S3Request) -> Response:
+        """The buckets of the caller; for root, all buckets. With `like_minio`, a caller without the right to list
+        them gets those that it may use."""
+        query, call = request.query, request.call
+        prefix = parse_text(query, "prefix")
+        limit = parse_integer(query, "max-buckets", BUCKETS_LISTED_MAX, 1, BUCKETS_LISTED_MAX)
+        token = query.get("continuation-token", "")
+        region = query.get("bucket-region")
+        authorizer = self.new_buckets.acls.access.authorizer
+        sees_all = not request.like_minio or await authorizer.allows(_LIST, ObjectName("", ""), call, request.context)
+
+        async def shows(page: BucketsFound) -> Iterable[bool]:
+            in_region = [region in (None, self.regions.of(bucket)) for bucket in page.buckets]
+            if sees_all:
+                return in_region
+            return map(and_, in_region, map(any, await authorizer.allows_in_each(page, _USES, call, request.context)))
+
+        found, after = await self.buckets.page(
+            decode_token(token) if token else "",
+            limit,
+            call,
+            prefix=prefix,
+            owner=None if call.principal.kind == "root" else call.principal.name,
+            shows=None if sees_all and region is None else shows,
+            settings=() if sees_all else DECIDING_SETTINGS,
+        )
+        if not (sees_all or found or token):
+            await authorizer.require(_LIST, "", "", call, request.context)
+        elements = [
+            f"<Bucket><Name>{bucket.name}</Name><CreationDate>{iso_second(bucket.created_ms)}</CreationDate>"
+            f"<BucketRegion>{self.regions.of(bucket)}</BucketRegion></Bucket>"
+            for bucket in found
+        ]
+        inner = [
+            owner_element(call.principal.name, call.principal),
+            xml.group("Buckets", *elements),
+            xml.optional("ContinuationToken", None if after is None else encode_token(after)),
+            xml.optional("Prefix", query.get("prefix")),
+        ]
+        return xml_response(xml.document("ListAllMyBucketsResult", inner))
+
+    async def create(self, request: S3Request) -> Response:
+        """Create a bucket. Authorized here, because policies may depend on the region and the tags in the body.
+
+        Raises Refused (AccessDenied, BucketAlreadyExists, BucketAlreadyOwnedByYou, ...).
+        """
+        body = await read_body(request)
+        constraint, tags = _configuration(parse_document(request, body, _CREATION)) if body else ("", {})
+        access = await self.new_buckets.authorize(request, constraint, tags)
+        region = self.regions.parse_constraint(constraint)
+        try:
+            await self.buckets.create(
+                request.bucket, request.call, region=region, settings=access.settings, lock=access.lock
+            )
+        except Refused as error:
+            if error.code != "BucketAlreadyExists":
+                raise
+            await self._check_existing(request, region, configured=bool(tags or access.lock))
+        if tags:
+            await TAGS.put(self.buckets, request.bucket, tags, request.call)
+        await self.new_buckets.apply(request, access)
+        return empty_response(("location", f"/{request.bucket}"))
+
+    async def _check_existing(self, request: S3Request, region: str, *, configured: bool) -> None:
+        """Raises Refused unless the caller may create this existing bucket again. `configured`: the request has
+        tags or object lock, which only a new bucket can get."""
+        name, call = request.bucket, request.call
+        try:
+            existing = (await self.buckets.find(name, call)).bucket
+        except Refused as error:
+            raise Unavailable("BucketReplaced", f"The bucket {name!r} has just been deleted; try again") from error
+        detail = {"bucket": name}
+        if existing.owner != call.principal.name:
+            message = "The requested bucket name is not available: it belongs to another user. Select another name."
+            raise Refused("BucketAlreadyExists", message, detail=detail)
+        if parse_flag(request.headers, FORCE_CREATE):
+            is_allowed = region in ("", self.regions.of(existing))
+        else:
+            is_allowed = not (region or request.like_minio) and self.regions.of(existing) == US_EAST_1
+        if configured or not is_allowed:
+            message = "Your previous request to create the named bucket succeeded and you already own it."
+            raise Refused("BucketAlreadyOwnedByYou", message, detail=detail)
+
+    async def head(self, request: S3Request) -> Response:
+        """Whether the bucket exists, and its region."""
+        bucket = await self._find(request)
+        headers = [
+            ("content-type", "application/xml"),
+            ("x-amz-access-point-alias", "false"),
+            (ACCEPTS_REPLICAS, "true"),
+        ]
+        if (bucket.snapshot or bucket.history_ms) and request.bucket == bucket.name:  # an alias has no snapshots
+            headers.append((KEEPS_PAST, "true"))
+        if KEEPS_ORIGINALS in request.headers:
+            headers.append((KEEPS_ORIGINALS, await self.originals.answer(request)))
+        return empty_response(self.regions.header(bucket), *headers)
+
+    async def delete(self, request: S3Request) -> Response:
+        """Delete a bucket without objects. Aborts its multipart uploads."""
+        await self.buckets.delete(request.bucket, request.call, with_uploads=True)
+        return no_content()
+
+    async def location(self, request: S3Request) -> Response:
+        """The region, which is empty for `us-east-1`."""
+        constraint = self.regions.constraint(await self._find(request))
+        return xml_response(xml.document("LocationConstraint", [xml.escape(constraint)]))
+
+    async def _find(self, request: S3Request) -> Bucket:
+        return (await self.buckets.find(request.bucket, request.call)).bucket
+
+    # ---- versioning
+
+    async def versioning(self, request: S3Request) -> Response:
+        """Enabled, Suspended, or no status if it was never enabled."""
+        state = (await self._find(request)).versioning
+        status = None if state == "off" else state.capitalize()
+        return xml_response(xml.document("VersioningConfiguration", [xml.optional("Status", status)]))
+
+    async def set_versioning(self, request: S3Request) -> Response:
+        """Enable or suspend versioning.
+
+        Raises Refused (IllegalVersioningConfigurationException, MalformedXML; InvalidRequest for MFA delete).
+        """
+        document = await read_document(request, "VersioningConfiguration")
+        if document.find("ExcludedPrefixes") is not None or document.value("ExcludeFolders") not in (None, "false"):
+            raise not_implemented("MinIO's exclusion of keys from versioning")
+        xml.check_children(document, "ExcludeFolders", "Status", "MfaDelete")
+        mfa, status = xml.optional_child(document, "MfaDelete"), xml.optional_child(document, "Status")
+        if mfa is not None and mfa.text != "Disabled":
+            if mfa.text != "Enabled":
+                raise xml.malformed(f"MfaDelete is Enabled or Disabled, not {mfa.text[:40]!r}")
+            raise Refused("InvalidRequest", "MFA delete is not supported; MfaDelete can only be Disabled")
+        if status is None:
+            message = "The Versioning element must be specified: Status is Enabled or Suspended"
+            raise Refused("IllegalVersioningConfigurationException", message)
+        if status.text not in ("Enabled", "Suspended"):
+            raise xml.malformed(f"Status is Enabled or Suspended, not {status.text[:40]!r}")
+        await self.buckets.set_versioning(
+            request.bucket, "enabled" if status.text == "Enabled" else "suspended", request.call
+        )
+        return empty_response()
+
+
+def _configuration(configuration: xml.Node) -> tuple[str, dict[str, str]]:
+    """The LocationConstraint of a new bucket ('' if it has none), and its tags."""
+    xml.check_children(configuration, "LocationConstraint", "Location", "Bucket", "Tags")
+    if xml.optional_child(configuration, "Location") or xml.optional_child(configuration, "Bucket"):
+        raise not_implemented("a directory bucket")
+    tags = xml.optional_child(configuration, "Tags")
+    constraint = xml.optional_child(configuration, "LocationConstraint")
+    region = "" if constraint is None else constraint.text
+    return region, {} if tags is None else parse_tags(tags, most=BUCKET_TAGS_MAX)

@@ -1,0 +1,68 @@
+"""Serves GET, PUT and DELETE for every bucket setting in `api.protocols.s3.settings`.
+
+A configuration of S3 that has no file there cannot be set. Requests for it get the response that S3 gives for a bucket
+without that configuration.
+"""
+
+from dataclasses import dataclass
+from functools import partial
+from importlib import import_module
+from pkgutil import iter_modules
+
+from api.core.operations.buckets import Buckets
+from api.protocols.s3 import settings
+from api.protocols.s3.protocol import xml
+from api.protocols.s3.protocol.documents import read_document
+from api.protocols.s3.protocol.operations import OPERATIONS
+from api.protocols.s3.protocol.request import Handler, S3Request
+from api.protocols.s3.protocol.responses import empty_response, no_content, xml_response
+from api.protocols.s3.protocol.xml_setting import XmlSetting
+from api.runtime.http.messages import Response
+from cluster.errors import Refused
+
+
+@dataclass(frozen=True, slots=True)
+class ConfigurationHandlers:
+    """Handlers for bucket settings, and for the operations whose support is `none configured`."""
+
+    buckets: Buckets
+
+    def table(self) -> dict[str, Handler]:
+        """The handlers by operation. A setting serves the bucket operations that have its query parameter."""
+        table: dict[str, Handler] = {row.name: self.absent for row in OPERATIONS if row.support == "none configured"}
+        for module in iter_modules(settings.__path__, f"{settings.__name__}."):
+            setting = import_module(module.name).SETTING
+            rows = [row for row in OPERATIONS if row.target == "bucket" and row.query == (setting.query,)]
+            table |= {row.name: partial(self.serve, setting) for row in rows}
+        return table
+
+    async def serve[T](self, setting: XmlSetting[T], request: S3Request) -> Response:
+        """Read, replace or delete a setting. Raises Refused (NoSuchBucket, and the errors of the setting)."""
+        bucket, call = request.bucket, request.call
+        if request.operation.method == "DELETE":
+            await setting.stored.put(self.buckets, bucket, None, call)
+            return no_content()
+        if request.operation.method == "PUT":
+            document = await read_document(request, setting.root, most=setting.bytes_max)
+            await setting.stored.put(self.buckets, bucket, setting.parse(document), call)
+            return no_content() if setting.put_status == 204 and not request.like_minio else empty_response()
+        value = await setting.stored.get(self.buckets, bucket, call) or setting.default
+        if value is None:
+            raise Refused(setting.absent_code, setting.absent_message, detail={"bucket": bucket})
+        return xml_response(setting.write(value))
+
+    async def absent(self, request: S3Request) -> Response:
+        """Respond for a configuration that cannot be set. Deleting it succeeds.
+
+        Raises Refused (NoSuchBucket, or S3's error for the missing configuration).
+        """
+        await self.buckets.find(request.bucket, request.call)
+        operation = request.operation
+        if operation.method == "DELETE":
+            return no_content()
+        if operation.none in operation.errors:
+            what = operation.name.removeprefix("Get")
+            detail = {"bucket": request.bucket}
+            raise Refused(operation.none, f"The bucket {request.bucket!r} has no {what}", detail=detail)
+        elements = [xml.flag("IsTruncated", value=False)] if operation.name.startswith("List") else []
+        return xml_response(xml.document(operation.none, elements))

@@ -1,0 +1,57 @@
+"""The four operations on the inventory configurations of a bucket."""
+
+from dataclasses import dataclass
+
+from api.core.operations.inventory.configuration import decode_configuration
+from api.core.operations.inventory.inventories import Inventories
+from api.core.operations.jobs.actors import Acting
+from api.protocols.s3.formats.inventory import LIST_ROOT, ROOT, elements_of, parse_configuration
+from api.protocols.s3.protocol import xml
+from api.protocols.s3.protocol.documents import read_document
+from api.protocols.s3.protocol.request import Handler, S3Request
+from api.protocols.s3.protocol.responses import no_content, xml_response
+from api.runtime.http.messages import Response
+from cluster.errors import Refused, suppress_refused
+from metaraft.protocol.inventory import Inventory
+
+
+@dataclass(frozen=True, slots=True)
+class InventoryHandlers:
+    """Handlers for the inventories of a bucket."""
+
+    inventories: Inventories
+
+    def table(self) -> dict[str, Handler]:
+        """The handlers by operation."""
+        return {
+            "GetBucketInventoryConfiguration": self._get,
+            "PutBucketInventoryConfiguration": self._put,
+            "DeleteBucketInventoryConfiguration": self._delete,
+            "ListBucketInventoryConfigurations": self._list,
+        }
+
+    async def _get(self, request: S3Request) -> Response:
+        with suppress_refused("NoSuchInventory"):
+            found = await self.inventories.find(request.bucket, request.query["id"], request.call)
+            return xml_response(xml.document(ROOT, _elements(found)))
+        raise Refused(
+            "NoSuchConfiguration", "The bucket has no inventory of this id", detail={"bucket": request.bucket}
+        )
+
+    async def _put(self, request: S3Request) -> Response:
+        given, acting = parse_configuration(await read_document(request, ROOT)), Acting(request.call, request.context)
+        await self.inventories.put(request.bucket, request.query.get("id", ""), given, acting)
+        return no_content()
+
+    async def _delete(self, request: S3Request) -> Response:
+        await self.inventories.remove(request.bucket, request.query.get("id", ""), request.call)
+        return no_content()
+
+    async def _list(self, request: S3Request) -> Response:
+        """All inventories of a bucket fit on one page."""
+        found = [xml.group(ROOT, *_elements(one)) for one in await self.inventories.all(request.bucket, request.call)]
+        return xml_response(xml.document(LIST_ROOT, [*found, xml.flag("IsTruncated", value=False)]))
+
+
+def _elements(inventory: Inventory) -> list[str]:
+    return elements_of(decode_configuration(inventory.definition.configuration))

@@ -1,0 +1,246 @@
+"""Listings of a bucket: objects (ListObjects and ListObjectsV2), versions, and multipart uploads.
+
+A page is truncated if and only if entries follow, or if it ended early because it had to scan too many rows. In the
+second case the page always has a next marker, even where S3 omits one, because the page may be empty and so have no
+last key to continue from.
+"""
+
+import re
+from collections.abc import Sequence
+from dataclasses import dataclass
+from functools import partial
+from urllib.parse import quote, urlencode
+
+from api.core.access.authorizer import Authorizer
+from api.core.access.call import Call
+from api.core.encryption.choice import Choice
+from api.core.encryption.headers import encryption_headers
+from api.core.operations.buckets import Buckets
+from api.core.operations.listings import Listing
+from api.core.operations.search import Readable, readable
+from api.core.operations.values import parse_upload_id
+from api.protocols.s3.formats import listing_xml
+from api.protocols.s3.formats.continuation_tokens import decode_token, encode_token
+from api.protocols.s3.formats.headers import METADATA
+from api.protocols.s3.formats.listing_parameters import ListParameters, parse_marker, parse_parameters, parse_text
+from api.protocols.s3.formats.regions import Regions
+from api.protocols.s3.protocol import xml
+from api.protocols.s3.protocol.errors import invalid_argument
+from api.protocols.s3.protocol.request import Handler, S3Request
+from api.protocols.s3.protocol.responses import xml_response
+from api.runtime.http.content_check import checks_content
+from api.runtime.http.messages import Response
+from api.runtime.http.version_ids import id_of, parse_version
+from cluster.errors import Refused
+from metaraft.protocol.model import Version, Which
+from metaraft.protocol.new_ids import new_id
+from metaraft.protocol.originals import ORIGINALS_LEVEL, revision_in
+from metaraft.protocol.queries.objects import ListedObject, ListedVersion, ObjectsFound, VersionsFound
+from metaraft.protocol.queries.uploads import UploadsFound
+
+_POSITION = re.compile("@[0-9a-f]{16}")
+
+_ELEMENT_NAME = re.compile(r"[A-Za-z][A-Za-z0-9._-]*")
+
+
+@dataclass(frozen=True, slots=True)
+class ListingHandlers:
+    """Handlers that list the contents of a bucket."""
+
+    buckets: Buckets
+    listing: Listing
+    regions: Regions
+    authorizer: Authorizer
+
+    def table(self) -> dict[str, Handler]:
+        return {
+            "ListObjects": self.objects_v1,
+            "ListObjectsV2": self.objects_v2,
+            "ListObjectVersions": self.versions,
+            "ListMultipartUploads": self.uploads,
+        }
+
+    async def objects_v1(self, request: S3Request) -> Response:
+        """ListObjects: objects after `marker`."""
+        parameters = parse_parameters(request.query, "max-keys")
+        after = parse_marker(request.query, "marker")
+        page = await self._page(request.bucket, parameters, after, request.call)
+        next_marker = _next_marker(parameters, page)
+        document = listing_xml.objects_v1(request, parameters, after, page, next_marker)
+        return xml_response(document, self.regions.header(page.bucket))
+
+    async def objects_v2(self, request: S3Request) -> Response:
+        """ListObjectsV2: objects after `continuation-token`, or else after `start-after`."""
+        query = request.query
+        parameters = parse_parameters(query, "max-keys")
+        token, after = query.get("continuation-token", ""), parse_text(query, "start-after")
+        after, wanted = decode_token(token) if token else after, query.get("metadata") == "true"
+        page = await self._page(request.bucket, parameters, after, request.call, with_attributes=wanted)
+        added = await self._metadata(request, page.objects) if wanted else ()
+        next_token = None if page.next_after is None else encode_token(page.next_after)
+        document = listing_xml.objects_v2(request, parameters, page, next_token, added)
+        return xml_response(document, self.regions.header(page.bucket))
+
+    async def _page(
+        self, bucket: str, parameters: ListParameters, after: str, call: Call, *, with_attributes: bool = False
+    ) -> ObjectsFound:
+        if parameters.limit == 0:
+            return ObjectsFound((), (), None, (await self.buckets.find(bucket, call)).bucket)
+        listed = partial(
+            self.listing.page,
+            bucket,
+            parameters.prefix,
+            parameters.delimiter,
+            call=call,
+            with_attributes=with_attributes,
+        )
+        page = await listed(after, parameters.limit)
+        if page.next_after is None or not _is_full(parameters, page) or page.next_after == _last(page):
+            return page
+        # After its last entry the page scanned only rows that are not entries. Check whether any entry follows at all.
+        if _size(ahead := await listed(page.next_after, 1)) or ahead.next_after is not None:
+            return page
+        # A key may have moved into the page between these two reads. So only one page can show that the listing ends.
+        whole = await listed(after, parameters.limit + 1)
+        return whole if whole.next_after is None and _size(whole) <= parameters.limit else page
+
+    async def versions(self, request: S3Request) -> Response:
+        """ListObjectVersions: versions and delete markers after one version of a key, or after all versions of it."""
+        query, call = request.query, request.call
+        parameters = parse_parameters(query, "max-keys")
+        key_marker, version_marker = parse_marker(query, "key-marker"), query.get("version-id-marker", "")
+        which, wanted = _version_marker(key_marker, version_marker), query.get("metadata") == "true"
+        if parameters.limit == 0:
+            found = VersionsFound((await self.buckets.find(request.bucket, call)).bucket, (), (), None)
+        else:
+            found = await self.listing.versions(
+                request.bucket,
+                parameters.prefix,
+                parameters.delimiter,
+                key_marker,
+                which,
+                parameters.limit,
+                call,
+                with_attributes=wanted,
+            )
+        unreadable: set[int] = set()
+        if checks_content(request.headers):
+            found, unreadable = await self.listing.checked_versions(request.bucket, found, call)
+        found = _without_last_null(found)
+        added = await self._metadata(request, found.versions) if wanted else ()
+        after = await self._next_version_marker(found, call)
+        return xml_response(
+            listing_xml.versions(request, parameters, key_marker, version_marker, found, after, unreadable, added)
+        )
+
+    async def _next_version_marker(self, found: VersionsFound, call: Call) -> str:
+        """The id of the version at which a page ends, or its position. A client may delete that version before it asks
+        for the next page, and a given id would then not tell where to continue."""
+        if found.next_after is None or (revision := found.next_after[1]) is None:
+            return ""
+        if found.versions and (last := found.versions[-1]).revision == revision:
+            if last.stored_id in ("", new_id(found.bucket, revision)):
+                return id_of(last)
+        elif await self.buckets.level(call) < ORIGINALS_LEVEL:  # an alias does not show that version
+            return f"{revision:016x}"
+        return f"@{revision:016x}"
+
+    async def _metadata(
+        self, request: S3Request, entries: Sequence[ListedObject] | Sequence[ListedVersion]
+    ) -> list[str]:
+        """The elements that `metadata=true` adds to each entry."""
+        rights = await readable(self.authorizer, request.bucket, entries, request.call, request.context)
+        versions = [entry.attributes for entry in entries]
+        return [metadata_elements(one, right) if one else "" for one, right in zip(versions, rights, strict=True)]
+
+    async def uploads(self, request: S3Request) -> Response:
+        """ListMultipartUploads: uploads after one upload of a key, or after all uploads of it."""
+        query, call = request.query, request.call
+        parameters = parse_parameters(query, "max-uploads").readable()
+        key_marker = parse_marker(query, "key-marker")
+        id_marker = query.get("upload-id-marker", "") if key_marker else ""  # S3 ignores it without a key
+        named_id, _, exact_key = id_marker.partition(".")  # see `listing_xml.uploads`
+        after_id = _upload_marker(named_id) if named_id else b""
+        after = decode_token(exact_key) if exact_key else key_marker
+        if parameters.limit == 0:
+            found = UploadsFound((await self.buckets.find(request.bucket, call)).bucket, (), (), None)
+        else:
+            found = await self.listing.uploads(
+                request.bucket, parameters.prefix, parameters.delimiter, after, after_id, parameters.limit, call
+            )
+        return xml_response(listing_xml.uploads(request, parameters, key_marker, id_marker, found))
+
+
+def _size(page: ObjectsFound) -> int:
+    return len(page.objects) + len(page.prefixes)
+
+
+def _is_full(parameters: ListParameters, page: ObjectsFound) -> bool:
+    return _size(page) >= parameters.limit
+
+
+def _last(page: ObjectsFound) -> str:
+    """The last entry of a page. Strings have the same order as their UTF-8."""
+    return max(page.objects[-1].key if page.objects else "", page.prefixes[-1] if page.prefixes else "")
+
+
+def _next_marker(parameters: ListParameters, page: ObjectsFound) -> str | None:
+    """S3 sends a marker only with a delimiter. Without one, clients use the last key."""
+    if page.next_after is None:
+        return None
+    if not _is_full(parameters, page):
+        return page.next_after
+    return _last(page) if parameters.delimiter else None
+
+
+def _without_last_null(found: VersionsFound) -> VersionsFound:
+    """The page, without its last version if that is a null version with newer versions of the same key before it.
+
+    The marker of a null version is just `null`. By the next request, that marker may name another version or none, and
+    the newer versions would then be listed again. This does no harm if the null version is the latest. A page keeps at
+    least one entry.
+    """
+    if found.next_after is None or len(found.versions) < 2:
+        return found
+    before, last = found.versions[-2:]
+    if not last.null or last.latest or found.next_after != (last.key, last.revision):
+        return found
+    return VersionsFound(found.bucket, found.versions[:-1], found.prefixes, (before.key, before.revision))
+
+
+def _version_marker(key_marker: str, text: str) -> Which | None:
+    if not text:
+        return None
+    if not key_marker:
+        message = "A version-id marker cannot be specified without a key marker."
+        raise invalid_argument("version-id-marker", text, message)
+    if _POSITION.fullmatch(text):
+        return Which(revision_in(text[1:]))
+    try:
+        return parse_version(text)
+    except Refused:
+        raise invalid_argument("version-id-marker", text, "Invalid version id specified") from None
+
+
+def _upload_marker(text: str) -> bytes:
+    try:
+        return parse_upload_id(text)
+    except Refused:
+        raise invalid_argument("upload-id-marker", text, "Invalid uploadId marker") from None
+
+
+def metadata_elements(version: Version, readable: Readable) -> str:
+    """What MinIO's `metadata=true` adds to an entry: the headers and tags that the caller may read. Each header is an
+    element of its own name, so one whose name XML does not allow is left out."""
+    elements = ""
+    if readable.headers:
+        headers = {"content-type": version.content_type, **version.headers}
+        further = [(METADATA + name, value) for name, value in version.user_metadata.items()]
+        further += encryption_headers(Choice(version.encryption.mode) if version.encryption else None)
+        for name, value in further:
+            headers["-".join(word.capitalize() for word in name.split("-"))] = value
+        names = filter(_ELEMENT_NAME.fullmatch, headers)
+        elements = xml.group("UserMetadata", *(xml.element(name, xml.readable(headers[name])) for name in names))
+    if readable.tags and version.tags:
+        elements += xml.element("UserTags", urlencode(version.tags, quote_via=quote))
+    return elements

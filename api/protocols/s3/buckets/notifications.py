@@ -1,0 +1,91 @@
+"""GetBucketNotificationConfiguration and PutBucketNotificationConfiguration, with their XML."""
+
+import uuid
+from base64 import b64encode
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+from api.core.events.notifications.buckets import Notifications
+from api.core.events.notifications.rules import Rule, Service, invalid
+from api.core.events.targets import name_in
+from api.protocols.s3.protocol import xml
+from api.protocols.s3.protocol.documents import read_document
+from api.protocols.s3.protocol.request import Handler, S3Request
+from api.protocols.s3.protocol.responses import empty_response, xml_response
+from api.runtime.http.messages import Response
+from cluster.errors import Refused
+
+_ROOT = "NotificationConfiguration"
+_SKIP_TEST = "x-amz-skip-destination-validation"
+_SERVICES: dict[str, Service] = {
+    "QueueConfiguration": "Queue",
+    "TopicConfiguration": "Topic",
+    "CloudFunctionConfiguration": "CloudFunction",
+}
+_ARN_CHARACTERS_MAX = 256
+
+
+@dataclass(frozen=True, slots=True)
+class NotificationHandlers:
+    """Handlers for the notification rules of a bucket."""
+
+    notifications: Notifications
+
+    def table(self) -> dict[str, Handler]:
+        """The handlers by operation."""
+        return {"GetBucketNotificationConfiguration": self._get, "PutBucketNotificationConfiguration": self._put}
+
+    async def _get(self, request: S3Request) -> Response:
+        rules = await self.notifications.get(request.bucket, request.call)
+        return xml_response(xml.document(_ROOT, map(_element, rules)))
+
+    async def _put(self, request: S3Request) -> Response:
+        skip = request.headers.get(_SKIP_TEST, "false")
+        if skip.lower() not in ("true", "false"):
+            raise invalid(f"{_SKIP_TEST} must be true or false", _SKIP_TEST, skip)
+        rules = list(_rules(await read_document(request, _ROOT)))
+        await self.notifications.put(request.bucket, rules, request.call, test=skip.lower() == "false")
+        return empty_response()
+
+
+def _rules(document: xml.Node) -> Iterator[Rule]:
+    if document.find("EventBridgeConfiguration") is not None:
+        raise Refused("NotImplemented", "There is no EventBridge here; name a target in a QueueConfiguration")
+    xml.check_children(document, *_SERVICES)
+    for node in document.children:
+        service = _SERVICES[node.name]
+        xml.check_children(node, "Id", service, "Event", "Filter")
+        arn = xml.required_child(node, service).text.strip()
+        target = name_in(arn) if len(arn) <= _ARN_CHARACTERS_MAX else None
+        if target is None:
+            raise invalid("The ARN is not well formed; `trilith target list` shows those of targets", service, arn)
+        events = tuple(event.text.strip() for event in node.all("Event"))
+        if not events:
+            raise xml.malformed(f"{node.name} must have an Event")
+        given = xml.optional_child(node, "Id")
+        rule_id = given.text if given and given.text else b64encode(str(uuid.uuid4()).encode()).decode()  # as in S3
+        yield Rule(rule_id, target, arn, events, tuple(_filters(xml.optional_child(node, "Filter"))), service)
+
+
+def _filters(node: xml.Node | None) -> Iterator[tuple[str, str]]:
+    if node is None:
+        return
+    xml.check_children(node, "S3Key")
+    key = xml.optional_child(node, "S3Key") or xml.Node("S3Key")
+    xml.check_children(key, "FilterRule")
+    for rule in key.children:
+        xml.check_children(rule, "Name", "Value")
+        yield xml.required_child(rule, "Name").text.strip(), xml.required_child(rule, "Value").text
+
+
+def _element(rule: Rule) -> str:
+    filters = [
+        xml.group("FilterRule", xml.element("Name", name), xml.element("Value", text)) for name, text in rule.filters
+    ]
+    return xml.group(
+        f"{rule.service}Configuration",
+        xml.element("Id", rule.id),
+        xml.element(rule.service, rule.arn),
+        *(xml.element("Event", event) for event in rule.events),
+        xml.group("Filter", xml.group("S3Key", *filters)) if filters else "",
+    )

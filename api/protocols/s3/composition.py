@@ -1,0 +1,198 @@
+"""Composes the S3 dialect over the operations of an API process."""
+
+import time
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+
+from blake3 import blake3
+
+from api.core.access.keyring import Keyring
+from api.core.events.notifications.buckets import Notifications
+from api.core.operations.inventory.inventories import Inventories
+from api.core.operations.large_puts import LargePuts
+from api.core.operations.operations import Operations
+from api.core.operations.permissions.bucket_access import BucketAccess
+from api.core.operations.transactions.transactions import Transactions
+from api.protocols.s3.auth.authentication import SignatureAuthentication
+from api.protocols.s3.buckets.buckets import BucketHandlers
+from api.protocols.s3.buckets.configurations import ConfigurationHandlers
+from api.protocols.s3.buckets.encryption import EncryptionHandlers
+from api.protocols.s3.buckets.inventory import InventoryHandlers
+from api.protocols.s3.buckets.lifecycle import LifecycleHandlers
+from api.protocols.s3.buckets.listening import Listening
+from api.protocols.s3.buckets.listings import ListingHandlers
+from api.protocols.s3.buckets.notifications import NotificationHandlers
+from api.protocols.s3.buckets.replication import ReplicationHandlers
+from api.protocols.s3.cross_origin import CorsHandlers, default_rules
+from api.protocols.s3.dialect import Components, S3Dialect
+from api.protocols.s3.formats.regions import Regions
+from api.protocols.s3.minio.extension import Extension
+from api.protocols.s3.minio.forced_deletes import ForcedDeletes
+from api.protocols.s3.objects.attributes import AttributesHandler
+from api.protocols.s3.objects.copy import CopyHandler
+from api.protocols.s3.objects.delete_many import DeleteObjectsHandler
+from api.protocols.s3.objects.encryption import ObjectKeyHandler
+from api.protocols.s3.objects.get import DownloadHandlers
+from api.protocols.s3.objects.locks import LockHandlers
+from api.protocols.s3.objects.parts import PartHandlers
+from api.protocols.s3.objects.post import FormPosts
+from api.protocols.s3.objects.put import ObjectHandlers
+from api.protocols.s3.objects.rename import RenameHandler
+from api.protocols.s3.objects.restore import RestoreHandler
+from api.protocols.s3.objects.tagging import TaggingHandlers
+from api.protocols.s3.objects.uploads import UploadHandlers
+from api.protocols.s3.permissions.acls import Acls
+from api.protocols.s3.permissions.bucket_rules import BucketRuleHandlers
+from api.protocols.s3.permissions.new_buckets import NewBuckets
+from api.protocols.s3.permissions.new_objects import NewObjects
+from api.protocols.s3.permissions.object_acls import ObjectAclHandlers
+from api.protocols.s3.permissions.originals import Originals
+from api.protocols.s3.protocol.long_responses import LongResponses
+from api.protocols.s3.protocol.request import Handler, S3Request
+from api.runtime.http.messages import Response
+from cluster.config import Config
+from cluster.limits import Limits
+
+_HOST_ID_CONTEXT = "trilith 2026 s3 host id v1"
+
+
+@dataclass(frozen=True, slots=True)
+class S3:
+    """The dialect and the service that must run for it."""
+
+    dialect: S3Dialect
+    long_responses: LongResponses
+
+
+def compose_s3(
+    config: Config,
+    name: str,
+    operations: Operations,
+    keyring: Keyring,
+    access: BucketAccess,
+    notifications: Notifications,
+    now: Callable[[], float] = time.time,
+) -> S3:
+    """The dialect of the API process `name`. `now` is the wall clock, which signatures and form policies refer to."""
+    host_id = blake3(f"{config.cluster_id}/{name}".encode(), derive_key_context=_HOST_ID_CONTEXT).hexdigest()
+    long_responses = LongResponses(host_id)
+    parts = s3_components(config, host_id, operations, keyring, access, notifications, long_responses, now)
+    return S3(S3Dialect(parts), long_responses)
+
+
+def s3_components(
+    config: Config,
+    host_id: str,
+    operations: Operations,
+    keyring: Keyring,
+    access: BucketAccess,
+    notifications: Notifications,
+    long_responses: LongResponses,
+    now: Callable[[], float] = time.time,
+) -> Components:
+    """The components of the dialect. `long_responses` must be running."""
+    buckets, section, authorizer, acls = operations.buckets, config.s3, access.authorizer, Acls(access)
+    new_objects = NewObjects(acls, section.like_minio)
+    regions = Regions(section.region)
+    posts = FormPosts(
+        keyring,
+        authorizer,
+        buckets,
+        operations.objects,
+        operations.lifecycles,
+        new_objects,
+        config.limits,
+        section.sigv2,
+        section.domains,
+        now,
+        section.like_minio,
+    )
+    authentication = SignatureAuthentication(keyring, v2=section.sigv2, now=now, like_minio=section.like_minio)
+    originals = Originals(operations.meta, authorizer)
+    return Components(
+        originals=originals,
+        authentication=authentication,
+        authorizer=authorizer,
+        buckets=buckets,
+        cors=CorsHandlers(buckets, default_rules(section)),
+        posts=posts,
+        listening=Listening(authentication, authorizer, operations, regions, now, with_metadata=section.like_minio),
+        handlers={
+            **BucketHandlers(buckets, NewBuckets(acls), regions, originals).table(),
+            **BucketRuleHandlers(acls).table(),
+            **ListingHandlers(buckets, operations.listing, regions, authorizer).table(),
+            **ConfigurationHandlers(buckets).table(),
+            **NotificationHandlers(notifications).table(),
+            **EncryptionHandlers(buckets, operations.rewrites).table(),
+            **LifecycleHandlers(operations.lifecycles).table(),
+            **InventoryHandlers(Inventories(operations.meta, authorizer, keyring, section.like_minio)).table(),
+            **ReplicationHandlers(operations.replications).table(),
+            **object_handlers(operations, new_objects, config.limits, long_responses, section.domains),
+        },
+        domains=section.domains,
+        host_id=host_id,
+        regions=regions,
+        now=now,
+        extensions=_extensions(operations, new_objects, config.limits),
+        like_minio=section.like_minio,
+    )
+
+
+def _extensions(operations: Operations, new_objects: NewObjects, limits: Limits) -> Mapping[str, Extension]:
+    authorizer = new_objects.acls.access.authorizer
+    large_puts = LargePuts(operations, limits)
+    objects = ObjectHandlers(operations.objects, authorizer, new_objects, limits, operations.lifecycles, large_puts)
+    deletes = ForcedDeletes(operations, authorizer)
+
+    async def put(request: S3Request, ordinary: Handler) -> Response:
+        from api.protocols.s3.minio.snowball import put_archive
+
+        return await put_archive(objects, request, ordinary)
+
+    return {"PutObject": put, "DeleteObject": deletes.of_object, "DeleteBucket": deletes.of_bucket}
+
+
+def object_handlers(
+    operations: Operations,
+    new_objects: NewObjects,
+    limits: Limits,
+    long_responses: LongResponses,
+    domains: tuple[str, ...],
+) -> Mapping[str, Handler]:
+    """The handlers for objects and uploads by operation. `domains` are those of virtual-hosted-style requests."""
+    acls, authorizer = new_objects.acls, new_objects.acls.access.authorizer
+    lifecycles, large_puts = operations.lifecycles, LargePuts(operations, limits)
+    objects = ObjectHandlers(operations.objects, authorizer, new_objects, limits, lifecycles, large_puts)
+    downloads = DownloadHandlers(operations.objects, lifecycles, authorizer)
+    tagging = TaggingHandlers(operations.objects, authorizer)
+    object_acls = ObjectAclHandlers(operations.objects, acls)
+    uploads = UploadHandlers(
+        operations.uploads, operations.upload_reads, new_objects, limits, long_responses, domains, lifecycles
+    )
+    parts = PartHandlers(operations.upload_parts, operations.buckets, authorizer, limits, long_responses)
+    return {
+        "PutObject": objects.put,
+        "CopyObject": CopyHandler(
+            operations.objects, operations.buckets, authorizer, new_objects, limits, long_responses, lifecycles
+        ).put,
+        "RenameObject": RenameHandler(Transactions(operations), authorizer).put,
+        "GetObject": downloads.get,
+        "HeadObject": downloads.get,
+        "DeleteObject": objects.delete,
+        "DeleteObjects": DeleteObjectsHandler(operations.objects, authorizer).post,
+        "GetObjectAttributes": AttributesHandler(operations.objects).get,
+        "GetObjectTagging": tagging.get,
+        "PutObjectTagging": tagging.put,
+        "DeleteObjectTagging": tagging.delete,
+        "UpdateObjectEncryption": ObjectKeyHandler(operations.objects, operations.rewrites).put,
+        "RestoreObject": RestoreHandler(lifecycles).post,
+        "GetObjectAcl": object_acls.get,
+        "PutObjectAcl": object_acls.put,
+        "CreateMultipartUpload": uploads.create,
+        "UploadPart": parts.put,
+        "UploadPartCopy": parts.copy,
+        "CompleteMultipartUpload": uploads.complete,
+        "AbortMultipartUpload": uploads.abort,
+        "ListParts": uploads.list_parts,
+        **LockHandlers(operations.buckets, operations.objects, authorizer).table(),
+    }

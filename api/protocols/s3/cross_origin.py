@@ -1,0 +1,149 @@
+"""Applies the CORS rules of a bucket: responds to preflight requests, and adds CORS headers to other responses.
+
+The first rule that matches the origin, the method and every announced header of a request applies. Without such a rule
+nothing is allowed. Only an origin that a rule spells out may send credentials. Unlike in S3, a pattern never allows
+them, because `https://*` or `https://*.com` matches every site.
+
+Preflight requests are anonymous, so they must not disclose which buckets exist: a missing bucket looks like one without
+rules. Source: S3, 'Using cross-origin resource sharing' and 'OPTIONS object'; Fetch, 'CORS protocol'.
+"""
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+
+import msgspec
+
+from api.core.access.call import Call
+from api.core.operations.buckets import Buckets
+from api.core.operations.settings.cors import CORS, CorsRule, CorsRules
+from api.protocols.s3.protocol.responses import empty_response
+from api.protocols.s3.settings.cors import HEADER_NAME, METHODS, USUALLY_EXPOSED
+from api.runtime.http.messages import Request, Response
+from cluster.config import S3Config
+from cluster.errors import Refused, suppress_refused
+
+REQUESTED_HEADERS_MAX = 100
+"""In one preflight; a request cannot have more headers."""
+
+VARY = ("vary", "Origin, Access-Control-Request-Headers, Access-Control-Request-Method")
+
+_METHOD = "access-control-request-method"
+_HEADERS = "access-control-request-headers"
+
+_NOT_ALLOWED = (
+    "CORSResponse: This CORS request is not allowed. This is usually because the evalution of Origin, request method /"
+    " Access-Control-Request-Method or Access-Control-Request-Headers are not whitelisted by the resource's CORS spec."
+)
+
+
+@dataclass(frozen=True, slots=True)
+class CorsHandlers:
+    """Applies the stored rules to requests that have an Origin. `default` applies where there are none."""
+
+    buckets: Buckets
+    default: CorsRules = ()
+
+    async def preflight(self, request: Request, bucket: str, call: Call) -> Response:
+        """The response to an OPTIONS request; `bucket` can be ''. Raises Refused (BadRequest, AccessForbidden)."""
+        origin, method = request.headers.get("origin"), request.headers.get(_METHOD)
+        if not origin:
+            raise Refused("BadRequest", "Insufficient information. Origin request header needed.")
+        if method not in METHODS:
+            shown = "null" if method is None else method[:40]
+            raise Refused("BadRequest", f"Invalid Access-Control-Request-Method: {shown}")
+        rules = await self._rules(bucket, call)
+        detail = {"Method": method}
+        if not rules:
+            message = "CORSResponse: CORS is not enabled for this bucket."
+            raise Refused("AccessForbidden", message, detail=detail)
+        headers = cors_headers(rules, CorsRequest(origin, method, requested_headers(request.headers.get(_HEADERS))))
+        if headers is None:
+            raise Refused("AccessForbidden", _NOT_ALLOWED, detail=detail)
+        return empty_response(*headers)
+
+    async def headers(self, request: Request, bucket: str, call: Call) -> tuple[tuple[str, str], ...]:
+        """The headers to add to the response to a request with an Origin. If the bucket has rules, they include Vary
+        for caches, even if no rule allows this origin."""
+        rules = await self._rules(bucket, call)
+        if not rules:
+            return ()
+        method = request.headers.get(_METHOD, request.method)  # as in S3; browsers do not send it here
+        return cors_headers(rules, CorsRequest(request.headers["origin"], method)) or (VARY,)
+
+    async def _rules(self, bucket: str, call: Call) -> CorsRules:
+        if not bucket:
+            return self.default
+        with suppress_refused("NoSuchBucket"):
+            return await CORS.get(self.buckets, bucket, call) or self.default
+        return self.default
+
+
+def default_rules(section: S3Config) -> CorsRules:
+    """The rules for buckets that have none. With credentials, a browser takes no star for the exposed headers."""
+    origins = section.cors_origins or (("*",) if section.like_minio else ())
+    return (CorsRule(tuple(METHODS), origins, ("*",), (*USUALLY_EXPOSED, "*")),) if origins else ()
+
+
+# ---- matching rules
+
+
+class CorsRequest(msgspec.Struct, frozen=True):
+    """What a browser requests: the origin of the page, the method, and in a preflight the headers to be sent."""
+
+    origin: str
+    method: str
+    headers: tuple[str, ...] = ()
+
+
+def requested_headers(value: str | None) -> tuple[str, ...]:
+    """The distinct names in Access-Control-Request-Headers, in lower case."""
+    names = (name.strip().lower() for name in (value or "").split(","))
+    return tuple(dict.fromkeys(name for name in names if name))
+
+
+def cors_headers(rules: Iterable[CorsRule], request: CorsRequest) -> tuple[tuple[str, str], ...] | None:
+    """The response headers of the first rule that allows the request, None if no rule does."""
+    if not request.origin.isascii() or len(request.headers) > REQUESTED_HEADERS_MAX:
+        return None
+    if any(HEADER_NAME.fullmatch(name) is None for name in request.headers):
+        return None  # invalid as a header name, which the response would repeat
+    for rule in rules:
+        if request.method not in rule.methods:
+            continue
+        origin = next((pattern for pattern in rule.origins if matches(pattern, request.origin)), None)
+        if origin is not None and _allows_headers(rule.headers, request.headers):
+            return _headers(rule, request, origin)
+    return None
+
+
+def matches(pattern: str, text: str) -> bool:
+    """Whether a text matches a pattern, in which one `*` stands for any number of characters."""
+    before, star, after = pattern.partition("*")
+    if not star:
+        return pattern == text
+    return len(text) >= len(before) + len(after) and text.startswith(before) and text.endswith(after)
+
+
+def _allows_headers(patterns: Sequence[str], names: Sequence[str]) -> bool:
+    lower = [pattern.lower() for pattern in patterns]
+    exact = {pattern for pattern in lower if "*" not in pattern}
+    wildcards = [pattern for pattern in lower if "*" in pattern]
+    return all(name in exact or any(matches(pattern, name) for pattern in wildcards) for name in names)
+
+
+def _headers(rule: CorsRule, request: CorsRequest, pattern: str) -> tuple[tuple[str, str], ...]:
+    any_origin = pattern == "*"
+    found = [
+        ("access-control-allow-origin", "*" if any_origin else request.origin),
+        ("access-control-allow-methods", ", ".join(rule.methods)),
+    ]
+    if request.headers:
+        found.append(("access-control-allow-headers", ", ".join(request.headers)))
+    if exposed := ", ".join(filter(None, rule.exposed)):
+        found.append(("access-control-expose-headers", exposed))
+    if rule.max_age_s is not None:
+        found.append(("access-control-max-age", str(rule.max_age_s)))
+    # Any page can have the origin `null`, in a sandboxed frame.
+    if not any_origin and request.origin in rule.origins and request.origin != "null" and "*" not in request.origin:
+        found.append(("access-control-allow-credentials", "true"))
+    return (*found, VARY)

@@ -1,0 +1,331 @@
+"""The entry point of the S3 dialect: dispatches requests to their handlers and writes errors as XML.
+
+A request is checked in this order: its signature, before any name in it; that the bucket exists; the permission of
+the caller; the bucket owner that the client expects; unsupported features, which are refused, never ignored. Then its
+handler runs.
+"""
+
+import re
+import time
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
+from copy import replace
+from dataclasses import dataclass, field
+from functools import partial
+
+from api.core.access.authorizer import Authorizer
+from api.core.access.call import Call, invocation_id
+from api.core.access.policies.actions import action_of
+from api.core.access.preconditions import needs_read
+from api.core.access.principal import ANONYMOUS, Context
+from api.core.operations.buckets import Buckets
+from api.core.operations.names import decode_key, may_exist
+from api.core.operations.values import maybe_upload_id
+from api.protocols.s3.auth.authentication import SignatureAuthentication
+from api.protocols.s3.auth.signature import is_signed
+from api.protocols.s3.buckets.listening import Listening, is_listening
+from api.protocols.s3.control import ControlApi, is_control_call
+from api.protocols.s3.cross_origin import CorsHandlers
+from api.protocols.s3.formats.headers import without_empty
+from api.protocols.s3.formats.multipart_form import is_form
+from api.protocols.s3.formats.originals import BATCH, ORIGINAL, QUIET, REVISION
+from api.protocols.s3.formats.owners import EXPECTED_OWNER, require_owner
+from api.protocols.s3.formats.regions import Regions
+from api.protocols.s3.formats.replication import REPLICA
+from api.protocols.s3.minio.extension import Extension
+from api.protocols.s3.minio.spellings import as_in_minio
+from api.protocols.s3.objects.post import FormPosts
+from api.protocols.s3.permissions.condition_keys import request_facts
+from api.protocols.s3.permissions.originals import Originals
+from api.protocols.s3.permissions.replicas import admit_replica
+from api.protocols.s3.protocol.address import Address, resolve
+from api.protocols.s3.protocol.errors import error_response
+from api.protocols.s3.protocol.operation import Operation, Target
+from api.protocols.s3.protocol.request import Authenticated, Handler, S3Request
+from api.protocols.s3.protocol.routing import methods, route, unknown_parameter
+from api.protocols.s3.protocol.unsupported_headers import FORCE_DELETE, SNOWBALL, not_implemented, refuse_unsupported
+from api.runtime.http.conditions import CONDITION_HEADERS
+from api.runtime.http.messages import Request, Response, parse_query
+from api.runtime.http.version_ids import parse_version
+from cluster.errors import Refused, TrilithError
+from metaraft.protocol.bucket_snapshots import SUFFIX
+from metaraft.protocol.envelope import ObjectName
+from metaraft.protocol.model import Which
+
+_WITHOUT_ORIGIN = (("vary", "Origin"),)
+"""Otherwise a cache would serve a response without CORS headers to a page that needs them (Fetch, 'CORS protocol and
+HTTP caches'). It is sent whether or not the bucket has rules, which saves reading them."""
+
+_FORMER_BUCKET = re.compile(r"[A-Za-z0-9._-]{3,255}")
+"""The names that buckets of Amazon S3 could get until 2018. It answers NoSuchBucket for them."""
+
+_DECIDED_BY_BODY = {
+    "PutObjectTagging": ("s3:PutObjectTagging", "s3:PutObjectVersionTagging"),
+    "PutObjectRetention": ("s3:PutObjectRetention",),
+    "PutObjectLegalHold": ("s3:PutObjectLegalHold",),
+    "PutBucketInventoryConfiguration": ("s3:PutInventoryConfiguration",),
+    "RenameObject": ("s3:DeleteObject",),
+}
+"""Operations that their handlers authorize by the body or the source, with actions they may need."""
+
+
+@dataclass(frozen=True, slots=True)
+class Components:
+    """The components of the dialect. `handlers` and `extensions` are by operation."""
+
+    authentication: SignatureAuthentication
+    authorizer: Authorizer
+    buckets: Buckets
+    cors: CorsHandlers
+    posts: FormPosts
+    listening: Listening
+    handlers: Mapping[str, Handler]
+    domains: tuple[str, ...]
+    host_id: str
+    regions: Regions
+    originals: Originals
+    now: Callable[[], float] = time.time
+    extensions: Mapping[str, Extension] = field(default_factory=dict)
+    like_minio: bool = False
+
+
+class S3Dialect:
+    """Handles S3 requests. Its methods never raise a TrilithError."""
+
+    def __init__(self, parts: Components) -> None:
+        self._components = parts
+        self._control = ControlApi(parts.authentication, parts.authorizer, parts.buckets, parts.now)
+
+    def handle(self, request: Request) -> Awaitable[Response]:
+        """The response to a request, also for an error."""
+        return self._respond_to_control(request) if is_control_call(request) else self.respond(request)
+
+    async def _respond_to_control(self, request: Request) -> Response:
+        return self._with_ids(await self._control.handle(request), request.request_id)
+
+    async def respond(
+        self, request: Request, *, shows_missing: bool = False, sender: Authenticated | None = None
+    ) -> Response:
+        """The response to an operation of S3. With `shows_missing` or `like_minio`, a caller who may read a key
+        learns that it is missing even without the right to list. A `sender` takes the place of a signature."""
+        try:
+            response = await self._dispatch(request, sender, shows_missing=shows_missing)
+        except TrilithError as error:
+            self._note_attempt(request)
+            if error.code == "NoSuchBucket" and not shows_missing:
+                error = self._for_missing_bucket(error, request)
+            response = self._error_response(error, request.request_id, request.method, request.path)
+        if "origin" in request.headers and request.method != "OPTIONS":
+            response = await self._with_cors(request, response)
+        elif request.notes.operation in ("GetObject", "HeadObject") and "authorization" not in request.headers:
+            response = response.with_headers(_WITHOUT_ORIGIN)
+        return self._with_ids(response, request.request_id)
+
+    def error(self, error: TrilithError, request_id: str, method: str, path: bytes) -> Response:
+        """The response to a request that failed before it reached the dialect."""
+        return self._with_ids(self._error_response(error, request_id, method, path), request_id)
+
+    def _error_response(self, error: TrilithError, request_id: str, method: str, path: bytes) -> Response:
+        resource = path.decode("latin-1")
+        return error_response(error, request_id, self._components.host_id, resource, head=method == "HEAD")
+
+    def _for_missing_bucket(self, error: TrilithError, request: Request) -> TrilithError:
+        """The error for a name that no bucket can have. MinIO also hides from anonymous callers which buckets exist."""
+        name, like_minio = (self._address(request).bucket or b"").decode(errors="replace"), self._components.like_minio
+        if not (may_exist(name) or name.endswith(SUFFIX) or (not like_minio and _FORMER_BUCKET.fullmatch(name))):
+            return Refused("InvalidBucketName", "The specified bucket is not valid.", detail={"bucket": name[:255]})
+        is_anonymous = not is_signed(request.headers.get("authorization", ""), request.query)
+        if like_minio and is_anonymous and request.notes.operation not in ("Preflight", "PostObject"):
+            return Refused("AccessDenied", "Access Denied")
+        return error
+
+    def _note_attempt(self, request: Request) -> None:
+        """Note action and resource of a request that failed before any decision, as far as they can be parsed."""
+        if request.notes.resource:
+            return
+        with suppress(Refused):
+            address = self._address(request)
+            name = b"/".join(part for part in (address.bucket, address.key) if part) or b"*"
+            request.notes.resource = f"arn:aws:s3:::{name.decode(errors='replace')}"
+            query = parse_query(request.query)
+            operation = _operation(_target(address), request, query)
+            request.notes.action = action_of(operation.name, version="versionId" in query)
+
+    async def _dispatch(  # noqa: PLR0912, PLR0915 - the hot path
+        self, request: Request, sender: Authenticated | None = None, *, shows_missing: bool = False
+    ) -> Response:
+        """`sender` is given for a PUT inside a batch, and for a link."""
+        address = self._address(request)
+        target, bucket = _target(address), _bucket_name(address.bucket or b"")
+        if request.method == "OPTIONS":
+            call = Call(ANONYMOUS, request.deadline, request.request_id)
+            request.notes.operation = "Preflight"
+            return await self._components.cors.preflight(request, bucket, call)
+        if request.method == "POST" and target == "bucket" and is_form(request.headers.get("content-type", "")):
+            request.notes.operation = "PostObject"
+            return await self._components.posts.handle(request, bucket)
+        if target == "bucket" and is_listening(request):
+            return await self._components.listening.handle(request, bucket)
+        if sender is None:
+            sender = await self._components.authentication.authenticate(request, bucket if address.virtual else None)
+        request = sender.request
+        if "" in request.headers.values():
+            request = replace(request, headers=without_empty(request.headers, request.method))
+        query = parse_query(request.query) if request.query else {}
+        raw_key, like_minio = address.key, self._components.like_minio
+        if like_minio:
+            request, raw_key, query = as_in_minio(request, raw_key, query)
+        operation = _operation(target, request, query)
+        request.notes.operation = operation.name
+        key = "" if raw_key is None else decode_key(raw_key)
+        facts = partial(request_facts, request, operation.name, query, sender.signature, self._components.now())
+        context, invocation = Context(request.client, facts), invocation_id(request.headers)
+        call = Call(
+            sender.principal, request.deadline, request.request_id, invocation, notes=request.notes, context=context
+        )
+        if "versionId" in query and REVISION in request.headers and _names_revision(operation, request):
+            query = {
+                **query,
+                "versionId": await self._components.originals.id_at(bucket, key, query["versionId"], call),
+            }
+        try:
+            await self._authorize(operation, query, bucket, key, call, context, request.headers)
+        except Refused as error:
+            if operation.name != "HeadBucket" or error.code == "NoSuchBucket":
+                raise
+            raise await self._with_region(error, bucket, call) from error
+        if EXPECTED_OWNER in request.headers and operation.target != "service" and operation.name != "CreateBucket":
+            await require_owner(self._components.buckets, bucket, request.headers[EXPECTED_OWNER], call)
+        refuse_unsupported(operation, request)
+        is_extended = SNOWBALL in request.headers or FORCE_DELETE in request.headers
+        handler = self._extended if is_extended else self._components.handlers[operation.name]
+        admitted = S3Request(request, operation, bucket, key, query, call, sender.payload, context, like_minio)
+        if REPLICA in request.headers:
+            await admit_replica(self._components.authorizer, admitted)
+        if ORIGINAL in request.headers or QUIET in request.headers:
+            await self._components.originals.admit(admitted)
+        if BATCH in request.headers:
+            from api.protocols.s3.objects.batches import put_batch
+
+            return await put_batch(admitted, sender, lambda put: self._dispatch(put.request, put))
+        try:
+            response = await handler(admitted)
+        except Refused as error:
+            if operation.method in ("GET", "HEAD") and not (shows_missing or like_minio):
+                await self._components.authorizer.hide_missing(error, bucket, key, call, context)
+            raise
+        if not call.authority.confirmed:
+            await self._components.buckets.disks(call)  # any read: it shows whether the rules were in force
+        return response
+
+    async def _extended(self, request: S3Request) -> Response:
+        ordinary = self._components.handlers[request.operation.name]
+        extension = self._components.extensions.get(request.operation.name)
+        return await (ordinary(request) if extension is None else extension(request, ordinary))
+
+    async def _authorize(
+        self,
+        operation: Operation,
+        query: Mapping[str, str],
+        bucket: str,
+        key: str,
+        call: Call,
+        context: Context,
+        headers: Mapping[str, str],
+    ) -> None:
+        authorizer = self._components.authorizer
+        if operation.name == "DeleteObjects":  # the handler authorizes the deletion of each object
+            call.notes.attempt("s3:DeleteObject", f"arn:aws:s3:::{bucket}")
+            await authorizer.require_any(("s3:DeleteObject", "s3:DeleteObjectVersion"), bucket, call)
+            return
+        if operation.name in _DECIDED_BY_BODY:
+            await authorizer.require_any(_DECIDED_BY_BODY[operation.name], bucket, call)
+            return
+        if operation.name == "CreateBucket" and call.principal.kind != "anonymous":
+            call.notes.attempt("s3:CreateBucket", f"arn:aws:s3:::{bucket}")
+            await authorizer.require_any(("s3:CreateBucket",), "", call)
+            return
+        if operation.name == "ListBuckets" and self._components.like_minio and call.principal.kind != "anonymous":
+            call.notes.attempt("s3:ListAllMyBuckets", "arn:aws:s3:::*")  # the handler authorizes each bucket
+            return
+        action = action_of(operation.name, version="versionId" in query)
+        version, upload = (_version_of(query), maybe_upload_id(query.get("uploadId", ""))) if query else (None, None)
+        await authorizer.require(action, bucket, key, call, context, version, upload=upload)
+        if operation.name == "GetObjectAttributes":  # needs both actions
+            reading = action_of("GetObject", version="versionId" in query)
+            await authorizer.require(reading, bucket, key, call, context, version)
+        elif operation.method not in ("GET", "HEAD") and needs_read(action, headers):
+            await authorizer.require_read(ObjectName(bucket, key, version), call, context)
+
+    async def _with_region(self, error: Refused, bucket: str, call: Call) -> Refused:
+        """The error for a HeadBucket with the bucket's region, which SDKs look up without credentials."""
+        try:
+            found = await self._components.buckets.for_writing(bucket, call)
+        except Refused:
+            found = None
+        return Refused(error.code, error.message, detail={"bucket_region": self._components.regions.of(found)})
+
+    def _address(self, request: Request) -> Address:
+        return resolve(request.headers.get("host", ""), request.path, self._components.domains)
+
+    async def _with_cors(self, request: Request, response: Response) -> Response:
+        bucket = self._address(request).bucket or b""
+        call = Call(ANONYMOUS, request.deadline, request.request_id)
+        try:
+            added = await self._components.cors.headers(request, _bucket_name(bucket), call)
+        except TrilithError:  # the response is still valid; without the headers a browser does not show it
+            request.notes.cache_tags = ()
+            return response
+        return response.with_headers(added)
+
+    def _with_ids(self, response: Response, request_id: str) -> Response:
+        ids = (("x-amz-request-id", request_id), ("x-amz-id-2", self._components.host_id))
+        return response.with_headers(ids)
+
+
+def _bucket_name(raw: bytes) -> str:
+    try:
+        return raw.decode()
+    except UnicodeDecodeError:
+        raise Refused("InvalidBucketName", "the bucket name is not UTF-8") from None
+
+
+def _target(address: Address) -> Target:
+    if address.bucket is None:
+        return "service"
+    return "bucket" if address.key is None else "object"
+
+
+def _operation(target: Target, request: Request, query: Mapping[str, str]) -> Operation:
+    found = route(target, request.method, query, request.headers)
+    unknown = unknown_parameter(found, _without_hoisted(query, request.headers)) if query else None
+    if unknown is not None:
+        raise not_implemented(f"an operation on the subresource {unknown[:80]!r}")
+    if found is None:
+        allowed = ", ".join(methods(target))
+        message = f"{request.method} with these parameters is not an operation on a {target}; allowed: {allowed}"
+        raise Refused("MethodNotAllowed", message, detail={"allow": allowed})
+    if found.name == "PostObject":  # forms were handled before
+        condition = "Bucket POST must be of the enclosure-type multipart/form-data"
+        message = f"At least one of the pre-conditions you specified did not hold: {condition}"
+        raise Refused("PreconditionFailed", message, detail={"condition": condition})
+    return found
+
+
+def _without_hoisted(query: Mapping[str, str], headers: Mapping[str, str]) -> dict[str, str]:
+    """The parameters without the conditions that are also among the headers, where they have their effect."""
+    hoisted = headers.keys() & CONDITION_HEADERS
+    return {name: value for name, value in query.items() if name.lower() not in hoisted}
+
+
+def _names_revision(operation: Operation, request: Request) -> bool:
+    """Whether `REVISION` counts. It must not lead a presigned URL or a cached response to another version."""
+    return operation.name == "HeadObject" and "authorization" in request.headers
+
+
+def _version_of(query: Mapping[str, str]) -> Which | None:
+    """The version that a request names. An invalid id is refused by the handler."""
+    try:
+        return parse_version(query["versionId"]) if "versionId" in query else None
+    except Refused:
+        return None

@@ -1,0 +1,134 @@
+"""Access control lists in requests and responses: `x-amz-acl`, `x-amz-grant-*`, and `AccessControlPolicy` documents.
+Pure.
+
+A grantee is a canonical id, an email address or the URI of a group; `api.protocols.s3.permissions.acls` finds whom it
+means. Source: S3, 'Access control list (ACL) overview', and the API reference of PutBucketAcl.
+"""
+
+import re
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+from typing import Literal, NamedTuple, cast, get_args
+
+from api.core.access.policies.acl import CANNED_ACLS
+from api.core.access.principal import Principal
+from api.protocols.s3.formats.owners import owner_element
+from api.protocols.s3.protocol import xml
+from api.protocols.s3.protocol.errors import invalid_argument
+from cluster.errors import Refused
+from metaraft.protocol.iam.model import GRANTS_MAX, Acl, Permission
+
+CANNED = "x-amz-acl"
+GRANT = "x-amz-grant-"
+
+_XSI = "http://www.w3.org/2001/XMLSchema-instance"
+_PERMISSIONS: tuple[Permission, ...] = get_args(Permission.__value__)
+_HEADERS: dict[str, Permission] = {f"{GRANT}{each.lower().replace('_', '-')}": each for each in _PERMISSIONS}
+
+type GranteeKind = Literal["AmazonCustomerByEmail", "CanonicalUser", "Group"]
+
+_ELEMENTS: dict[str, str] = {"AmazonCustomerByEmail": "EmailAddress", "CanonicalUser": "ID", "Group": "URI"}
+"""The element that names a grantee, by the grantee's type."""
+
+_WORDS: dict[str, GranteeKind] = {"emailaddress": "AmazonCustomerByEmail", "id": "CanonicalUser", "uri": "Group"}
+"""The types of grantees in headers."""
+
+_GRANTEE = re.compile(r'\s*(\w+)\s*=\s*(?:"([^"]*)"|([^",\s]+))\s*(?:,|$)')
+
+
+class NamedGrant(NamedTuple):
+    """A grant as a request has it."""
+
+    kind: GranteeKind
+    name: str
+    permission: Permission
+
+
+@dataclass(frozen=True, slots=True)
+class RequestedAcl:
+    """The list that a request asks for: one of CANNED_ACLS, or (empty) grants."""
+
+    canned: str = ""
+    grants: tuple[NamedGrant, ...] = ()
+
+
+def acl_in_headers(headers: Mapping[str, str]) -> RequestedAcl | None:
+    """The list in the headers of a request, None if there is none. Raises Refused (InvalidRequest, InvalidArgument)."""
+    canned = headers.get(CANNED)
+    given = [name for name in _HEADERS if name in headers]
+    if canned is None:
+        return RequestedAcl(grants=_limited(_in_header(name, headers[name]) for name in given)) if given else None
+    if given:
+        raise Refused("InvalidRequest", "Specifying both Canned ACLs and Header Grants is not allowed")
+    if canned not in CANNED_ACLS:
+        raise invalid_argument(CANNED, canned, f"{CANNED} is one of {', '.join(sorted(CANNED_ACLS))}")
+    return RequestedAcl(canned)
+
+
+def _in_header(name: str, value: str) -> list[NamedGrant]:
+    grants, end = [], 0
+    while end < len(value):
+        found = _GRANTEE.match(value, end)
+        kind = None if found is None else _WORDS.get(found[1].lower())
+        if found is None or kind is None:
+            raise invalid_argument(name, value, 'Argument format not recognized; it is like id="...", uri="..."')
+        grants.append(NamedGrant(kind, found[2] or found[3] or "", _HEADERS[name]))
+        end = found.end()
+    return grants
+
+
+def _limited(lists: Iterable[list[NamedGrant]]) -> tuple[NamedGrant, ...]:
+    grants = tuple(grant for each in lists for grant in each)
+    if len(grants) > GRANTS_MAX:
+        raise _malformed(f"it has {len(grants)} grants; at most {GRANTS_MAX} are allowed")
+    return grants
+
+
+def parse_acl(body: bytes) -> tuple[str, RequestedAcl]:
+    """The owner that an `AccessControlPolicy` document names, and its grants. Raises Refused (MalformedACLError)."""
+    try:
+        policy = xml.parse(body, "AccessControlPolicy")
+        xml.check_children(policy, "Owner", "AccessControlList")
+        owner = xml.required_child(xml.required_child(policy, "Owner"), "ID").text
+        grants = xml.required_child(policy, "AccessControlList")
+        xml.check_children(grants, "Grant")
+        return owner, RequestedAcl(grants=_limited([_grant(grant)] for grant in grants.children))
+    except Refused as error:
+        if error.code != "MalformedXML":
+            raise
+        raise _malformed(error.message) from None
+
+
+def _grant(grant: xml.Node) -> NamedGrant:
+    xml.check_children(grant, "Grantee", "Permission")
+    grantee, permission = xml.required_child(grant, "Grantee"), xml.required_child(grant, "Permission").text
+    kind = grantee.attributes.get("type", "")
+    if kind not in _ELEMENTS:
+        raise xml.malformed(f"a Grantee's type is one of {', '.join(_ELEMENTS)}, not {kind[:40]!r}")
+    if permission not in _PERMISSIONS:
+        raise xml.malformed(f"a Permission is one of {', '.join(_PERMISSIONS)}, not {permission[:40]!r}")
+    name = xml.required_child(grantee, _ELEMENTS[kind]).text
+    return NamedGrant(cast(GranteeKind, kind), name, permission)
+
+
+def _malformed(why: str) -> Refused:
+    return Refused("MalformedACLError", why)
+
+
+def write_acl(owner_id: str, acl: Acl, caller: Principal) -> bytes:
+    """The `AccessControlPolicy` document of a bucket or object."""
+    grants = [
+        xml.group("Grant", _grantee(grant.grantee, caller), xml.element("Permission", grant.permission))
+        for grant in acl
+    ]
+    return xml.document(
+        "AccessControlPolicy", [owner_element(owner_id, caller), xml.group("AccessControlList", *grants)]
+    )
+
+
+def _grantee(name: str, caller: Principal) -> str:
+    if name.startswith("http://"):  # no canonical id has a colon
+        kind, inner = "Group", xml.element("URI", name)
+    else:
+        kind, inner = "CanonicalUser", owner_element(name, caller, "").removeprefix("<>").removesuffix("</>")
+    return f'<Grantee xmlns:xsi="{_XSI}" xsi:type="{kind}">{inner}</Grantee>'

@@ -1,0 +1,42 @@
+"""Continuation tokens of listings: an opaque encoding of the marker after which the next page starts. Pure.
+
+A token has a format version and a short digest, so that text which is not a token is refused instead of taken for a
+marker. It is no secret: a client that may list a bucket may start anywhere.
+"""
+
+import base64
+
+from blake3 import blake3
+
+from api.protocols.s3.protocol.errors import invalid_argument
+
+_VERSION = b"1"
+_CONTEXT = "trilith 2026 S3 continuation token v1"
+_DIGEST_BYTES = 4
+_CHARACTERS_MAX = 2048
+"""The token of a key of 1,024 bytes has 1,376."""
+
+
+def encode_token(marker: str) -> str:
+    """The token of a marker."""
+    raw = marker.encode()
+    return base64.urlsafe_b64encode(_VERSION + _digest(raw) + raw).decode().rstrip("=")
+
+
+def decode_token(token: str) -> str:
+    """The marker of a token. Raises Refused (InvalidArgument)."""
+    try:
+        if len(token) > _CHARACTERS_MAX:
+            raise ValueError("too long")
+        raw = base64.b64decode(token + "=" * (-len(token) % 4), altchars=b"-_", validate=True)
+        version, digest, marker = raw[:1], raw[1 : 1 + _DIGEST_BYTES], raw[1 + _DIGEST_BYTES :]
+        if version != _VERSION or digest != _digest(marker):
+            raise ValueError("wrong version or digest")
+        return marker.decode()
+    except ValueError:
+        message = "The continuation token provided is incorrect"
+        raise invalid_argument("continuation-token", token, message) from None
+
+
+def _digest(raw: bytes) -> bytes:
+    return blake3(raw, derive_key_context=_CONTEXT).digest(_DIGEST_BYTES)

@@ -1,0 +1,105 @@
+"""The source of a copy: `x-amz-copy-source` and related headers. Pure, except for the authorization.
+
+The value is `BUCKET/KEY` with an optional slash before it. It is percent-encoded and decoded exactly once;
+`?versionId=` after the key selects a version. Source: S3 API reference, 'CopyObject' and 'UploadPartCopy'. Details that
+they omit are as in S3: `+` is a space (s5cmd encodes spaces so), and the slash may be encoded too (JavaScript clients
+apply `encodeURIComponent` to the whole value).
+"""
+
+import re
+from urllib.parse import unquote_to_bytes
+
+from api.core.access.authorizer import Authorizer
+from api.core.operations.buckets import Buckets
+from api.core.operations.names import decode_key
+from api.core.operations.values import ObjectToCopy
+from api.protocols.s3.formats.owners import EXPECTED_SOURCE_OWNER, require_owner
+from api.protocols.s3.protocol.errors import invalid_argument
+from api.protocols.s3.protocol.request import S3Request
+from api.runtime.http.ranges import Span
+from api.runtime.http.version_ids import parse_version
+from cluster.errors import Refused
+
+HEADER = "x-amz-copy-source"
+CONDITIONS = "x-amz-copy-source-"
+"""Prefix of the headers with conditions on the source."""
+
+RANGE = "x-amz-copy-source-range"
+
+_VERSION = "?versionId="
+_RANGE = re.compile(r"bytes=(\d{1,18})-(\d{1,18})", re.ASCII)
+
+
+async def authorized_source(request: S3Request, authorizer: Authorizer, buckets: Buckets) -> ObjectToCopy:
+    """The source of a copy, after the check that the caller may read it.
+
+    Raises Refused (as `parse_source`, and AccessDenied, NoSuchBucket).
+    """
+    source = parse_source(request.headers[HEADER])
+    action = "s3:GetObject" if source.version is None else "s3:GetObjectVersion"
+    await authorizer.require(action, source.bucket, source.key, request.call, request.context, source.version)
+    await require_owner(buckets, source.bucket, request.headers.get(EXPECTED_SOURCE_OWNER), request.call)
+    return source
+
+
+def parse_source(value: str) -> ObjectToCopy:
+    """The source in `x-amz-copy-source`. Raises Refused (InvalidArgument, KeyTooLong, InvalidKey)."""
+    name, mark, version_id = value.partition(_VERSION)
+    bucket, _, key = _decode(name).removeprefix(b"/").partition(b"/")
+    if not bucket or not key:
+        message = "Copy Source must mention the source bucket and key: sourcebucket/sourcekey"
+        raise invalid_argument(HEADER, value, message)
+    which = parse_version(_text(unquote_to_bytes(version_id))) if mark else None  # boto3 does not encode a + in an id
+    return ObjectToCopy(_text(bucket), decode_key(key), which)
+
+
+def _decode(text: str) -> bytes:
+    return unquote_to_bytes(text.replace("+", " ").encode())
+
+
+def _text(raw: bytes) -> str:
+    try:
+        return raw.decode()
+    except UnicodeDecodeError:
+        message = "Copy Source must be percent-encoded UTF-8"
+        raise invalid_argument(HEADER, raw.decode(errors="replace"), message) from None
+
+
+def parse_copy_range(header: str | None, size: int, *, most: int) -> Span:
+    """The bytes to copy of a source of `size` bytes; at most `most` are allowed.
+
+    The range must have both ends, and they must be in the source. Raises Refused (InvalidArgument, InvalidRange,
+    InvalidRequest).
+    """
+    span = Span(0, size) if header is None else _parse_range(header, size)
+    if span.stop - span.start > most:
+        raise source_too_large(most)
+    return span
+
+
+def _parse_range(header: str, size: int) -> Span:
+    match = _RANGE.fullmatch(header)
+    if match is None:
+        raise invalid_argument(
+            RANGE,
+            header,
+            f"The {RANGE} value must be of the form bytes=first-last where first and last are the zero-based offsets of"
+            " the first and last bytes to copy",
+        )
+    first, last = int(match[1]), int(match[2])
+    if not first <= last < size:
+        raise Refused(
+            "InvalidRange",
+            f"Range specified is not valid for source object of size: {size}",
+            detail={"RangeRequested": header, "ActualObjectSize": str(size)},
+        )
+    return Span(first, last + 1)
+
+
+def source_too_large(most: int) -> Refused:
+    """The error for a source over `most` bytes."""
+    return Refused(
+        "InvalidRequest",
+        f"The specified copy source is larger than the maximum allowable size for a copy source: {most}",
+        limit={"put_bytes_max": most},
+    )

@@ -1,0 +1,182 @@
+"""The metadata of objects in headers of requests (or fields of a form) and responses, and other common headers. Pure.
+
+Stored are the content headers, `x-amz-meta-*` and the redirect location. `aws-chunked` is removed from
+Content-Encoding, because it describes the transfer, not the object. User metadata can be any UTF-8 text. Responses show
+text that is not ASCII as one encoded word (RFC 2047), which every client can parse; text that the client has encoded
+itself is unchanged. Source: S3, 'Working with object metadata'.
+"""
+
+import base64
+import re
+from collections.abc import Mapping
+
+from api.core.access.principal import Principal
+from api.core.operations.values import Description, Written
+from api.protocols.s3.protocol.errors import invalid_argument
+from api.runtime.http.conditions import parse_shown_ms
+from api.runtime.http.sandbox import sandbox_for
+from cluster.errors import Refused
+from cluster.limits import Limits
+from metaraft.protocol.model import Version
+
+DEFAULT_CONTENT_TYPE = "binary/octet-stream"
+METADATA = "x-amz-meta-"
+REDIRECT = "x-amz-website-redirect-location"
+
+CONTENT_HEADERS = ("cache-control", "content-disposition", "content-encoding", "content-language", "expires")
+"""Stored unchanged (S3: system-defined metadata)."""
+
+OVERRIDES = {f"response-{name}": name for name in ("content-type", *CONTENT_HEADERS)}
+"""Query parameters of a GET that override a header of the response."""
+
+REDIRECT_BYTES_MAX = 2048
+"""S3: 'Configuring a webpage redirect' has 2 KB."""
+
+NEW_BUCKETS = "x-trilith-new-buckets"
+"""Comes with the ownership of a bucket if new buckets accept ACLs. An import must tell a default from a choice."""
+
+KEEPS_PAST = "x-trilith-keeps-past"
+"""Comes with HeadBucket if the bucket has snapshots or a history, which an import must name as not copied."""
+
+_COUNT_IF_EMPTY = frozenset({"content-md5", "x-amz-copy-source"})
+"""Without these headers a request would store an unverified or an empty body, so their handlers refuse them empty."""
+
+_GUARDS = ("if-match", "x-amz-if-match-", "x-amz-rename-source-if-match")
+
+_CONTROL = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]")
+_NAME = re.compile(r"[!#$%&'*+.^_`|~0-9a-z-]+")
+_SIZE_DIGITS_MAX = 18
+_REDIRECTS = ("/", "http://", "https://")
+
+
+def without_empty(headers: Mapping[str, str], method: str) -> dict[str, str]:
+    """The headers without those whose value is empty. SDKs send them for options that are not set, and S3 ignores them.
+
+    User metadata may be empty. An empty If-Match of a write stays too, because the write must not become unconditional.
+    """
+    kept = (METADATA,) if method in ("GET", "HEAD") else (METADATA, *_GUARDS)
+    return {name: value for name, value in headers.items() if value or name in _COUNT_IF_EMPTY or name.startswith(kept)}
+
+
+def parse_description(headers: Mapping[str, str], limits: Limits) -> Description:
+    """The metadata in the headers of a request, without its tags.
+
+    Raises Refused (MetadataTooLarge, InvalidArgument, InvalidRedirectLocation).
+    """
+    kept = {name: _clean(name, headers[name]) for name in CONTENT_HEADERS if headers.get(name)}
+    if "content-encoding" in kept:
+        tokens = [token.strip() for token in kept.pop("content-encoding").split(",")]
+        if encoding := ",".join(token for token in tokens if token.lower() != "aws-chunked"):
+            kept["content-encoding"] = encoding
+    location = redirect_location(headers)
+    if location is not None:
+        kept[REDIRECT] = location
+    content_type = _clean("content-type", headers.get("content-type") or DEFAULT_CONTENT_TYPE)
+    return Description(content_type, kept, _user_metadata(headers, limits))
+
+
+def _user_metadata(headers: Mapping[str, str], limits: Limits) -> dict[str, str]:
+    metadata: dict[str, str] = {}
+    size = 0
+    if METADATA not in " ".join(headers):
+        return metadata
+    for header, value in headers.items():
+        if header.startswith(METADATA):
+            name = header[len(METADATA) :]
+            if _NAME.fullmatch(name) is None:
+                raise Refused("InvalidArgument", f"{header[:80]!r} is not a valid name for user metadata")
+            metadata[name] = _clean(header, value)
+            size += len(name) + len(value.encode())
+    most = limits.user_metadata_bytes_max
+    if size > most:
+        raise Refused(
+            "MetadataTooLarge",
+            "Your metadata headers exceed the maximum allowed metadata size",
+            limit={"user_metadata_bytes_max": most},
+            detail={"Size": str(size), "MaxSizeAllowed": str(most)},
+        )
+    return metadata
+
+
+def redirect_location(headers: Mapping[str, str]) -> str | None:
+    """The website redirect, None if there is none. Raises Refused (InvalidRedirectLocation, InvalidArgument)."""
+    location = headers.get(REDIRECT)
+    if location is None:
+        return None
+    if not location.startswith(_REDIRECTS):
+        known = ", ".join(repr(prefix) for prefix in _REDIRECTS)
+        raise Refused("InvalidRedirectLocation", f"The website redirect location must have a prefix of {known}.")
+    if len(location.encode()) > REDIRECT_BYTES_MAX:
+        raise Refused(
+            "InvalidRedirectLocation", f"The website redirect location must have at most {REDIRECT_BYTES_MAX} bytes."
+        )
+    return _clean(REDIRECT, location)
+
+
+def _clean(name: str, value: str) -> str:
+    """Check a value that becomes a header: form fields and query parameters can contain line breaks."""
+    if _CONTROL.search(value) is not None:
+        raise Refused("InvalidArgument", f"the value of {name[:80]!r} has a control character")
+    return value
+
+
+def object_headers(version: Version) -> list[tuple[str, str]]:
+    """The response headers with the metadata of a version."""
+    headers = [("content-type", version.content_type), *version.headers.items()]
+    if version.user_metadata:
+        headers += [(METADATA + name, _encode_word(value)) for name, value in version.user_metadata.items()]
+    if version.tags:
+        headers.append(("x-amz-tagging-count", str(len(version.tags))))
+    return headers
+
+
+def _encode_word(value: str) -> str:
+    return value if value.isascii() else f"=?UTF-8?B?{base64.b64encode(value.encode()).decode()}?="
+
+
+def override_headers(
+    headers: list[tuple[str, str]], query: Mapping[str, str], caller: Principal, *, like_minio: bool = False
+) -> list[tuple[str, str]]:
+    """Apply the `response-*` parameters of a query. Raises Refused (InvalidRequest, InvalidArgument)."""
+    overrides = {OVERRIDES[name]: _clean(name, value) for name, value in query.items() if name in OVERRIDES and value}
+    if not overrides:
+        return headers
+    if caller.kind == "anonymous" and not like_minio:
+        raise Refused("InvalidRequest", "Request specific response headers cannot be used for anonymous GET requests.")
+    found = [(name, value) for name, value in headers if name not in overrides] + list(overrides.items())
+    return [*found, *sandbox_for(found)] if caller.kind == "anonymous" else found  # a link can make any upload a page
+
+
+def refuse_version_id(query: Mapping[str, str]) -> None:
+    """Raises Refused (InvalidArgument) if a request that creates a version has a `versionId`."""
+    if "versionId" in query:
+        raise invalid_argument("versionId", query["versionId"], "This operation does not accept a version-id.")
+
+
+def version_headers(version_id: str | None, name: str = "x-amz-version-id") -> list[tuple[str, str]]:
+    """The header with the id of a version, none for None."""
+    return [] if version_id is None else [(name, version_id)]
+
+
+def new_version_headers(written: Written) -> list[tuple[str, str]]:
+    """The header with the id of a version that was written. S3 omits it while versioning is suspended."""
+    return [] if written.version_id == "null" else version_headers(written.version_id)
+
+
+def parse_time_ms(name: str, text: str | None) -> int | None:
+    """A time in any format of our responses, in milliseconds. Raises Refused (InvalidArgument)."""
+    if text is None:
+        return None
+    time_ms = parse_shown_ms(text)
+    if time_ms is None:
+        raise invalid_argument(name, text, f"{name} is neither an HTTP date nor a time in ISO 8601")
+    return time_ms
+
+
+def parse_byte_count(name: str, text: str | None) -> int | None:
+    """A number of bytes. Raises Refused (InvalidArgument)."""
+    if text is None:
+        return None
+    if not (text.isascii() and text.isdigit() and len(text) <= _SIZE_DIGITS_MAX):
+        raise invalid_argument(name, text, f"{name} is not a number of bytes")
+    return int(text)

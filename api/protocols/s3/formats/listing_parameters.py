@@ -1,0 +1,118 @@
+"""Query parameters of listings: limit, prefix, delimiter, encoding and markers. Pure.
+
+Source: S3 API reference, ListObjectsV2, ListObjectVersions, ListMultipartUploads.
+"""
+
+import re
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, replace
+from urllib.parse import quote
+
+from api.protocols.s3.protocol import xml
+from api.protocols.s3.protocol.errors import invalid_argument
+from cluster.errors import Refused
+from cluster.limits import KEY_BYTES_MAX, LIST_LIMIT_MAX
+
+_INTEGER_MAX = (1 << 31) - 1
+_REVISION = re.compile(r"[0-9]{0,20}")
+_SAFE = re.compile(r"[A-Za-z0-9_.~/-]*")
+
+_PADDED = re.compile(r"(.*)~([0-9]{0,20})\.+", re.DOTALL)
+_PADDED_BYTES = KEY_BYTES_MAX + 32
+"""XML parsers refuse a NUL. So without an encoding, a marker has `~` in its place, and dots up to this length, which no
+key has."""
+
+
+@dataclass(frozen=True, slots=True)
+class ListParameters:
+    """The parameters that all listings have. `text` encodes keys, prefixes and markers as the client requested."""
+
+    prefix: str
+    delimiter: str
+    limit: int
+    encoding: str | None
+    text: Callable[[str], str]
+
+    def element(self, name: str, text: str | None) -> str:
+        """An XML element with encoded text, '' for None."""
+        return "" if text is None else f"<{name}>{self.text(text)}</{name}>"
+
+    def marker(self, name: str, text: str | None) -> str:
+        """As `element`, for a marker that `parse_marker` reads. It may have a NUL."""
+        if text is not None and "\0" in text and self.encoding is None:
+            text = text.replace("\0", "~") + "." * (_PADDED_BYTES - len(text.encode()))
+        return self.element(name, text)
+
+    def readable(self) -> "ListParameters":
+        """The parameters for a listing of uploads or parts, which SDKs request without an encoding (`xml.readable`)."""
+        return self if self.encoding else replace(self, text=lambda text: xml.escape(xml.readable(text)))
+
+
+def parse_parameters(query: Mapping[str, str], limit_name: str) -> ListParameters:
+    """Parse the query of a listing. Raises Refused (InvalidArgument)."""
+    prefix = parse_text(query, "prefix")
+    if len(prefix.encode()) > KEY_BYTES_MAX:
+        raise _too_long("prefix", prefix)
+    encoding = query.get("encoding-type")
+    if encoding not in (None, "url"):
+        raise invalid_argument("encoding-type", encoding or "", "Invalid Encoding Method specified in Request")
+    return ListParameters(
+        prefix=prefix,
+        delimiter=parse_text(query, "delimiter"),
+        limit=parse_limit(query, limit_name),
+        encoding=encoding,
+        text=xml.escape if encoding is None else url_encode,
+    )
+
+
+def url_encode(text: str) -> str:
+    """Encode text for `encoding-type=url`: slashes are unchanged, a space is `%20`, which all clients can decode."""
+    return text if _SAFE.fullmatch(text) else quote(text)
+
+
+def parse_limit(query: Mapping[str, str], name: str) -> int:
+    """The number of entries on a page, at most LIST_LIMIT_MAX. Raises Refused (InvalidArgument)."""
+    return min(parse_integer(query, name, LIST_LIMIT_MAX), LIST_LIMIT_MAX)
+
+
+def parse_integer(fields: Mapping[str, str], name: str, default: int, least: int = 0, most: int = _INTEGER_MAX) -> int:
+    """An integer in a query or in headers. Raises Refused (InvalidArgument)."""
+    text = fields.get(name)
+    if text is None:
+        return default
+    if not (text.isascii() and text.isdigit() and len(text) <= len(str(most)) and least <= int(text) <= most):
+        raise invalid_argument(name, text, f"Argument {name} must be an integer between {least} and {most}")
+    return int(text)
+
+
+def parse_marker(query: Mapping[str, str], name: str) -> str:
+    """The key after which a listing starts. It may end in a NUL and a revision, like some markers in our responses.
+
+    Raises Refused (InvalidArgument).
+    """
+    text = query.get(name, "")
+    if len(text.encode()) == _PADDED_BYTES and (padded := _PADDED.fullmatch(text)):
+        text = "\0".join(padded.groups())
+    key, _, revision = text.partition("\0")
+    if len(key.encode()) > KEY_BYTES_MAX + (key == text):
+        raise _too_long(name, text)
+    if not _REVISION.fullmatch(revision):
+        raise _nul(name, text)
+    return text
+
+
+def parse_text(query: Mapping[str, str], name: str) -> str:
+    """Text that can be part of a key, '' if the parameter is missing. Raises Refused (InvalidArgument)."""
+    text = query.get(name, "")
+    if "\0" in text:
+        raise _nul(name, text)
+    return text
+
+
+def _nul(name: str, value: str) -> Refused:
+    return invalid_argument(name, value, f"{name} has a NUL character, which is not allowed in keys")
+
+
+def _too_long(name: str, value: str) -> Refused:
+    size = len(value.encode())
+    return invalid_argument(name, value, f"{name} has {size} bytes; keys have at most {KEY_BYTES_MAX}")

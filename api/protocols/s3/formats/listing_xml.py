@@ -1,0 +1,245 @@
+"""Writes pages of listings as XML. Pure, and fast: each of up to 1,000 keys takes only a few string formats.
+
+The elements are in S3's order. Markers and prefixes that the client did not send are empty elements; without a
+delimiter there is no element. Source: S3 API reference, ListObjects, ListObjectsV2, ListObjectVersions,
+ListMultipartUploads.
+"""
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import cache, partial
+from itertools import repeat
+
+from api.core.access.principal import Principal
+from api.core.operations.values import upload_id
+from api.protocols.s3.formats.continuation_tokens import encode_token
+from api.protocols.s3.formats.listing_parameters import ListParameters
+from api.protocols.s3.formats.owners import owner_element
+from api.protocols.s3.protocol import xml
+from api.protocols.s3.protocol.checksums import HEADERS, elements_of
+from api.protocols.s3.protocol.errors import invalid_argument
+from api.protocols.s3.protocol.request import S3Request
+from api.runtime.http.timestamps import iso_second, iso_time
+from api.runtime.http.version_ids import id_of
+from metaraft.protocol.classes import CLASS_NAMES, class_name
+from metaraft.protocol.model import Checksum, ChecksumAlgorithm, ChecksumType, PartHead, Upload
+from metaraft.protocol.queries.objects import ListedObject, ListedVersion, ObjectsFound, VersionsFound
+from metaraft.protocol.queries.uploads import UploadsFound
+
+_CLASSES = {name: f"<StorageClass>{name}</StorageClass>" for name in CLASS_NAMES}
+
+
+def objects_v1(
+    request: S3Request, parameters: ListParameters, marker: str, page: ObjectsFound, next_marker: str | None
+) -> bytes:
+    """`ListBucketResult` of ListObjects."""
+    owner = _owner_cache(request.call.principal)
+    inner = [
+        xml.element("Name", request.bucket),
+        parameters.element("Prefix", parameters.prefix),
+        parameters.marker("Marker", marker),
+        parameters.marker("NextMarker", next_marker),
+        _bounds(parameters, "MaxKeys", truncated=page.next_after is not None),
+        _objects(parameters, page.objects, owner, _restores(request)),
+        _common_prefixes(parameters, page.prefixes),
+    ]
+    return xml.document("ListBucketResult", inner)
+
+
+def objects_v2(
+    request: S3Request, parameters: ListParameters, page: ObjectsFound, next_token: str | None, added: Sequence[str]
+) -> bytes:
+    """`ListBucketResult` of ListObjectsV2. `added` is empty, or has further elements for each entry."""
+    query = request.query
+    owner = _owner_cache(request.call.principal) if query.get("fetch-owner") == "true" else lambda _: ""
+    inner = [
+        xml.element("Name", request.bucket),
+        parameters.element("Prefix", parameters.prefix),
+        parameters.element("StartAfter", query.get("start-after")),
+        xml.optional("ContinuationToken", query.get("continuation-token")),
+        xml.optional("NextContinuationToken", next_token),
+        xml.element("KeyCount", len(page.objects) + len(page.prefixes)),
+        _bounds(parameters, "MaxKeys", truncated=page.next_after is not None),
+        _objects(parameters, page.objects, owner, _restores(request), added),
+        _common_prefixes(parameters, page.prefixes),
+    ]
+    return xml.document("ListBucketResult", inner)
+
+
+def versions(
+    request: S3Request,
+    parameters: ListParameters,
+    key_marker: str,
+    version_marker: str,
+    found: VersionsFound,
+    next_marker: str,
+    unreadable: set[int],
+    added: Sequence[str],
+) -> bytes:
+    """`ListVersionsResult`. The versions with the `unreadable` revisions get an element that S3 lacks."""
+    owner = _owner_cache(request.call.principal)
+    restore = _restores(request)
+    next_markers = ""
+    if found.next_after is not None:
+        next_markers = parameters.marker("NextKeyMarker", found.next_after[0])
+        next_markers += xml.element("NextVersionIdMarker", next_marker) if next_marker else ""
+    inner = [
+        xml.element("Name", request.bucket),
+        parameters.element("Prefix", parameters.prefix),
+        parameters.marker("KeyMarker", key_marker),
+        xml.element("VersionIdMarker", version_marker),
+        next_markers,
+        _bounds(parameters, "MaxKeys", truncated=found.next_after is not None),
+        *[
+            _version(parameters, listed, owner(listed.owner), restore, unreadable, more)
+            for listed, more in zip(found.versions, added or repeat(""), strict=False)
+        ],
+        _common_prefixes(parameters, found.prefixes),
+    ]
+    return xml.document("ListVersionsResult", inner)
+
+
+def uploads(
+    request: S3Request, parameters: ListParameters, key_marker: str, id_marker: str, found: UploadsFound
+) -> bytes:
+    """`ListMultipartUploadsResult`."""
+    next_markers = xml.element("NextKeyMarker", "") + xml.element("NextUploadIdMarker", "")  # S3 always has both
+    if found.next_after is not None:
+        key, raw_id = found.next_after
+        next_id = upload_id(raw_id)
+        if not parameters.encoding and xml.readable(key) != key:  # the client cannot send the exact key back
+            next_id += f".{encode_token(key)}"
+        next_markers = parameters.element("NextKeyMarker", key) + xml.element("NextUploadIdMarker", next_id)
+    inner = [
+        xml.element("Bucket", request.bucket),
+        parameters.element("KeyMarker", key_marker),
+        xml.element("UploadIdMarker", id_marker),
+        next_markers,
+        parameters.element("Prefix", parameters.prefix),
+        _bounds(parameters, "MaxUploads", truncated=found.next_after is not None),
+        *[_upload(parameters, upload, request.call.principal) for upload in found.uploads],
+        _common_prefixes(parameters, found.prefixes),
+    ]
+    return xml.document("ListMultipartUploadsResult", inner)
+
+
+def part_elements(heads: Sequence[PartHead], after: int, limit: int, *, with_etag: bool, more: bool) -> list[str]:
+    """A page of parts and its markers, in ListParts (`with_etag`) and in GetObjectAttributes."""
+    return [
+        xml.element("PartNumberMarker", after),
+        xml.element("NextPartNumberMarker", heads[-1].number if heads else after),
+        xml.element("MaxParts", limit),
+        xml.flag("IsTruncated", more),
+        *[_part(head, with_etag=with_etag) for head in heads],
+    ]
+
+
+def _part(head: PartHead, *, with_etag: bool) -> str:
+    written = xml.element("LastModified", iso_second(head.created_ms)) + xml.element("ETag", f'"{head.etag}"')
+    return xml.group(
+        "Part",
+        xml.element("PartNumber", head.number),
+        written if with_etag else "",
+        xml.element("Size", head.size),
+        elements_of(head.checksums, with_type=False),
+    )
+
+
+def _owner_cache(caller: Principal) -> Callable[[str], str]:
+    """A function from the id of an owner to its element. It writes each element of a page only once."""
+    return cache(partial(owner_element, caller=caller))
+
+
+def _bounds(parameters: ListParameters, limit_name: str, *, truncated: bool) -> str:
+    delimiter = parameters.element("Delimiter", parameters.delimiter or None)
+    encoding = xml.optional("EncodingType", parameters.encoding)
+    return xml.element(limit_name, parameters.limit) + delimiter + encoding + xml.flag("IsTruncated", truncated)
+
+
+def _common_prefixes(parameters: ListParameters, prefixes: Iterable[str]) -> str:
+    text = parameters.text
+    return "".join([f"<CommonPrefixes><Prefix>{text(prefix)}</Prefix></CommonPrefixes>" for prefix in prefixes])
+
+
+def _restores(request: S3Request) -> Callable[[int], str]:
+    """A function from the end of a restore to its element, which is empty unless the request asks for it."""
+    wanted = request.headers.get("x-amz-optional-object-attributes", "")
+    if wanted not in ("", "RestoreStatus"):
+        raise invalid_argument("x-amz-optional-object-attributes", wanted, "Invalid attribute name specified.")
+
+    def element(until_ms: int) -> str:
+        if not (wanted and until_ms):
+            return ""
+        end = xml.element("RestoreExpiryDate", iso_time(until_ms))
+        return xml.group("RestoreStatus", xml.flag("IsRestoreInProgress", False), end)
+
+    return cache(element)
+
+
+def _objects(
+    parameters: ListParameters,
+    objects: Sequence[ListedObject],
+    owner: Callable[[str], str],
+    restore: Callable[[int], str],
+    added: Sequence[str] = (),
+) -> str:
+    """What most objects have in common is done once for the page."""
+    keys = [listed.key for listed in objects]
+    if parameters.text(joined := "".join(keys)) != joined:
+        keys = [parameters.text(key) for key in keys]
+    times = {second: iso_second(second * 1000) for second in {listed.created_ms // 1000 for listed in objects}}
+    owners = {name: owner(name) for name in {listed.owner for listed in objects}}
+    return "".join(
+        [
+            f"<Contents><Key>{key}</Key><LastModified>{times[listed.created_ms // 1000]}</LastModified>"
+            f"<ETag>&quot;{listed.etag}&quot;</ETag>{_checksum(listed.checksums)}<Size>{listed.size}</Size>"
+            f"{owners[listed.owner]}{_CLASSES[listed.storage_class]}{restore(listed.restored_until_ms)}{more}</Contents>"
+            for key, listed, more in zip(keys, objects, added or repeat(""), strict=False)
+        ]
+    )
+
+
+def _version(
+    parameters: ListParameters,
+    listed: ListedVersion,
+    owner: str,
+    restore: Callable[[int], str],
+    unreadable: set[int],
+    added: str,
+) -> str:
+    """Its time has milliseconds: rclone names versions by it, and confuses those with the same."""
+    common = (
+        f"<Key>{parameters.text(listed.key)}</Key><VersionId>{id_of(listed)}</VersionId>"
+        f"{xml.flag('IsLatest', listed.latest)}<LastModified>{iso_time(listed.created_ms)}</LastModified>"
+    )
+    if listed.delete_marker:
+        return f"<DeleteMarker>{common}{owner}</DeleteMarker>"
+    verdict = "<Unreadable>true</Unreadable>" if listed.revision in unreadable else ""
+    return (
+        f"<Version>{common}<ETag>&quot;{listed.etag}&quot;</ETag>{_checksum(listed.checksums)}"
+        f"<Size>{listed.size}</Size>{owner}{_CLASSES[listed.storage_class]}"
+        f"{restore(listed.restored_until_ms)}{verdict}{added}</Version>"
+    )
+
+
+def _upload(parameters: ListParameters, upload: Upload, caller: Principal) -> str:
+    algorithm, kind = upload.checksum or (None, None)
+    return (
+        f"<Upload><Key>{parameters.text(upload.key)}</Key><UploadId>{upload_id(upload.upload_id)}</UploadId>"
+        f"{owner_element(upload.owner, caller, 'Initiator')}{owner_element(upload.owner, caller)}"
+        f"{_CLASSES[class_name(upload)]}<Initiated>{iso_second(upload.created_ms)}</Initiated>"
+        f"{xml.optional('ChecksumAlgorithm', algorithm)}{xml.optional('ChecksumType', kind)}</Upload>"
+    )
+
+
+def _checksum(checksums: Mapping[ChecksumAlgorithm, Checksum]) -> str:
+    """Algorithm and type of `api.protocols.s3.protocol.checksums.primary_checksum`, faster because it runs for each
+    key."""
+    for algorithm, checksum in checksums.items():
+        if algorithm in HEADERS:
+            return _checksum_elements(algorithm, checksum.type)
+    return ""
+
+
+@cache
+def _checksum_elements(algorithm: ChecksumAlgorithm, kind: ChecksumType) -> str:
+    return xml.element("ChecksumAlgorithm", algorithm) + xml.element("ChecksumType", kind)

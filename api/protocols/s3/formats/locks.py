@@ -1,0 +1,148 @@
+"""Object lock in S3's formats: headers and XML documents. Pure.
+
+Source: S3 API reference, 'PutObjectLockConfiguration', 'PutObjectRetention' and 'PutObjectLegalHold'. Event holds are
+refused.
+"""
+
+from collections.abc import Mapping
+from typing import cast, get_args
+
+from api.protocols.s3.protocol import xml
+from api.protocols.s3.protocol.errors import invalid_argument
+from api.protocols.s3.protocol.unsupported_headers import not_implemented
+from api.runtime.http.timestamps import iso_time, parse_iso_ms
+from cluster.errors import Refused
+from metaraft.protocol.locks import BucketLock, DefaultRetention, Lock, Mode, Retention
+
+MODE = "x-amz-object-lock-mode"
+UNTIL = "x-amz-object-lock-retain-until-date"
+HOLD = "x-amz-object-lock-legal-hold"
+BYPASS = "x-amz-bypass-governance-retention"
+ENABLED = "x-amz-bucket-object-lock-enabled"
+
+_MODES = get_args(Mode.__value__)
+_STATUS = {"ON": True, "OFF": False}
+
+# ---- headers
+
+
+def parse_flag(headers: Mapping[str, str], name: str) -> bool:
+    """Whether a header such as `BYPASS` is true. Raises Refused (InvalidArgument)."""
+    text = headers.get(name, "false")
+    if text.lower() not in ("true", "false"):
+        raise invalid_argument(name, text, f"{name} must be true or false")
+    return text.lower() == "true"
+
+
+def parse_lock_headers(headers: Mapping[str, str], now: float) -> Lock | None:
+    """The lock that a write asks for, if any. `now` is in Unix seconds. Raises Refused (InvalidArgument)."""
+    mode, until, hold = headers.get(MODE), headers.get(UNTIL), headers.get(HOLD)
+    if hold is not None and hold.upper() not in _STATUS:
+        raise invalid_argument(HOLD, hold, "Legal Hold must be either of 'ON' or 'OFF'")
+    status = None if hold is None else _STATUS[hold.upper()]
+    if mode is None and until is None:
+        return None if status is None else Lock(None, status)
+    if mode is None or until is None:
+        raise invalid_argument(MODE if mode is None else UNTIL, "", f"{UNTIL} and {MODE} must both be supplied")
+    if mode not in _MODES:
+        raise invalid_argument(MODE, mode, "Unknown wormMode directive: it must be GOVERNANCE or COMPLIANCE")
+    until_ms = parse_iso_ms(until)
+    if until_ms is None:
+        raise invalid_argument(UNTIL, until, "The retain until date must be provided in ISO 8601 format")
+    return Lock(future_retention(cast(Mode, mode), until_ms, now, UNTIL), status)
+
+
+def future_retention(mode: Mode, until_ms: int, now: float, name: str) -> Retention:
+    """Raises Refused (InvalidArgument) for the argument `name` if the date has passed."""
+    if until_ms <= now * 1000:
+        raise invalid_argument(name, iso_time(until_ms), "The retain until date must be in the future!")
+    return Retention(mode, until_ms)
+
+
+def lock_headers(lock: Lock | None) -> list[tuple[str, str]]:
+    """The headers that show a lock."""
+    headers = []
+    if lock is not None and lock.retention is not None:
+        headers += [(MODE, lock.retention.mode), (UNTIL, iso_time(lock.retention.until_ms))]
+    if lock is not None and lock.hold is not None:
+        headers.append((HOLD, "ON" if lock.hold else "OFF"))
+    return headers
+
+
+# ---- documents
+
+
+def parse_configuration(document: xml.Node) -> BucketLock:
+    """Raises Refused (MalformedXML, InvalidRetentionPeriod, NotImplemented)."""
+    xml.check_children(document, "ObjectLockEnabled", "Rule")
+    if xml.required_child(document, "ObjectLockEnabled").text.strip() != "Enabled":
+        raise xml.malformed("ObjectLockEnabled must be Enabled; object lock cannot be turned off")
+    rule = xml.optional_child(document, "Rule")
+    if rule is None:
+        return BucketLock()
+    xml.check_children(rule, "DefaultRetention")
+    node = xml.required_child(rule, "DefaultRetention")
+    if node.find("DefaultEventHold") is not None:
+        raise not_implemented("an event hold")
+    xml.check_children(node, "Mode", "Days", "Years")
+    periods = [child for child in node.children if child.name != "Mode"]
+    if len(periods) != 1:
+        raise xml.malformed("DefaultRetention must have either Days or Years")
+    text = periods[0].text.strip()
+    if not (text.isascii() and text.removeprefix("-").isdigit() and len(text) <= 10):
+        raise xml.malformed(f"{periods[0].name} {text[:40]!r} is not a number")
+    default = DefaultRetention(_mode(node), **{periods[0].name.lower(): int(text)})
+    if (reason := default.invalid()) is not None:
+        raise Refused("InvalidRetentionPeriod", reason)
+    return BucketLock(default)
+
+
+def write_configuration(lock: BucketLock) -> bytes:
+    """The document of a bucket's configuration."""
+    elements = [xml.element("ObjectLockEnabled", "Enabled")]
+    if (default := lock.default) is not None:
+        period = xml.element("Years", default.years) if default.years else xml.element("Days", default.days)
+        elements.append(xml.group("Rule", xml.group("DefaultRetention", xml.element("Mode", default.mode), period)))
+    return xml.document("ObjectLockConfiguration", elements)
+
+
+def parse_retention(document: xml.Node, now: float) -> Retention | None:
+    """None for an empty document, which removes a retention. Raises Refused (MalformedXML, InvalidArgument,
+    NotImplemented)."""
+    if document.find("EventHoldDuration") is not None or any(on.text != "OFF" for on in document.all("EventHold")):
+        raise not_implemented("an event hold")
+    xml.check_children(document, "Mode", "RetainUntilDate", "EventHold")
+    if document.find("Mode") is None and document.find("RetainUntilDate") is None:
+        return None
+    mode, text = _mode(document), xml.required_child(document, "RetainUntilDate").text
+    until_ms = parse_iso_ms(text)
+    if until_ms is None:
+        raise xml.malformed(f"RetainUntilDate {text[:40]!r} is not a time in ISO 8601")
+    return future_retention(mode, until_ms, now, "RetainUntilDate")
+
+
+def write_retention(retention: Retention) -> bytes:
+    """The document of a retention."""
+    until = xml.element("RetainUntilDate", iso_time(retention.until_ms))
+    return xml.document("Retention", [xml.element("Mode", retention.mode), until])
+
+
+def parse_hold(document: xml.Node) -> bool:
+    """Raises Refused (MalformedXML)."""
+    xml.check_children(document, "Status")
+    status = xml.required_child(document, "Status").text.strip()
+    if status not in _STATUS:
+        raise xml.malformed(f"Status is ON or OFF, not {status[:40]!r}")
+    return _STATUS[status]
+
+
+def write_hold(hold: bool) -> bytes:
+    """The document of a legal hold."""
+    return xml.document("LegalHold", [xml.element("Status", "ON" if hold else "OFF")])
+
+
+def _mode(parent: xml.Node) -> Mode:
+    mode = xml.required_child(parent, "Mode").text.strip()
+    if mode not in _MODES:
+        raise xml.malformed(f"Mode is GOVERNANCE or COMPLIANCE, not {mode[:40]!r}")
+    return cast(Mode, mode)

@@ -1,0 +1,51 @@
+"""Tags of buckets and objects: parses and writes the `Tagging` document, parses the `x-amz-tagging` header. Pure."""
+
+from collections.abc import Mapping
+
+from api.protocols.s3.protocol import xml
+from api.protocols.s3.protocol.errors import invalid_argument
+from api.runtime.http.messages import parse_query
+from api.runtime.http.tags import OBJECT_TAGS_MAX, check_tags
+from cluster.errors import Refused
+
+
+def parse_tagging(document: xml.Node, *, most: int) -> dict[str, str]:
+    """The tags of a `Tagging` document, at most `most`. Raises Refused (MalformedXML, InvalidTag)."""
+    xml.check_children(document, "TagSet")
+    return parse_tags(xml.required_child(document, "TagSet"), most=most)
+
+
+def parse_tags(tag_set: xml.Node, *, most: int) -> dict[str, str]:
+    """The tags in an element with `Tag` children, at most `most`. Raises Refused (MalformedXML, InvalidTag)."""
+    xml.check_children(tag_set, "Tag")
+    tags: dict[str, str] = {}
+    for tag in tag_set.children:
+        xml.check_children(tag, "Key", "Value")
+        key, value = xml.required_child(tag, "Key").text, xml.required_child(tag, "Value").text
+        if key in tags:
+            raise Refused("InvalidTag", f"Cannot provide multiple Tags with the same key: {key[:80]!r}")
+        tags[key] = value
+    return check_tags(tags, most)
+
+
+def parse_tagging_header(value: str) -> dict[str, str]:
+    """The tags of `x-amz-tagging`, which is a query string. Raises Refused (InvalidArgument, InvalidTag)."""
+    try:
+        tags = parse_query(value.encode())
+    except Refused:
+        message = (
+            "The header 'x-amz-tagging' shall be encoded as UTF-8 then URLEncoded URL query parameters"
+            " without tag name duplicates."
+        )
+        raise invalid_argument("x-amz-tagging", value, message) from None
+    return check_tags(tags, OBJECT_TAGS_MAX)
+
+
+def write_tagging(tags: Mapping[str, str]) -> bytes:
+    """The `Tagging` document of these tags."""
+    return xml.document("Tagging", [xml.group("TagSet", *tag_elements(tags))])
+
+
+def tag_elements(tags: Mapping[str, str]) -> list[str]:
+    """A `Tag` element for each tag."""
+    return [xml.group("Tag", xml.element("Key", key), xml.element("Value", value)) for key, value in tags.items()]

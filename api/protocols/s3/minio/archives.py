@@ -1,0 +1,141 @@
+"""Reads a client's tar archive from memory, in small steps and within limits. Pure.
+
+Only single headers go through `tarfile`. Its reader of whole archives has no limit for extended headers and sparse
+files, and takes a damaged header for the end. Source: POSIX, 'pax Interchange Format'.
+"""
+
+import tarfile
+import zlib
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from api.protocols.s3.minio import s2
+from cluster.errors import Refused
+from cluster.limits import KIB, MIB
+from cluster.memory import memory_budget
+
+ARCHIVE_BYTES_MAX = 128 * MIB
+"""The size of an archive, both as it is sent and after decompression (chosen)."""
+
+MEMBERS_MAX = 10_000
+"""Files and folders in one archive (chosen: they must be stored in the minute that SDKs wait)."""
+
+_EXTENDED_BYTES_MAX = 16 * KIB
+_RECORDS_MAX = 100
+_GZIP = b"\x1f\x8b"
+
+_GZIP_STEP_BYTES = 4 * KIB
+"""Deflate expands at most 1,032 times, so a step gives about 4 MiB at most."""
+
+
+class Member(NamedTuple):
+    """A file or a folder. Its content is the `size` bytes at `start`; `records` are its extended header."""
+
+    name: str
+    is_folder: bool
+    start: int
+    size: int
+    records: dict[str, str]
+
+
+def is_compressed(data: bytearray) -> bool:
+    """Whether an archive needs `decompressed`."""
+    return data.startswith((_GZIP, *s2.MAGIC))
+
+
+def decompressed(data: bytearray) -> Iterator[bytes]:
+    """The tar file in pieces, which may be empty. Raises Refused (InvalidRequest, EntityTooLarge)."""
+    size = 0
+    try:
+        for piece in _gunzip(data) if data.startswith(_GZIP) else s2.decompress(memoryview(data)):
+            size += len(piece)
+            check_size(size)
+            yield piece
+    except (ValueError, IndexError, zlib.error) as error:
+        raise _unreadable(error) from None
+
+
+def check_size(size: int) -> None:
+    """Raises Refused (EntityTooLarge)."""
+    # Both forms of one archive must fit into the memory for archives, and into one caller's share of that memory.
+    if size > (most := memory_budget.size(1 / 9, ARCHIVE_BYTES_MAX, min(ARCHIVE_BYTES_MAX, 4 * MIB))):
+        message = f"An archive may have {most} bytes, also after decompression; send several."
+        raise Refused("EntityTooLarge", message, limit={"archive_bytes_max": most})
+
+
+def _gunzip(data: bytearray) -> Iterator[bytes]:
+    stream, at = zlib.decompressobj(wbits=31), 0
+    while step := data[at : at + _GZIP_STEP_BYTES]:
+        if stream.eof:  # several streams may follow each other
+            stream = zlib.decompressobj(wbits=31)
+        yield stream.decompress(step)
+        at += len(step) - len(stream.unused_data)
+    if not stream.eof:
+        raise ValueError("it is cut off")
+
+
+def members(tar: bytearray) -> Iterator[Member]:
+    """The members in their order. MinIO's SDK for Go leaves out the empty blocks at the end. Raises Refused
+    (InvalidRequest)."""
+    at = count = 0
+    try:
+        while any(tar[at : at + tarfile.BLOCKSIZE]):
+            if (count := count + 1) > MEMBERS_MAX:
+                message = f"An archive may have {MEMBERS_MAX} files and folders; send several."
+                raise Refused("InvalidRequest", message, limit={"archive_members_max": MEMBERS_MAX})
+            member = _member(tar, at)
+            at = _next_block(member.start + member.size)
+            yield member
+        if tar.count(0, at) < len(tar) - at:
+            raise ValueError("data follows its end")
+    except (ValueError, tarfile.HeaderError) as error:
+        raise _unreadable(error) from None
+
+
+def _member(tar: bytearray, at: int) -> Member:
+    header, start = _header(tar, at)
+    records: dict[str, str] = {}
+    if header.type in (tarfile.XHDTYPE, tarfile.GNUTYPE_LONGNAME):
+        if header.size > _EXTENDED_BYTES_MAX:
+            raise ValueError(f"an extended header has more than {_EXTENDED_BYTES_MAX} bytes")
+        extended = tar[start : start + header.size]
+        records = _records(extended) if header.type == tarfile.XHDTYPE else {"path": extended.rstrip(b"\0").decode()}
+        header, start = _header(tar, _next_block(start + header.size))
+    name = records.get("path", header.name).encode().decode()  # raises for a name that is not UTF-8
+    is_sparse = header.type == tarfile.GNUTYPE_SPARSE or any(key.startswith("GNU.sparse.") for key in records)
+    if not (header.isfile() or header.isdir()) or is_sparse or int(records.get("size", header.size)) != header.size:
+        raise ValueError(f"{name[:200]!r} is neither a plain file nor a folder")
+    return Member(name, header.isdir(), start, 0 if header.isdir() else header.size, records)
+
+
+def _header(tar: bytearray, at: int) -> tuple[tarfile.TarInfo, int]:
+    """A header, and the start of its content."""
+    start = at + tarfile.BLOCKSIZE
+    header = tarfile.TarInfo.frombuf(bytes(tar[at:start]), "utf-8", "surrogateescape")
+    if not 0 <= header.size <= len(tar) - start:
+        raise ValueError("it is cut off")
+    return header, start
+
+
+def _records(data: bytearray) -> dict[str, str]:
+    """Each record is `LENGTH NAME=VALUE` and a line feed. Extended attributes of files may be binary."""
+    records: dict[str, str] = {}
+    for _ in range(_RECORDS_MAX + 1):
+        if not data:
+            return records
+        length = int(data[: data.index(b" ", 0, 8)])
+        name, equals, value = data[:length].partition(b" ")[2].partition(b"=")
+        if not (0 < length <= len(data) and equals and value.endswith(b"\n")):
+            raise ValueError("an extended header is damaged")
+        if b".xattr." not in name:
+            records[name.decode()] = value[:-1].decode()
+        data = data[length:]
+    raise ValueError(f"an extended header has more than {_RECORDS_MAX} records")
+
+
+def _next_block(at: int) -> int:
+    return at + -at % tarfile.BLOCKSIZE
+
+
+def _unreadable(error: Exception) -> Refused:
+    return Refused("InvalidRequest", f"The archive cannot be read as tar, plain or in gzip or S2: {str(error)[:300]}")

@@ -1,0 +1,85 @@
+"""MinIO's forced delete: of a bucket with its contents, or of a key with all its versions and all keys in its folder.
+
+Each version is authorized and deleted as an entry of DeleteObjects. So the header gives no right, and breaks no lock.
+A request that runs out of time or reaches `VERSIONS_MAX` fails with 503, and its retry deletes more.
+"""
+
+from dataclasses import dataclass
+
+from api.core.access.authorizer import Authorizer
+from api.core.operations.operations import Operations
+from api.protocols.s3.formats.locks import parse_flag
+from api.protocols.s3.minio.extension import admit_extension
+from api.protocols.s3.objects.delete_many import KEYS_MAX, Deletions, Entry
+from api.protocols.s3.protocol.request import Handler, S3Request
+from api.protocols.s3.protocol.responses import no_content
+from api.protocols.s3.protocol.unsupported_headers import FORCE_DELETE
+from api.runtime.http.messages import Response
+from api.runtime.http.version_ids import id_of
+from cluster.errors import Refused, Unavailable
+from metaraft.protocol.model import Which
+
+VERSIONS_MAX = 20_000
+"""How many versions a forced delete may remove (chosen). The request's line in the audit log names each version,
+and that line must fit into the queue of the audit log."""
+
+
+@dataclass(frozen=True, slots=True)
+class ForcedDeletes:
+    """The extensions of DeleteBucket and DeleteObject."""
+
+    operations: Operations
+    authorizer: Authorizer
+
+    async def of_bucket(self, request: S3Request, ordinary: Handler) -> Response:
+        """Without `like_minio`, a bucket with objects is refused as always."""
+        if parse_flag(request.headers, FORCE_DELETE) and request.like_minio:
+            await self._purge(request, "")
+        return await ordinary(request)
+
+    async def of_object(self, request: S3Request, ordinary: Handler) -> Response:
+        """Programs also send the header where an ordinary delete does the same. That works in every cluster."""
+        if not parse_flag(request.headers, FORCE_DELETE) or "versionId" in request.query:
+            return await ordinary(request)
+        folder = request.key.removesuffix("/") + "/"
+        below = await self.operations.listing.versions(request.bucket, folder, "", "", None, 2, request.call)
+        is_alone = below.next_after is None and all(one.key == request.key for one in below.versions)
+        if is_alone and below.bucket.versioning == "off":
+            return await ordinary(request)
+        await self._purge(request, folder)
+        return no_content()
+
+    async def _purge(self, request: S3Request, folder: str) -> None:
+        admit_extension(request, FORCE_DELETE)
+        if await self.operations.buckets.has_lock(request.bucket, request.call):
+            raise Refused("InvalidRequest", "A bucket with object lock allows no forced delete.")
+        deletions = Deletions(self.operations.objects, self.authorizer, request)
+        try:
+            if request.key != folder:
+                await self._delete_listed(request, deletions, request.key, is_key=True)
+            await self._delete_listed(request, deletions, folder, is_key=False)
+        finally:
+            request.call.notes.objects = deletions.notes()
+        request.call.deadline = self.operations.objects.renewed(request.call).deadline
+
+    async def _delete_listed(self, request: S3Request, deletions: Deletions, prefix: str, *, is_key: bool) -> None:
+        """Delete the versions of all keys with a prefix, or of that key alone."""
+        key, which = "", None
+        while True:
+            call = self.operations.objects.renewed(request.call)
+            page = await self.operations.listing.versions(request.bucket, prefix, "", key, which, KEYS_MAX, call)
+            entries = [
+                Entry(one.key, None if page.bucket.versioning == "off" else id_of(one))
+                for one in page.versions
+                if one.key == prefix or not is_key
+            ]
+            await deletions.run(entries)
+            for entry in entries:
+                if isinstance(refusal := deletions.outcomes[entry], Refused):  # the caller may have no right to list
+                    raise Refused(refusal.code, "The forced delete has stopped at an object that you may not delete.")
+            if page.next_after is None or (is_key and page.next_after[0] != prefix):
+                return
+            if len(deletions.outcomes) >= VERSIONS_MAX:
+                raise Unavailable("SlowDown", f"{VERSIONS_MAX} versions were deleted; send the request again")
+            key, revision = page.next_after
+            which = None if revision is None else Which(revision)

@@ -1,0 +1,194 @@
+"""MinIO's snowball upload: a PutObject of a tar archive, whose files become objects.
+
+Nothing is stored until the whole body has matched its signature and digests, and each file has been checked and
+authorized as a PutObject of its own. So the archive is held in memory. An error while storing, such as a full quota,
+fails the request and leaves the objects that were stored before.
+"""
+
+import mimetypes
+from collections.abc import Iterator, Mapping
+from contextlib import nullcontext
+from copy import replace
+from dataclasses import dataclass
+
+import trio
+
+from api.core.access.authorization_state import Authority
+from api.core.access.call import Call
+from api.core.access.principal import tag_facts
+from api.core.data.buffers import SMALL_BYTES
+from api.core.encryption.headers import parse_choice
+from api.core.operations.names import decode_key
+from api.core.operations.values import Description, NewObject
+from api.protocols.s3.formats.headers import CONTENT_HEADERS, METADATA, refuse_version_id
+from api.protocols.s3.formats.locks import parse_flag
+from api.protocols.s3.formats.tagging import parse_tagging_header
+from api.protocols.s3.minio import archives
+from api.protocols.s3.minio.extension import admit_extension
+from api.protocols.s3.objects.put import ObjectHandlers, body_size, describe
+from api.protocols.s3.protocol.checksums import DEFAULT, expected_digests
+from api.protocols.s3.protocol.documents import receive
+from api.protocols.s3.protocol.errors import logged_code
+from api.protocols.s3.protocol.request import Handler, S3Request
+from api.protocols.s3.protocol.responses import empty_response
+from api.protocols.s3.protocol.unsupported_headers import SNOWBALL, not_implemented
+from api.runtime.admission.documents import DocumentMemory
+from api.runtime.http.conditions import NO_CONDITION
+from api.runtime.http.digests import ExpectedDigests
+from api.runtime.http.messages import Notes, ObjectNote, Response
+from api.runtime.http.tags import OBJECT_TAGS_MAX, check_tags
+from cluster.errors import Refused, TrilithError
+from cluster.limits import KIB
+
+CONCURRENT_PUTS = 64
+"""Files of one archive that are stored at once (chosen: small files then share the syncs of disks and metadata)."""
+
+CONCURRENT_LARGE_PUTS = 16
+"""How many of these files may need the buffer of a whole chunk (chosen: too few to delay other requests)."""
+
+_OPTION = "x-amz-meta-minio-snowball-"
+_RECORD = "minio.metadata."
+_TAGGING = "x-amz-tagging"
+_OF_FILE = ("content-type", *CONTENT_HEADERS, METADATA, _TAGGING)
+_OF_ARCHIVE = ("content-type", "content-encoding", SNOWBALL, _OPTION)
+_PIECE_BYTES = 256 * KIB
+
+_memory = DocumentMemory(2 * archives.ARCHIVE_BYTES_MAX)
+
+
+async def put_archive(handlers: ObjectHandlers, request: S3Request, ordinary: Handler) -> Response:
+    """The extension of PutObject. The ETag in the response is the MD5 of the archive."""
+    if request.call.replica or request.call.original or not parse_flag(request.headers, SNOWBALL):
+        return await ordinary(request)
+    admit_extension(request, SNOWBALL)
+    refuse_version_id(request.query)
+    archives.check_size(body_size(request.payload, handlers.limits.put_bytes_max))
+    expected = expected_digests(request.headers, request.payload, ())
+    with _memory.buffer() as sent, _memory.buffer() as unpacked:
+        digests = await receive(request.payload, expected, _memory, sent, archives.ARCHIVE_BYTES_MAX)
+        if is_compressed := archives.is_compressed(sent):
+            for piece in archives.decompressed(sent):
+                _memory.append(unpacked, piece)
+                await trio.lowlevel.checkpoint()
+        await _Extraction(handlers, request, unpacked if is_compressed else sent).run()
+    request.call.deadline = handlers.objects.renewed(request.call).deadline
+    return empty_response(("etag", f'"{digests.md5.hex()}"'))
+
+
+@dataclass(frozen=True, slots=True)
+class _Extraction:
+    """Reads the archive twice, to check and to store, so that it keeps only the keys in between."""
+
+    handlers: ObjectHandlers
+    request: S3Request
+    tar: bytearray
+
+    async def run(self) -> None:
+        notes = self.request.call.notes.objects = []
+        last: dict[str, int] = {}  # of several files with one name, the last counts
+        for member in archives.members(self.tar):
+            await trio.lowlevel.checkpoint()
+            if key := _key(member, self.request.headers):
+                await self._put(key, member, notes, is_trial=True)
+                last[key] = member.start
+        keys, errors = {start: key for key, start in last.items()}, list[TrilithError]()
+        large = trio.Semaphore(CONCURRENT_LARGE_PUTS)
+
+        async def store(waiting: Iterator[archives.Member]) -> None:
+            while not errors and (member := next(waiting, None)):
+                await trio.lowlevel.checkpoint()
+                try:
+                    async with large if member.size > SMALL_BYTES else nullcontext():
+                        if member.start in keys and not errors:
+                            await self._put(keys[member.start], member, notes, is_trial=False)
+                except TrilithError as error:
+                    errors.append(error)
+
+        waiting = archives.members(self.tar)
+        async with trio.open_nursery() as nursery:
+            for _ in range(CONCURRENT_PUTS):
+                nursery.start_soon(store, waiting)
+        if errors:
+            raise errors[0]
+
+    async def _put(self, key: str, member: archives.Member, notes: list[ObjectNote], *, is_trial: bool) -> None:
+        """Authorize one file, and store it unless `is_trial`. Notes a write or a failure for the audit log."""
+        objects = self.handlers.objects
+        call = objects.renewed(replace(self.request.call, authority=Authority(), notes=Notes()))
+        try:
+            new = await self._authorize(key, member, call)
+            if is_trial:
+                return
+            written = await objects.put(
+                self.request.bucket,
+                key,
+                new,
+                _Content(self.tar, member.start, member.start + member.size),
+                size=member.size,
+                expected=ExpectedDigests(algorithms=DEFAULT),
+                condition=NO_CONDITION,
+                call=call,
+            )
+        except TrilithError as error:
+            notes.append(ObjectNote(key, "", logged_code(error), str(call.notes.decision or "")))
+            if error.code == "AccessDenied":
+                self.request.call.notes.refuse("a file of the archive")
+                raise Refused(error.code, error.message, detail={"key": key}) from None
+            raise
+        notes.append(ObjectNote(key, written.version_id or "", "", str(call.notes.decision or "")))
+
+    async def _authorize(self, key: str, member: archives.Member, call: Call) -> NewObject[Description]:
+        request, handlers = self.request, self.handlers
+        description = describe(_headers(key, member, request.headers), handlers.limits)
+        # The request's tags are among the facts that policies see, so each object must get them.
+        tags = check_tags(parse_tagging_header(request.headers.get(_TAGGING, "")) | description.tags, OBJECT_TAGS_MAX)
+        context, target = request.context.with_facts(tag_facts(tags)), (request.bucket, key)
+        await handlers.authorizer.require("s3:PutObject", *target, call, context)
+        return await handlers.new_objects.authorize(
+            request.headers, replace(description, tags=tags), target, call, context, parse_choice(request.request)
+        )
+
+
+@dataclass(slots=True)
+class _Content:
+    """The bytes of one file as the body of a write."""
+
+    tar: bytearray
+    at: int
+    end: int
+
+    def __aiter__(self) -> "_Content":
+        return self
+
+    async def __anext__(self) -> bytes:
+        if self.at == self.end:
+            raise StopAsyncIteration
+        start, self.at = self.at, min(self.at + _PIECE_BYTES, self.end)
+        return bytes(self.tar[start : self.at])
+
+
+def _key(member: archives.Member, headers: Mapping[str, str]) -> str:
+    """The key of a member, or '' if it is left out. Raises Refused (InvalidRequest, and as `decode_key`)."""
+    prefix, parts = (
+        [part for part in name.split("/") if part not in ("", ".")]
+        for name in (headers.get(f"{_OPTION}prefix", ""), member.name)
+    )
+    if member.is_folder and (not parts or parse_flag(headers, f"{_OPTION}ignore-dirs")):
+        return ""
+    if not parts or ".." in prefix + parts:
+        raise Refused("InvalidRequest", f"The name {member.name[:200]!r} in the archive is empty, or has `..`.")
+    return decode_key(("/".join(prefix + parts) + "/" * member.is_folder).encode())
+
+
+def _headers(key: str, member: archives.Member, of_request: Mapping[str, str]) -> dict[str, str]:
+    """The headers that describe a member: its own come before the request's. Raises Refused (NotImplemented)."""
+    headers = {name: value for name, value in of_request.items() if not name.startswith(_OF_ARCHIVE)}
+    kind, encoding = mimetypes.guess_file_type(key)
+    headers["content-type"] = kind if kind and not encoding else "application/octet-stream"
+    for record, value in member.records.items():
+        if record.startswith("minio."):
+            name = record.removeprefix(_RECORD).lower()
+            if not name.startswith(_OF_FILE):
+                raise not_implemented(f"{record[:80]!r} for a single file of an archive")
+            headers[name] = value
+    return headers

@@ -1,0 +1,80 @@
+"""Rewrites an authenticated request to what MinIO takes it to mean, before it is authorized. Pure."""
+
+from collections.abc import Callable
+from copy import replace
+from urllib.parse import quote
+
+from api.core.encryption.headers import SSE
+from api.protocols.s3.formats import copy_source
+from api.protocols.s3.formats.locks import MODE
+from api.protocols.s3.formats.replication import REPLICA
+from api.protocols.s3.protocol.checksums import HEADERS
+from api.protocols.s3.protocol.minio_values import plain_number, plain_tag
+from api.protocols.s3.protocol.routing import is_of_application
+from api.runtime.http.messages import Request
+from api.runtime.http.version_ids import which_id
+from cluster.limits import LIST_LIMIT_MAX
+
+_LIMITS = frozenset({"max-keys", "max-parts", "max-uploads"})
+_NUMBERS = _LIMITS | {"partNumber", "part-number-marker"}
+_REWRITTEN = _NUMBERS | {"encoding-type"}
+_UNSET_IF_EMPTY = _LIMITS | {"encoding-type", "versionId", "part-number-marker", "list-type"}
+
+_SDK_ALGORITHM = "x-amz-sdk-checksum-algorithm"
+_CHECKSUMS = frozenset({"x-amz-trailer", *HEADERS.values()})
+
+
+def as_in_minio(
+    request: Request, key: bytes | None, query: dict[str, str]
+) -> tuple[Request, bytes | None, dict[str, str]]:
+    """The request, its key and its parameters as a client of Amazon S3 would write them. Raises as `parse_source`.
+
+    A key loses its leading slashes. A replica keeps its key, because it would otherwise replace another object.
+    """
+    if names := request.headers.keys() & _HEADERS.keys():
+        request = replace(request, headers=_headers(request, names))
+    if _SDK_ALGORITHM in request.headers and request.headers.keys().isdisjoint(_CHECKSUMS):
+        request = replace(request, headers={k: v for k, v in request.headers.items() if k != _SDK_ALGORITHM})
+    if query:
+        unset = _UNSET_IF_EMPTY | {"partNumber"} if request.method in ("GET", "HEAD") else _UNSET_IF_EMPTY
+        query = {
+            name: _parameter(name, value) if name in _REWRITTEN else value
+            for name, value in query.items()
+            if name[:2] == "X-" or (not is_of_application(name, request.method) if value else name not in unset)
+        }
+    return request, key if key is None or REPLICA in request.headers else key.lstrip(b"/"), query
+
+
+def _parameter(name: str, value: str) -> str:
+    if name in _NUMBERS:
+        value = plain_number(value)
+        is_large = name in _LIMITS and value.isascii() and value.isdigit() and len(value) > len(str(LIST_LIMIT_MAX))
+        return str(LIST_LIMIT_MAX) if is_large else value
+    return value.lower()
+
+
+def _headers(request: Request, names: set[str]) -> dict[str, str]:
+    headers = {**request.headers, **{name: _HEADERS[name](request.headers[name]) for name in names}}
+    if headers.get("x-amz-metadata-directive") == "REPLACE" and "x-amz-tagging" in headers:
+        headers.setdefault("x-amz-tagging-directive", "REPLACE")
+    if request.length and headers.get("content-range") == f"bytes 0-{request.length - 1}/{request.length}":
+        del headers["content-range"]  # uploaders in browsers send it with a file of one piece
+    return headers
+
+
+def _source(value: str) -> str:
+    """A plus is a plus, and an empty version counts as missing."""
+    source = copy_source.parse_source(value.removesuffix("?versionId=").replace("+", "%2B"))
+    version = "" if source.version is None else f"?versionId={which_id(source.version)}"
+    return quote(f"{source.bucket}/{source.key.lstrip('/')}") + version
+
+
+_HEADERS: dict[str, Callable[[str], str]] = {
+    copy_source.HEADER: _source,
+    MODE: str.upper,
+    SSE: lambda value: "AES256" if value.upper() == "AES256" else value,
+    "x-amz-acl": str.lower,
+    **{start + end: plain_tag for start in ("", copy_source.CONDITIONS) for end in ("if-match", "if-none-match")},
+    **dict.fromkeys(("x-amz-metadata-directive", "content-range"), str),
+}
+"""How each header is rewritten. The last ones depend on other headers."""

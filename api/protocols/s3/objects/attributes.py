@@ -1,0 +1,84 @@
+"""GetObjectAttributes: the attributes of a version that `x-amz-object-attributes` selects, in one XML document.
+
+`ObjectParts` lists the parts of an object that was uploaded in parts, in pages. Source: S3 API reference,
+'GetObjectAttributes'.
+"""
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+from api.core.data.segments import parts_count
+from api.core.encryption.headers import (
+    parse_customer_key,
+)
+from api.core.operations.object_reads import Need
+from api.core.operations.objects import Objects
+from api.core.operations.values import shown_version
+from api.protocols.s3.formats.headers import version_headers
+from api.protocols.s3.formats.listing_parameters import parse_integer, parse_limit
+from api.protocols.s3.formats.listing_xml import part_elements
+from api.protocols.s3.protocol import xml
+from api.protocols.s3.protocol.checksums import elements_of
+from api.protocols.s3.protocol.errors import invalid_argument
+from api.protocols.s3.protocol.lookup import find_version
+from api.protocols.s3.protocol.request import S3Request
+from api.protocols.s3.protocol.responses import xml_response
+from api.runtime.http.conditions import http_date
+from api.runtime.http.messages import Response
+from cluster.errors import Refused
+from metaraft.protocol.classes import class_name
+
+ATTRIBUTES = ("ETag", "Checksum", "ObjectParts", "StorageClass", "ObjectSize")
+"""The attributes, in the order in which the response has them."""
+
+_HEADER = "x-amz-object-attributes"
+
+
+@dataclass(frozen=True, slots=True)
+class AttributesHandler:
+    """The handler of GetObjectAttributes."""
+
+    objects: Objects
+
+    async def get(self, request: S3Request) -> Response:
+        selected = _selected(request.headers)
+        limit = parse_limit(request.headers, "x-amz-max-parts")
+        after = parse_integer(request.headers, "x-amz-part-number-marker", 0)
+        found = await find_version(self.objects, request)
+        need: Need = "headers" if selected.isdisjoint(("Checksum", "ObjectParts")) else "checksums"
+        unlocked = await self.objects.unlock(
+            found, request.key, parse_customer_key(request.request), request.call, need
+        )
+        version = unlocked.found.version
+        count = parts_count(version)
+        elements: list[str] = []
+        if "ETag" in selected:
+            elements.append(xml.element("ETag", version.etag))
+        if "Checksum" in selected and (checksum := elements_of(version.checksums)):  # only here S3 omits "-N"
+            elements.append(xml.group("Checksum", checksum))
+        if "ObjectParts" in selected and count is not None:
+            heads, more = await self.objects.part_heads(found, after, limit, request.call, unlocked.key)
+            parts = part_elements(heads, after, limit, with_etag=False, more=more)
+            elements.append(xml.group("ObjectParts", xml.element("PartsCount", count), *parts))
+        if "StorageClass" in selected:
+            elements.append(xml.element("StorageClass", class_name(version)))
+        if "ObjectSize" in selected:
+            elements.append(xml.element("ObjectSize", version.size))
+        return xml_response(
+            xml.document("GetObjectAttributesResponse", elements),
+            ("last-modified", http_date(version.created_ms)),
+            *version_headers(shown_version(found.bucket, version)),
+        )
+
+
+def _selected(headers: Mapping[str, str]) -> set[str]:
+    selected = {name.strip() for name in headers.get(_HEADER, "").split(",") if name.strip()}
+    if not selected:
+        raise Refused(
+            "InvalidRequest",
+            f"The {_HEADER} header specifying the attributes to be retrieved is either missing or empty",
+        )
+    for name in selected:
+        if name not in ATTRIBUTES:
+            raise invalid_argument(_HEADER, name, "Invalid attribute name specified.")
+    return selected

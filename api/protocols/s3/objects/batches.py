@@ -1,0 +1,54 @@
+"""Runs the PUTs of a batch side by side. Each is authorized, verified and committed as a request of its own.
+
+That saves the HTTP exchange and the signature of each object, and lets the objects share the syncs of the metadata.
+"""
+
+from collections.abc import Awaitable, Callable
+from urllib.parse import quote
+
+import msgspec
+import trio
+from msgspec.structs import replace
+
+from api.protocols.s3.formats.batches import BYTES_MAX, Outcome, Put, parse_batch
+from api.protocols.s3.formats.originals import BATCH, QUIET
+from api.protocols.s3.permissions.signed_headers import require_signed
+from api.protocols.s3.protocol.documents import read_body
+from api.protocols.s3.protocol.errors import logged_code
+from api.protocols.s3.protocol.request import Authenticated, EnclosedPayload, S3Request
+from api.runtime.http.messages import Notes, ObjectNote, Response
+from cluster.errors import Refused, TrilithError
+
+_INHERITED = (QUIET, "referer", "user-agent", "x-amz-content-sha256")
+
+
+async def put_batch(
+    batch: S3Request, sender: Authenticated, dispatch: Callable[[Authenticated], Awaitable[Response]]
+) -> Response:
+    """The `Outcome` of each PUT. Raises Refused (InvalidRequest, AccessDenied), and as `read_body`."""
+    require_signed(batch, BATCH)
+    if batch.operation.name != "PutObject" or batch.payload.sha256 is None:
+        raise Refused("InvalidRequest", f"{BATCH} is for a PutObject whose signature covers the body.")
+    left_s = batch.call.deadline - trio.current_time()
+    puts = parse_batch(await read_body(batch, most=BYTES_MAX))
+    outer = replace(batch.request, query=b"", deadline=trio.current_time() + left_s)
+    inherited = {name: batch.headers[name] for name in _INHERITED if name in batch.headers}
+    outcomes: list[Outcome] = [""] * len(puts)
+    notes = batch.call.notes.objects = []
+
+    async def run(index: int, put: Put) -> None:
+        path = quote(f"/{batch.bucket}/{put.key}").encode()
+        request = replace(outer, path=path, headers=inherited | put.headers, length=len(put.content), notes=Notes())
+        version_id = code = ""
+        try:
+            response = await dispatch(replace(sender, request=request, payload=EnclosedPayload(put.content)))
+            outcomes[index] = headers = dict(response.headers)
+            version_id = headers.get("x-amz-version-id", "")
+        except TrilithError as error:
+            outcomes[index] = code = logged_code(error)
+        notes.append(ObjectNote(put.key, version_id, code, str(request.notes.decision or "")))
+
+    async with trio.open_nursery() as nursery:
+        for index, put in enumerate(puts):
+            nursery.start_soon(run, index, put)
+    return Response(200, (("content-type", "application/json"),), msgspec.json.encode(outcomes))

@@ -1,0 +1,175 @@
+"""CopyObject: creates an object with the data of another one.
+
+Metadata and tags are copied too, unless a directive replaces them with those of the request; the redirect location is
+never copied. A copy of an object onto itself must change something. A copy that asks for another checksum algorithm
+takes longer, because it must read the data. So does a copy with another encryption.
+"""
+
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+from functools import partial
+
+from api.core.access.authorizer import Authorizer
+from api.core.access.principal import tag_facts
+from api.core.encryption.choice import chosen
+from api.core.encryption.headers import (
+    CUSTOMER,
+    SOURCE_CUSTOMER,
+    SSE,
+    encryption_headers,
+    parse_choice,
+    parse_customer_key,
+)
+from api.core.operations.buckets import Buckets
+from api.core.operations.lifecycles import Lifecycles
+from api.core.operations.objects import Objects
+from api.core.operations.values import Changes, NewObject, ObjectToCopy, Written
+from api.protocols.s3.formats.copy_source import CONDITIONS, authorized_source, source_too_large
+from api.protocols.s3.formats.headers import (
+    REDIRECT,
+    new_version_headers,
+    parse_description,
+    redirect_location,
+    refuse_version_id,
+    version_headers,
+)
+from api.protocols.s3.formats.lifecycle import expiration_headers
+from api.protocols.s3.formats.tagging import parse_tagging_header
+from api.protocols.s3.permissions.new_objects import NewObjects
+from api.protocols.s3.protocol import xml
+from api.protocols.s3.protocol.checksums import elements_of, parse_algorithm
+from api.protocols.s3.protocol.errors import invalid_argument
+from api.protocols.s3.protocol.long_responses import LongResponses
+from api.protocols.s3.protocol.lookup import no_such_key, s3_refusal
+from api.protocols.s3.protocol.request import S3Request
+from api.protocols.s3.protocol.responses import xml_response
+from api.runtime.http.conditions import parse_conditions
+from api.runtime.http.messages import Response
+from api.runtime.http.timestamps import iso_second
+from cluster.errors import Refused
+from cluster.limits import Limits
+from metaraft.protocol.envelope import ObjectName
+
+SOURCE_VERSION = "x-amz-copy-source-version-id"
+"""Response header with the version that was copied."""
+
+_METADATA = "x-amz-metadata-directive"
+_TAGGING = "x-amz-tagging-directive"
+_ALGORITHM = "x-amz-checksum-algorithm"
+
+_CHANGES = (_ALGORITHM, REDIRECT, "x-amz-storage-class", SSE, f"{CUSTOMER}key", f"{SOURCE_CUSTOMER}key")
+"""Headers that make a copy of an object onto itself valid; so do directives, and a bucket that encrypts."""
+
+
+@dataclass(frozen=True, slots=True)
+class CopyHandler:
+    """The handler of CopyObject."""
+
+    objects: Objects
+    buckets: Buckets
+    authorizer: Authorizer
+    new_objects: NewObjects
+    limits: Limits
+    long_responses: LongResponses
+    lifecycles: Lifecycles
+
+    async def put(self, request: S3Request) -> Response:
+        refuse_version_id(request.query)
+        source = await authorized_source(request, self.authorizer, self.buckets)
+        encryption = parse_choice(request.request)
+        await self._require_change(source, request)
+        tags = await self._check_source(source, request)
+        if _replaces(request.headers, _TAGGING):
+            tags = parse_tagging_header(request.headers.get("x-amz-tagging", ""))
+        target = (request.bucket, request.key)
+        context = request.context.with_facts(tag_facts(tags))
+        new = await self.new_objects.authorize(
+            request.headers, Changes(tags=tags), target, request.call, context, encryption
+        )
+        return await self.long_responses.handle(request, lambda: self._copy(source, request, new))
+
+    async def _copy(self, source: ObjectToCopy, request: S3Request, new: NewObject[Changes]) -> Response:
+        headers = request.headers
+        metadata = parse_description(headers, self.limits) if _replaces(headers, _METADATA) else None
+        tags = new.description.tags if _replaces(headers, _TAGGING) else None
+        source_condition, condition = parse_conditions(headers, CONDITIONS), parse_conditions(headers)
+        algorithm = parse_algorithm(headers[_ALGORITHM]) if _ALGORITHM in headers else None
+        own_headers = {REDIRECT: redirect_location(headers)} if metadata is None else {}
+        names = ObjectName(source.bucket, source.key, source.version), ObjectName(request.bucket, request.key)
+        try:
+            written = await self.objects.copy(
+                source,
+                (request.bucket, request.key),
+                replace(new, description=Changes(metadata, tags, own_headers)),
+                source_condition=source_condition,
+                condition=condition,
+                call=request.call,
+                algorithm=algorithm,
+                require_tags=partial(self.authorizer.require_tags, *names, request.call, request.context),
+                source_key=parse_customer_key(request.request, SOURCE_CUSTOMER),
+            )
+        except Refused as error:
+            if not request.like_minio:
+                await self.authorizer.hide_missing(error, source.bucket, source.key, request.call, request.context)
+            raise no_such_key(s3_refusal(error, source.key), request.key) from None
+        checksum = elements_of(written.checksums, part_count(written.etag))
+        return xml_response(
+            copy_result("CopyObjectResult", written.created_ms, written.etag, checksum),
+            *new_version_headers(written),
+            *encryption_headers(written.encryption, with_context=True),
+            *expiration_headers(await self.lifecycles.of_written(written, request.call)),
+            *version_headers(written.source_version_id, SOURCE_VERSION),
+            *etag_of_minio(request, written),
+        )
+
+    async def _check_source(self, source: ObjectToCopy, request: S3Request) -> dict[str, str]:
+        """The tags of the source. Raises Refused (InvalidRequest) if the source is too large for one request.
+
+        A missing source is no error here: this request may be a retry whose first attempt has copied it.
+        """
+        try:
+            found = await self.objects.find(source.bucket, source.key, request.call, version=source.version)
+        except Refused:
+            return {}
+        if found.version.size > self.limits.put_bytes_max:
+            raise source_too_large(self.limits.put_bytes_max)
+        return found.version.tags
+
+    async def _require_change(self, source: ObjectToCopy, request: S3Request) -> None:
+        headers = request.headers
+        same = (source.bucket, source.key, source.version) == (request.bucket, request.key, None)
+        replaces = [_replaces(headers, name) for name in (_METADATA, _TAGGING)]  # a list, so that both are validated
+        if not same or any(replaces) or any(name in headers for name in _CHANGES):
+            return
+        if chosen(None, (await self.buckets.find(request.bucket, request.call)).bucket) is None:
+            raise Refused(
+                "InvalidRequest",
+                "This copy request is illegal because it is trying to copy an object to itself without changing the"
+                " object's metadata, storage class, website redirect location or encryption attributes.",
+            )
+
+
+def _replaces(headers: Mapping[str, str], directive: str) -> bool:
+    """Whether a directive is REPLACE; the default is COPY. Raises Refused (InvalidArgument)."""
+    text = headers.get(directive, "COPY")
+    if text not in ("COPY", "REPLACE"):
+        what = "metadata" if directive == _METADATA else "tagging"
+        raise invalid_argument(directive, text, f"Unknown {what} directive.")
+    return text == "REPLACE"
+
+
+def etag_of_minio(request: S3Request, written: Written) -> list[tuple[str, str]]:
+    """MinIO repeats the ETag of a result as a header, which scripts read."""
+    return [("etag", f'"{written.etag}"')] if request.like_minio else []
+
+
+def copy_result(name: str, created_ms: int, etag: str, checksum: str) -> bytes:
+    """The XML document for a copied object or part."""
+    modified = xml.element("LastModified", iso_second(created_ms))
+    return xml.document(name, [modified, xml.element("ETag", f'"{etag}"'), checksum])
+
+
+def part_count(etag: str) -> int | None:
+    """The number of parts in an ETag, None if the object was not uploaded in parts."""
+    _, dash, count = etag.rpartition("-")
+    return int(count) if dash and count.isdecimal() else None

@@ -1,0 +1,268 @@
+"""PostObject: uploads by HTML forms.
+
+The fields before the file are checked like the headers of other requests (see `api.protocols.s3.dialect`). The checks
+cover, in order, the signature of the policy, the conditions of the policy, the signer's permission to write the key,
+and unsupported features. A form without a policy is anonymous. The file is read only after these checks. The object is
+committed only after the whole form has arrived, with a size that the policy allows. Source: S3, 'Browser-based uploads
+using POST'.
+"""
+
+import re
+import time
+from collections import deque
+from collections.abc import Callable, Mapping
+from copy import replace
+from dataclasses import dataclass
+from functools import partial
+from urllib.parse import quote, urlsplit, urlunsplit
+
+import trio
+
+from api.core.access.authorizer import Authorizer
+from api.core.access.call import Call
+from api.core.access.principal import ANONYMOUS, Context, Principal, tag_facts
+from api.core.encryption.headers import (
+    parse_choice,
+)
+from api.core.operations.buckets import Buckets
+from api.core.operations.lifecycles import Lifecycles
+from api.core.operations.names import decode_key
+from api.core.operations.objects import Objects
+from api.core.operations.values import Description, Written
+from api.protocols.s3.auth.authentication import Keys, match_key
+from api.protocols.s3.auth.post_policy import Policy, SizeRange, parse_policy
+from api.protocols.s3.auth.post_signature import PostClaim, parse_post, verify_post
+from api.protocols.s3.formats.acl import CANNED
+from api.protocols.s3.formats.headers import METADATA, parse_description, without_empty
+from api.protocols.s3.formats.lifecycle import expiration_headers
+from api.protocols.s3.formats.multipart_form import Event, FieldRead, FileBegan, FileData, FileEnded, Form, boundary_of
+from api.protocols.s3.formats.owners import EXPECTED_OWNER, require_owner
+from api.protocols.s3.formats.tagging import parse_tagging
+from api.protocols.s3.objects.put import written_headers
+from api.protocols.s3.permissions.condition_keys import request_facts
+from api.protocols.s3.permissions.new_objects import NewObjects
+from api.protocols.s3.protocol import checksums, xml
+from api.protocols.s3.protocol.address import object_url
+from api.protocols.s3.protocol.errors import invalid_argument
+from api.protocols.s3.protocol.operations import BY_NAME
+from api.protocols.s3.protocol.request import Signature
+from api.protocols.s3.protocol.unsupported_headers import refuse_header
+from api.runtime.http.conditions import NO_CONDITION
+from api.runtime.http.messages import Request, RequestBody, Response
+from api.runtime.http.tags import OBJECT_TAGS_MAX
+from cluster.limits import Limits
+
+_FILENAME = "${filename}"
+_OF_OBJECTS = ("x-amz-", "if-")
+_PUT = BY_NAME["PutObject"]
+_URL = re.compile(r"[!-~]+")
+
+
+@dataclass(frozen=True, slots=True)
+class FormPosts:
+    """Stores the files of forms. `v2` accepts V2 signatures too."""
+
+    keys: Keys
+    authorizer: Authorizer
+    buckets: Buckets
+    objects: Objects
+    lifecycles: Lifecycles
+    new_objects: NewObjects
+    limits: Limits
+    v2: bool
+    domains: tuple[str, ...]
+    now: Callable[[], float] = time.time
+    like_minio: bool = False
+
+    async def handle(self, request: Request, bucket: str) -> Response:
+        """Store the file of a form. Raises TrilithError."""
+        form = _FormReader(request.body, boundary_of(request.headers.get("content-type", "")))
+        started = trio.current_time()
+        fields, filename = await form.fields()
+        # The deadline limits the work of the server, not the time that the client took to send the fields.
+        request = replace(request, deadline=request.deadline + trio.current_time() - started)
+        fields = {name: value.replace(_FILENAME, filename) for name, value in fields.items()}
+        request.notes.attempt("s3:PutObject", f"arn:aws:s3:::{bucket}/{fields.get('key', '')}")
+        principal, policy, signature = await self._sender(fields, request)
+        if policy is not None:
+            policy.check(fields, bucket=bucket, now=self.now())
+        fields = without_empty(fields, request.method) | ({"key": fields["key"]} if "key" in fields else {})
+        if self.like_minio and "key" in fields:
+            fields["key"] = fields["key"].lstrip("/")
+        request = replace(request, headers=without_empty(request.headers, request.method))
+        call = Call(principal, request.deadline, request.request_id, notes=request.notes, post=True)
+        as_headers = {**fields, CANNED: fields["acl"]} if "acl" in fields else fields
+        given = replace(request, headers=_effective(request.headers, as_headers))
+        facts = partial(request_facts, given, "PostObject", {}, signature, self.now())
+        context = Context(request.client, facts).with_facts(tag_facts(_tags(fields)))
+        await self.authorizer.require("s3:PutObject", bucket, fields.get("key", ""), call, context)
+        await require_owner(self.buckets, bucket, request.headers.get(EXPECTED_OWNER), call)
+        for operation, named in ((BY_NAME["PostObject"], request.headers), (_PUT, fields)):
+            for name, value in named.items():
+                refuse_header(name, value, operation)
+        key, description = _key(fields), self._description(fields)
+        new = await self.new_objects.authorize(
+            as_headers, description, (bucket, key), call, context, parse_choice(request, fields)
+        )
+        written = await self.objects.put(
+            bucket,
+            key,
+            new,
+            form.file(None if policy is None else policy.size_range),
+            size=None,
+            expected=checksums.expected_digests(fields, None, checksums.DEFAULT),
+            condition=NO_CONDITION,
+            call=call,
+        )
+        response = _response(written, fields, object_url(request, self.domains, bucket, key))
+        expires = expiration_headers(await self.lifecycles.of_written(written, call))
+        return replace(response, headers=(*response.headers, *expires))
+
+    async def _sender(
+        self, fields: Mapping[str, str], request: Request
+    ) -> tuple[Principal, Policy | None, Signature | None]:
+        claim = parse_post(fields, v2=self.v2)
+        if claim is None:
+            return ANONYMOUS, None, None
+        signer, _ = await match_key(self.keys, claim, lambda secret: verify_post(claim, secret, self.now()), request)
+        return signer.principal, parse_policy(fields["policy"]), _signature(claim)
+
+    def _description(self, fields: Mapping[str, str]) -> Description:
+        """The metadata and tags of the object."""
+        if "x-amz-tagging" in fields:
+            text = "In a form, the tags of the object are XML in the field 'tagging'."
+            raise invalid_argument("x-amz-tagging", fields["x-amz-tagging"], text)
+        return replace(parse_description(fields, self.limits), tags=_tags(fields))
+
+
+class _FormReader:
+    """Reads a form from the body of a request: first `fields`, then the data of the file by iteration."""
+
+    def __init__(self, body: RequestBody, boundary: bytes) -> None:
+        self._pieces = aiter(body)
+        self._form = Form(boundary)
+        self._events: deque[Event] = deque()
+        self._range: SizeRange | None = None
+        self._size = 0
+
+    async def fields(self) -> tuple[dict[str, str], str]:
+        """The fields before the file, and the name of the file. Raises Refused."""
+        fields: dict[str, str] = {}
+        while True:
+            event = await self._next()
+            if isinstance(event, FileBegan):
+                return fields, event.filename
+            assert isinstance(event, FieldRead), "a form without a file is refused"
+            if event.name not in fields:
+                fields[event.name] = event.value
+            # Join repeated metadata fields: one policy condition covers all their values (S3, 'HTML forms').
+            elif event.name.startswith(METADATA):
+                fields[event.name] += f",{event.value}"
+            else:
+                shown = "" if "-customer-key" in event.name else event.value
+                raise invalid_argument(event.name, shown, "This field is given more than once.")
+
+    def file(self, size_range: SizeRange | None) -> RequestBody:
+        """The data of the file, which can be read once.
+
+        The iteration ends after the rest of the form was read, and raises Refused.
+        """
+        self._range = size_range
+        return self
+
+    def __aiter__(self) -> "_FormReader":
+        return self
+
+    async def __anext__(self) -> bytes:
+        match await self._next():
+            case FileData(data):
+                self._size += len(data)
+                if self._range is not None and self._size > self._range.most:
+                    self._range.check(self._size)
+                return data
+            case FileEnded() if self._range is not None:
+                self._range.check(self._size)
+        async for piece in self._pieces:
+            self._form.feed(piece)
+        self._form.end()
+        raise StopAsyncIteration
+
+    async def _next(self) -> Event:
+        while not self._events:
+            try:
+                piece = await anext(self._pieces)
+            except StopAsyncIteration:
+                self._form.end()
+                raise
+            self._events.extend(self._form.feed(piece))
+        return self._events.popleft()
+
+
+def _effective(headers: Mapping[str, str], fields: Mapping[str, str]) -> dict[str, str]:
+    """The headers of a PutObject with the same effect as the form, for condition keys.
+
+    A policy that requires `x-amz-acl`, for example, must not be met by a header of the POST request, because the upload
+    ignores that header. Nor may a field that only copies act on meet a condition.
+    """
+    general = {name: value for name, value in headers.items() if not name.startswith(_OF_OBJECTS)}
+    stored = {name: value for name, value in fields.items() if _PUT.acts_on(name) and not name.startswith("if-")}
+    return general | stored
+
+
+def _tags(fields: Mapping[str, str]) -> dict[str, str]:
+    """The tags of the object. Raises Refused (MalformedXML, InvalidTag)."""
+    tags = fields.get("tagging")
+    return {} if tags is None else parse_tagging(xml.parse(tags.encode(), "Tagging"), most=OBJECT_TAGS_MAX)
+
+
+def _signature(claim: PostClaim) -> Signature:
+    if claim.scope is None:
+        return Signature("POST", "AWS")
+    return Signature("POST", "AWS4-HMAC-SHA256", claim.signed_at)
+
+
+def _key(fields: Mapping[str, str]) -> str:
+    """The key in the form. Raises Refused (InvalidArgument, KeyTooLong, InvalidKey)."""
+    key = fields.get("key")
+    if key is None:
+        text = (
+            "Bucket POST must contain a field named 'key'.  If it is specified, please check the order of the fields."
+        )
+        raise invalid_argument("key", "", text)
+    if not key:
+        raise invalid_argument("key", "", "User key must have a length greater than 0.")
+    return decode_key(key.encode())
+
+
+def _response(written: Written, fields: Mapping[str, str], url: str) -> Response:
+    headers = written_headers(written) + checksums.headers_of(written.checksums)
+    redirect = _redirect(fields, written)
+    if redirect is not None:
+        return Response(303, (("location", redirect), *headers))
+    headers.insert(0, ("location", url))
+    match fields.get("success_action_status"):
+        case "200":
+            return Response(200, tuple(headers))
+        case "201":
+            key = xml.readable(written.key)
+            facts = [("Location", url), ("Bucket", written.bucket), ("Key", key), ("ETag", f'"{written.etag}"')]
+            body = xml.document("PostResponse", [xml.element(*fact) for fact in facts], namespace=False)
+            return Response(201, (("content-type", "application/xml"), *headers), body)
+        case _:
+            return Response(204, tuple(headers))
+
+
+def _redirect(fields: Mapping[str, str], written: Written) -> str | None:
+    """The URL to redirect the browser to. None if the form has no valid one: S3 ignores an invalid URL."""
+    target = fields.get("success_action_redirect", fields.get("redirect", ""))
+    if not _URL.fullmatch(target):
+        return None
+    try:
+        parts = urlsplit(target)
+        if parts.scheme not in ("http", "https") or not parts.hostname or parts.port == 0:
+            return None
+    except ValueError:
+        return None
+    facts = {"bucket": written.bucket, "key": written.key, "etag": f'"{written.etag}"'}
+    query = "&".join(f"{name}={quote(value, safe='')}" for name, value in facts.items())
+    return urlunsplit(parts._replace(query=f"{parts.query}&{query}" if parts.query else query))

@@ -1,0 +1,140 @@
+"""Writes and deletes of one object: PutObject, DeleteObject."""
+
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+
+import msgspec
+
+from api.core.access.authorizer import Authorizer
+from api.core.access.locks import may_bypass
+from api.core.encryption.headers import (
+    encryption_headers,
+    parse_choice,
+)
+from api.core.operations.large_puts import LargePuts
+from api.core.operations.lifecycles import Lifecycles
+from api.core.operations.objects import Objects
+from api.core.operations.values import Description, Written
+from api.protocols.s3.auth.payload import Chunked, payload_of
+from api.protocols.s3.formats.headers import (
+    new_version_headers,
+    parse_byte_count,
+    parse_description,
+    parse_time_ms,
+    refuse_version_id,
+    version_headers,
+)
+from api.protocols.s3.formats.lifecycle import expiration_headers
+from api.protocols.s3.formats.locks import BYPASS, parse_flag
+from api.protocols.s3.formats.originals import REVISION
+from api.protocols.s3.formats.tagging import parse_tagging_header
+from api.protocols.s3.permissions.new_objects import NewObjects
+from api.protocols.s3.protocol.checksums import DEFAULT, expected_digests, headers_of, is_checked
+from api.protocols.s3.protocol.lookup import delete_version, no_such_key, requested_version
+from api.protocols.s3.protocol.request import Payload, S3Request
+from api.protocols.s3.protocol.responses import empty_response, no_content
+from api.runtime.http.conditions import parse_conditions
+from api.runtime.http.messages import Response
+from cluster.errors import Refused
+from cluster.limits import Limits
+from metaraft.protocol.envelope import ObjectName
+from metaraft.protocol.locks import Lock
+
+_IF_MADE = "x-amz-if-match-last-modified-time"
+_IF_SIZE = "x-amz-if-match-size"
+_NEEDS_CHECKSUM = (
+    "Content-MD5 OR x-amz-checksum- HTTP header is required for Put Object requests with Object Lock parameters"
+)
+
+
+@dataclass(frozen=True, slots=True)
+class ObjectHandlers:
+    """Handlers that write or delete one object."""
+
+    objects: Objects
+    authorizer: Authorizer
+    new_objects: NewObjects
+    limits: Limits
+    lifecycles: Lifecycles
+    large_puts: LargePuts
+
+    async def put(self, request: S3Request) -> Response:
+        """PutObject."""
+        headers, target = request.headers, (request.bucket, request.key)
+        refuse_version_id(request.query)
+        is_large = request.like_minio and (request.payload.size or 0) > self.limits.put_bytes_max
+        size = body_size(request.payload, self.large_puts.bytes_max if is_large else self.limits.put_bytes_max)
+        description = describe(headers, self.limits)
+        expected = expected_digests(headers, request.payload, DEFAULT)
+        new = await self.new_objects.authorize(
+            headers, description, target, request.call, request.context, parse_choice(request.request)
+        )
+        if new.lock not in (None, Lock(hold=False)) and not _may_lock(request):
+            raise Refused("InvalidRequest", _NEEDS_CHECKSUM)
+        try:
+            written = await (self.large_puts if is_large else self.objects).put(
+                *target,
+                new,
+                request.payload.body(digested=True),
+                size=size,
+                expected=expected,
+                condition=parse_conditions(headers),
+                call=request.call,
+            )
+        except Refused as error:
+            raise no_such_key(error, request.key) from None
+        expires = expiration_headers(await self.lifecycles.of_written(written, request.call))
+        revision = () if request.call.original is None else [(REVISION, str(written.revision))]
+        return empty_response(*written_headers(written), *expires, *revision, *headers_of(written.checksums))
+
+    async def delete(self, request: S3Request) -> Response:
+        """DeleteObject: 204 even if there is no object."""
+        headers = request.headers
+        condition = msgspec.structs.replace(
+            parse_conditions(headers),
+            if_made_ms=parse_time_ms(_IF_MADE, headers.get(_IF_MADE)),
+            if_size=parse_byte_count(_IF_SIZE, headers.get(_IF_SIZE)),
+        )
+        version = requested_version(request.query)
+        name, asks = ObjectName(request.bucket, request.key, version), parse_flag(headers, BYPASS)
+        bypass = asks and version is not None and await may_bypass(self.authorizer, name, request.call, request.context)
+        deleted = await delete_version(self.objects, request, request.key, condition, version, bypass=bypass)
+        marker = [("x-amz-delete-marker", "true")] if deleted.delete_marker else []
+        return no_content(*version_headers(deleted.version_id), *marker)
+
+
+def _may_lock(request: S3Request) -> bool:
+    """Whether damage to the body would be noticed before it is locked. MinIO does not ask for that."""
+    payload = payload_of(request.headers)
+    is_signed = request.payload.sha256 is not None or (isinstance(payload, Chunked) and payload.signed)
+    return is_signed or is_checked(request.headers, request.payload) or request.like_minio
+
+
+def body_size(payload: Payload, most: int) -> int:
+    """The size of the body. Raises Refused (MissingContentLength, EntityTooLarge) before any of it is read."""
+    size = payload.size
+    if size is None:
+        raise Refused("MissingContentLength", "You must provide the Content-Length HTTP header.")
+    if size > most:
+        raise Refused(
+            "EntityTooLarge",
+            "Your proposed upload exceeds the maximum allowed size",
+            limit={"put_bytes_max": most},
+            detail={"ProposedSize": str(size), "MaxSizeAllowed": str(most)},
+        )
+    return size
+
+
+def describe(headers: Mapping[str, str], limits: Limits) -> Description:
+    """The metadata and the tags in the headers. Raises as `parse_description`, and Refused (InvalidTag)."""
+    description, tags = parse_description(headers, limits), headers.get("x-amz-tagging")
+    return description if tags is None else replace(description, tags=parse_tagging_header(tags))
+
+
+def written_headers(written: Written) -> list[tuple[str, str]]:
+    """ETag, id and encryption of a new version."""
+    return [
+        ("etag", f'"{written.etag}"'),
+        *new_version_headers(written),
+        *encryption_headers(written.encryption, with_context=True),
+    ]

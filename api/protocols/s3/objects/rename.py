@@ -1,0 +1,68 @@
+"""RenameObject: gives an object another key in its bucket, atomically. S3 has it only for directory buckets.
+
+Source: S3 API reference, 'RenameObject'. Its examples name the source both as `BUCKET/KEY` and as `KEY`.
+"""
+
+import re
+from dataclasses import dataclass
+from urllib.parse import unquote_to_bytes
+
+from api.core.access.authorizer import Authorizer
+from api.core.operations.names import decode_key
+from api.core.operations.transactions.permissions import Rights
+from api.core.operations.transactions.steps import Rename
+from api.core.operations.transactions.transactions import Transactions
+from api.core.operations.values import Written
+from api.protocols.s3.formats.headers import new_version_headers, refuse_version_id
+from api.protocols.s3.protocol.errors import invalid_argument
+from api.protocols.s3.protocol.lookup import s3_refusal
+from api.protocols.s3.protocol.request import S3Request
+from api.runtime.http.conditions import parse_conditions
+from api.runtime.http.messages import ObjectNote, Response
+from cluster.errors import Refused, TrilithError
+from metaraft.protocol.envelope import ObjectName
+
+_SOURCE = "x-amz-rename-source"
+_TOKEN = "x-amz-client-token"  # noqa: S105 - the name of a header
+_VALID_TOKEN = re.compile(r"[!-~]{1,64}")
+
+
+@dataclass(frozen=True, slots=True)
+class RenameHandler:
+    """The handler of RenameObject."""
+
+    transactions: Transactions
+    authorizer: Authorizer
+
+    async def put(self, request: S3Request) -> Response:
+        refuse_version_id(request.query)
+        headers, call, source = request.headers, request.call, _source(request)
+        if (token := headers.get(_TOKEN)) is not None:
+            if not _VALID_TOKEN.fullmatch(token):
+                raise invalid_argument(_TOKEN, token, "A client token has 1 to 64 visible ASCII characters")
+            call.idempotency = token
+        name = ObjectName(request.bucket, request.key)
+        step = Rename(name, parse_conditions(headers), source, parse_conditions(headers, f"{_SOURCE}-"))
+        rights = Rights(self.authorizer, request.context)
+        code = "OutcomeUnknown"  # for the audit log, if the request is cancelled
+        try:
+            done = await self.transactions.run([step], rights, call, [call.notes], is_token=token is not None)
+            code = ""
+        except TrilithError as error:
+            code = error.code
+            raise (s3_refusal(error, source.key) if isinstance(error, Refused) else error) from None
+        finally:
+            call.notes.objects = [ObjectNote(name.key, "", code, "")]  # the line's resource is the old key
+        call.authority.confirmed = True  # also for the result of an earlier attempt, which was authorized then
+        written = Written.of((name.bucket, name.key), done.results[0])
+        return Response(200, (("etag", f'"{written.etag}"'), *new_version_headers(written)), length=0)
+
+
+def _source(request: S3Request) -> ObjectName:
+    value = request.headers.get(_SOURCE, "")
+    key = unquote_to_bytes(value).removeprefix(b"/").removeprefix(f"{request.bucket}/".encode())
+    if not key:
+        raise invalid_argument(_SOURCE, value, "Rename Source must name an object of this bucket: bucket/key")
+    if "?versionId=" in value:
+        raise invalid_argument(_SOURCE, value, "Only the current version of an object can be renamed")
+    return ObjectName(request.bucket, decode_key(key))

@@ -1,0 +1,48 @@
+"""Makes an object in an archive readable. Source: S3 API reference, 'RestoreObject'.
+
+A restore is complete when it is answered, in every tier. So none is ever refused as RestoreAlreadyInProgress.
+"""
+
+from dataclasses import dataclass
+
+from api.core.operations.lifecycles import Lifecycles
+from api.protocols.s3.protocol import xml
+from api.protocols.s3.protocol.documents import read_document
+from api.protocols.s3.protocol.lookup import requested_version, s3_refusals
+from api.protocols.s3.protocol.request import S3Request
+from api.runtime.http.messages import Response
+from cluster.errors import Refused
+from metaraft.protocol.envelope import ObjectName
+
+_TIERS = ("Standard", "Bulk", "Expedited")
+_OF_SELECT = ("Type", "SelectParameters", "OutputLocation")
+
+
+@dataclass(frozen=True, slots=True)
+class RestoreHandler:
+    """The handler of RestoreObject."""
+
+    lifecycles: Lifecycles
+
+    async def post(self, request: S3Request) -> Response:
+        """202, or 200 if the object was readable already and only the end has changed."""
+        name = ObjectName(request.bucket, request.key, requested_version(request.query))
+        days = _days(await read_document(request, "RestoreRequest"))
+        with s3_refusals(name.key):
+            done = await self.lifecycles.restore(name, days, request.call)
+        return Response(200 if done.was_readable else 202, length=0)
+
+
+def _days(document: xml.Node) -> int:
+    """Raises Refused (MalformedXML, NotImplemented)."""
+    xml.check_children(document, "Days", "GlacierJobParameters", "Tier", "Description", *_OF_SELECT)
+    if any(node.children or node.text.strip() for name in _OF_SELECT for node in document.all(name)):
+        raise Refused("NotImplemented", "A restore with a SELECT query or an output location is not implemented")
+    for node in (document, *document.all("GlacierJobParameters")):
+        if (tier := node.value("Tier")) and tier not in _TIERS:
+            raise xml.malformed(f"Tier is one of {', '.join(_TIERS)}, not {tier[:40]!r}")
+    days = document.value("Days") or ""
+    digits = days.removeprefix("-")
+    if not (digits.isascii() and digits.isdigit() and len(digits) <= 10):
+        raise xml.malformed(f"Days must be a number, not {days[:40]!r}")
+    return int(days)

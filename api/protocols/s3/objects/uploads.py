@@ -1,0 +1,220 @@
+"""Multipart uploads: CreateMultipartUpload, CompleteMultipartUpload, AbortMultipartUpload, ListParts.
+
+CompleteMultipartUpload can take long. Source: S3 API reference, and 'Uploading and copying objects using multipart
+upload'.
+"""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+
+from api.core.encryption.headers import (
+    encryption_headers,
+    parse_choice,
+    parse_customer_key,
+)
+from api.core.operations.lifecycles import Lifecycles
+from api.core.operations.upload_reads import UploadReads
+from api.core.operations.uploads import Uploads
+from api.core.operations.values import NamedPart, parse_upload_id, upload_id
+from api.protocols.s3.formats.headers import new_version_headers, parse_byte_count, parse_time_ms
+from api.protocols.s3.formats.lifecycle import abort_headers, expiration_headers
+from api.protocols.s3.formats.listing_parameters import parse_integer, parse_parameters
+from api.protocols.s3.formats.listing_xml import part_elements
+from api.protocols.s3.formats.originals import REVISION
+from api.protocols.s3.formats.owners import owner_element
+from api.protocols.s3.objects.copy import etag_of_minio
+from api.protocols.s3.objects.put import describe
+from api.protocols.s3.permissions.new_objects import NewObjects
+from api.protocols.s3.protocol import xml
+from api.protocols.s3.protocol.address import object_url
+from api.protocols.s3.protocol.checksums import (
+    ALGORITHMS,
+    ELEMENTS,
+    decode,
+    elements_of,
+    parse_algorithm,
+    stated_for_upload,
+)
+from api.protocols.s3.protocol.documents import read_document
+from api.protocols.s3.protocol.long_responses import LongResponses
+from api.protocols.s3.protocol.lookup import no_such_key
+from api.protocols.s3.protocol.request import S3Request
+from api.protocols.s3.protocol.responses import no_content, xml_response
+from api.runtime.http.conditions import parse_conditions, precondition_failed
+from api.runtime.http.digests import DIGESTS
+from api.runtime.http.messages import Response
+from cluster.errors import Refused
+from cluster.limits import UPLOAD_PARTS_MAX, Limits
+from metaraft.protocol.classes import class_name
+from metaraft.protocol.model import ChecksumAlgorithm, ChecksumType
+from metaraft.protocol.queries.uploads import PartsListed
+
+_ALGORITHM, _TYPE = "x-amz-checksum-algorithm", "x-amz-checksum-type"
+_SIZE = "x-amz-mp-object-size"
+_IF_CREATED = "x-amz-if-match-initiated-time"
+_NUMBER_DIGITS_MAX = 9
+
+
+@dataclass(frozen=True, slots=True)
+class UploadHandlers:
+    """Handlers for multipart uploads, except for writes of parts."""
+
+    uploads: Uploads
+    reads: UploadReads
+    new_objects: NewObjects
+    limits: Limits
+    long_responses: LongResponses
+    domains: tuple[str, ...]
+    lifecycles: Lifecycles
+
+    async def create(self, request: S3Request) -> Response:
+        """CreateMultipartUpload."""
+        headers, target = request.headers, (request.bucket, request.key)
+        description = describe(headers, self.limits)
+        new = await self.new_objects.authorize(
+            headers, description, target, request.call, request.context, parse_choice(request.request)
+        )
+        upload = await self.uploads.create(*target, new, parse_checksum(headers), request.call)
+        elements = [
+            xml.element("Bucket", request.bucket),
+            xml.element("Key", xml.readable(request.key)),
+            xml.element("UploadId", upload_id(upload.upload_id)),
+        ]
+        checksum = () if upload.checksum is None else zip((_ALGORITHM, _TYPE), upload.checksum, strict=True)
+        aborts = abort_headers(await self.lifecycles.of_new_upload(request.bucket, upload, request.call))
+        encryption = encryption_headers(self.uploads.shown(upload, new.encryption), with_context=True)
+        return xml_response(xml.document("InitiateMultipartUploadResult", elements), *checksum, *aborts, *encryption)
+
+    async def complete(self, request: S3Request) -> Response:
+        """CompleteMultipartUpload."""
+        upload = parse_upload_id(request.query["uploadId"])
+        document = await read_document(request, "CompleteMultipartUpload", of_object=True, most=xml.BODY_BYTES_MAX)
+        parts = parse_parts(document)
+        del document  # it can be large, and completing takes long
+        return await self.long_responses.handle(request, lambda: self._complete(request, upload, parts))
+
+    async def _complete(self, request: S3Request, upload: bytes, parts: Sequence[NamedPart]) -> Response:
+        headers = request.headers
+        checksum, kind = stated_for_upload(headers, len(parts))
+        try:
+            written = await self.uploads.complete(
+                request.bucket,
+                request.key,
+                upload,
+                parts,
+                size=parse_byte_count(_SIZE, headers.get(_SIZE)),
+                checksum=checksum,
+                checksum_type=kind,
+                condition=parse_conditions(headers),
+                call=request.call,
+                encryption=parse_choice(request.request),
+            )
+        except Refused as error:
+            raise no_such_key(error, request.key) from None
+        url = object_url(request.request, self.domains, request.bucket, request.key)
+        # MinIO's SDK for Java loses the ETag of a result that has a checksum which it did not ask for.
+        shows_checksum = not request.like_minio or checksum is not None or any(part.checksums for part in parts)
+        elements = [
+            xml.element("Location", url),
+            xml.element("Bucket", written.bucket),
+            xml.element("Key", xml.readable(written.key)),
+            xml.element("ETag", f'"{written.etag}"'),
+            elements_of(written.checksums, len(parts)) if shows_checksum else "",
+        ]
+        document = xml.document("CompleteMultipartUploadResult", elements)
+        expires = expiration_headers(await self.lifecycles.of_written(written, request.call))
+        revision = () if request.call.original is None else [(REVISION, str(written.revision))]
+        named = *new_version_headers(written), *etag_of_minio(request, written)
+        return xml_response(document, *named, *expires, *revision, *encryption_headers(written.encryption))
+
+    async def abort(self, request: S3Request) -> Response:
+        """AbortMultipartUpload."""
+        upload = parse_upload_id(request.query["uploadId"])
+        created_ms = parse_time_ms(_IF_CREATED, request.headers.get(_IF_CREATED))
+        if created_ms is not None:
+            await self._check_created(request, upload, created_ms)
+        await self.uploads.abort(request.bucket, request.key, upload, request.call)
+        return no_content()
+
+    async def _check_created(self, request: S3Request, upload: bytes, created_ms: int) -> None:
+        """Raises Refused (PreconditionFailed) unless the upload was created in the second of `created_ms`.
+
+        The time of creation never changes, so this check need not be part of the commit.
+        """
+        try:
+            found = await self.reads.upload(request.bucket, request.key, upload, request.call)
+        except Refused as error:
+            if error.code != "NoSuchUpload":
+                raise
+            return  # if this is a retry whose first attempt has aborted the upload, the log has its result
+        if found.upload.created_ms // 1000 != created_ms // 1000:
+            raise precondition_failed(request.key, "If-Match-Initiated-Time")
+
+    async def list_parts(self, request: S3Request) -> Response:
+        """ListParts."""
+        upload = parse_upload_id(request.query["uploadId"])
+        page = parse_parameters(request.query, "max-parts").readable()
+        after = parse_integer(request.query, "part-number-marker", 0)
+        if page.limit:
+            listed = await self.reads.parts(request.bucket, request.key, upload, after, page.limit, request.call)
+        else:
+            found = await self.reads.upload(request.bucket, request.key, upload, request.call)
+            listed = PartsListed(found.bucket, found.upload, (), more=False)
+        listed = await self.reads.maybe_unlock(listed, parse_customer_key(request.request), request.call)
+        key = xml.optional("EncodingType", page.encoding) + page.element("Key", request.key)
+        aborts = abort_headers(await self.lifecycles.of_upload(listed.bucket, listed.upload, request.call))
+        return xml_response(_parts_page(request, listed, key, after, page.limit), *aborts)
+
+
+def parse_checksum(headers: Mapping[str, str]) -> tuple[ChecksumAlgorithm, ChecksumType] | None:
+    """Algorithm and type of the requested checksum of the object. Raises Refused (InvalidRequest)."""
+    named, kind = headers.get(_ALGORITHM), headers.get(_TYPE)
+    if named is None:
+        if kind is not None:
+            raise Refused("InvalidRequest", f"The {_TYPE} header can only be used with the {_ALGORITHM} header.")
+        return None
+    algorithm = parse_algorithm(named)
+    possible = DIGESTS[algorithm].types
+    if kind is None:
+        return algorithm, possible[0]
+    for each in possible:
+        if each == kind.upper():
+            return algorithm, each
+    raise Refused(
+        "InvalidRequest",
+        f"The {kind[:40]} checksum type cannot be used with the {algorithm.lower()} checksum algorithm.",
+    )
+
+
+def parse_parts(document: xml.Node) -> list[NamedPart]:
+    """The parts to complete an upload with. Raises Refused (MalformedXML, InvalidRequest)."""
+    nodes = document.all("Part")
+    if not 1 <= len(nodes) <= UPLOAD_PARTS_MAX:
+        raise xml.malformed(f"it has {len(nodes)} parts; 1 to {UPLOAD_PARTS_MAX} are allowed")
+    return [_part(node) for node in nodes]
+
+
+def _part(node: xml.Node) -> NamedPart:
+    text = xml.required_child(node, "PartNumber").text.strip()
+    if not (text.isascii() and text.isdigit() and len(text) <= _NUMBER_DIGITS_MAX):
+        raise xml.malformed(f"PartNumber {text[:40]!r} is not a number")
+    values = {algorithm: node.value(ELEMENTS[algorithm]) for algorithm in ALGORITHMS}
+    checksums = {algorithm: decode(algorithm, value) for algorithm, value in values.items() if value}
+    return NamedPart(int(text), xml.required_child(node, "ETag").text, checksums)
+
+
+def _parts_page(request: S3Request, listed: PartsListed, key: str, after: int, limit: int) -> bytes:
+    upload, caller = listed.upload, request.call.principal
+    algorithm, kind = upload.checksum or (None, None)
+    elements = [
+        xml.element("Bucket", request.bucket),
+        key,
+        xml.element("UploadId", upload_id(upload.upload_id)),
+        owner_element(upload.owner, caller, "Initiator"),
+        owner_element(listed.bucket.owner, caller),
+        xml.element("StorageClass", class_name(upload)),
+        *part_elements(listed.parts, after, limit, with_etag=True, more=listed.more),
+        xml.optional("ChecksumAlgorithm", algorithm),
+        xml.optional("ChecksumType", kind),
+    ]
+    return xml.document("ListPartsResult", elements)

@@ -1,0 +1,163 @@
+"""Handlers for the access rules of a bucket: policy, ACL, object ownership, public access block.
+
+Source: S3 API reference, the page of each operation.
+"""
+
+from dataclasses import dataclass
+from typing import get_args
+
+from api.core.access.policies.acl import canned_acl
+from api.core.access.policies.minio import as_given
+from api.core.access.policies.minio_buckets import policy_for_s3
+from api.core.access.policies.public_access import effective_acl, is_public
+from api.core.operations.permissions.bucket_access import CONFIRM_REMOVAL, POLICY_BODY_BYTES_MAX
+from api.protocols.s3.formats.acl import write_acl
+from api.protocols.s3.formats.headers import NEW_BUCKETS
+from api.protocols.s3.permissions.acls import ACL_BYTES_MAX, Acls, requested_acl
+from api.protocols.s3.protocol import xml
+from api.protocols.s3.protocol.documents import read_body, read_document
+from api.protocols.s3.protocol.request import Handler, S3Request
+from api.protocols.s3.protocol.responses import empty_response, no_content, xml_response
+from api.runtime.http.messages import Response
+from cluster.errors import Refused
+from metaraft.protocol.iam.model import Ownership, PublicAccessBlock
+
+_OWNERSHIPS: tuple[Ownership, ...] = get_args(Ownership.__value__)
+
+_FLAGS = {
+    "BlockPublicAcls": "block_acls",
+    "IgnorePublicAcls": "ignore_acls",
+    "BlockPublicPolicy": "block_policy",
+    "RestrictPublicBuckets": "restrict_buckets",
+}
+"""Fields of PublicAccessBlock by element."""
+
+
+@dataclass(frozen=True, slots=True)
+class BucketRuleHandlers:
+    """Handlers for the rules of a bucket."""
+
+    acls: Acls
+
+    def table(self) -> dict[str, Handler]:
+        return {
+            "GetBucketPolicy": self.policy,
+            "PutBucketPolicy": self.set_policy,
+            "DeleteBucketPolicy": self.delete_policy,
+            "GetBucketPolicyStatus": self.policy_status,
+            "GetBucketAcl": self.acl,
+            "PutBucketAcl": self.set_acl,
+            "GetBucketOwnershipControls": self.ownership,
+            "PutBucketOwnershipControls": self.set_ownership,
+            "DeleteBucketOwnershipControls": self.delete_ownership,
+            "GetPublicAccessBlock": self.block,
+            "PutPublicAccessBlock": self.set_block,
+            "DeletePublicAccessBlock": self.delete_block,
+        }
+
+    # ---- policy
+
+    async def policy(self, request: S3Request) -> Response:
+        """The policy, as it was put. Raises Refused (NoSuchBucketPolicy)."""
+        policy = as_given((await self.acls.access.policy(request.bucket, request.call)).decode()).encode()
+        return Response(200, (("content-type", "application/json"),), policy, length=len(policy))
+
+    async def set_policy(self, request: S3Request) -> Response:
+        """Replace the policy. Raises Refused (MalformedPolicy, AccessDenied)."""
+        sent = await read_body(request, most=POLICY_BODY_BYTES_MAX)
+        document = policy_for_s3(sent, request.bucket) if request.like_minio else sent
+        if document is None:
+            return await self.delete_policy(request)
+        confirmed = request.headers.get(CONFIRM_REMOVAL, "").lower() == "true"
+        await self.acls.access.set_policy(request.bucket, document, request.call, request.context, confirmed=confirmed)
+        return no_content()
+
+    async def delete_policy(self, request: S3Request) -> Response:
+        """Delete the policy."""
+        await self.acls.access.delete_policy(request.bucket, request.call)
+        return no_content()
+
+    async def policy_status(self, request: S3Request) -> Response:
+        """Whether the policy is public. Raises Refused (NoSuchBucketPolicy)."""
+        await self.acls.access.policy(request.bucket, request.call)
+        policy = (await self.acls.access.rules(request.bucket, request.call)).policy
+        public = policy is not None and is_public(policy)
+        return xml_response(xml.document("PolicyStatus", [xml.flag("IsPublic", value=public)]))
+
+    # ---- ACL
+
+    async def acl(self, request: S3Request) -> Response:
+        """The grants that are in effect."""
+        rules = await self.acls.access.rules(request.bucket, request.call)
+        acl = () if rules.ownership == "BucketOwnerEnforced" else effective_acl(rules.block, rules.acl)
+        return xml_response(write_acl(rules.owner, acl or canned_acl("private", rules.owner), request.call.principal))
+
+    async def set_acl(self, request: S3Request) -> Response:
+        """Replace the ACL by the one in the headers or in the body."""
+        body = await read_body(request, most=ACL_BYTES_MAX)
+        rules = await self.acls.access.rules(request.bucket, request.call)
+        requested = requested_acl(request, body, rules.owner)
+        acl = await self.acls.resolve(requested, rules.owner, "", request.call)
+        await self.acls.access.set_acl(request.bucket, acl, request.call)
+        return empty_response()
+
+    # ---- object ownership
+
+    async def ownership(self, request: S3Request) -> Response:
+        """Who owns the objects. Raises Refused (OwnershipControlsNotFoundError)."""
+        ownership = await self.acls.access.ownership(request.bucket, request.call)
+        if ownership is None:
+            message = "The bucket ownership controls were not found"
+            raise Refused("OwnershipControlsNotFoundError", message, detail={"bucket": request.bucket})
+        rule = xml.group("Rule", xml.element("ObjectOwnership", ownership))
+        defaults = [(NEW_BUCKETS, "acls")] if self.acls.access.new_with_acls else []
+        return xml_response(xml.document("OwnershipControls", [rule]), *defaults)
+
+    async def set_ownership(self, request: S3Request) -> Response:
+        """Change who owns the objects. Raises Refused (MalformedXML, InvalidBucketAclWithObjectOwnership)."""
+        document = await read_document(request, "OwnershipControls")
+        xml.check_children(document, "Rule")
+        rule = xml.required_child(document, "Rule")
+        xml.check_children(rule, "ObjectOwnership")
+        text = xml.required_child(rule, "ObjectOwnership").text
+        if text not in _OWNERSHIPS:
+            raise xml.malformed(f"ObjectOwnership is one of {', '.join(_OWNERSHIPS)}, not {text[:40]!r}")
+        await self.acls.access.set_ownership(request.bucket, text, request.call)
+        return empty_response()
+
+    async def delete_ownership(self, request: S3Request) -> Response:
+        """Remove the setting: objects then belong to the account that writes them."""
+        await self.acls.access.set_ownership(request.bucket, None, request.call)
+        return no_content()
+
+    # ---- public access block
+
+    async def block(self, request: S3Request) -> Response:
+        """The four flags. Raises Refused (NoSuchPublicAccessBlockConfiguration)."""
+        block = await self.acls.access.block(request.bucket, request.call)
+        if block is None:
+            message = "The public access block configuration was not found"
+            raise Refused("NoSuchPublicAccessBlockConfiguration", message, detail={"bucket": request.bucket})
+        flags = [xml.flag(element, value=getattr(block, field)) for element, field in _FLAGS.items()]
+        return xml_response(xml.document("PublicAccessBlockConfiguration", flags))
+
+    async def set_block(self, request: S3Request) -> Response:
+        """Replace the four flags. A missing one is false."""
+        document = await read_document(request, "PublicAccessBlockConfiguration")
+        xml.check_children(document, *_FLAGS)
+        given = {field: _flag(document, element) for element, field in _FLAGS.items()}
+        await self.acls.access.set_block(request.bucket, PublicAccessBlock(**given), request.call)
+        return empty_response()
+
+    async def delete_block(self, request: S3Request) -> Response:
+        """Remove the block: nothing is blocked then."""
+        await self.acls.access.set_block(request.bucket, None, request.call)
+        return no_content()
+
+
+def _flag(document: xml.Node, name: str) -> bool:
+    node = xml.optional_child(document, name)
+    text = "false" if node is None else node.text.strip().lower()
+    if text not in ("true", "false"):
+        raise xml.malformed(f"{name} is true or false, not {text[:40]!r}")
+    return text == "true"

@@ -1,0 +1,78 @@
+"""The values of condition keys that come from an S3 request. Pure.
+
+Sources: Service Authorization Reference, 'Condition keys for Amazon S3'; IAM User Guide, 'AWS global condition context
+keys'. The authorizer keeps only the keys of the action that it decides on.
+"""
+
+from collections.abc import Mapping
+from contextlib import suppress
+
+from api.core.access.locks import lock_facts
+from api.core.access.policies.condition_keys import CALL, SUPPLIED
+from api.core.access.principal import Facts, common_facts, tag_facts
+from api.protocols.s3.formats.copy_source import parse_source
+from api.protocols.s3.formats.locks import parse_lock_headers
+from api.protocols.s3.formats.originals import ORIGINAL
+from api.protocols.s3.formats.tagging import parse_tagging_header
+from api.protocols.s3.protocol.request import Signature
+from api.protocols.s3.protocol.unsupported_headers import FORCE_DELETE
+from api.runtime.http.messages import Request
+from cluster.errors import Refused
+
+_COPY_SOURCE = "x-amz-copy-source"
+_TAGGING = "x-amz-tagging"
+_TAGGING_DIRECTIVE = "x-amz-tagging-directive"
+
+_PARAMETERS = {"prefix": "prefix", "delimiter": "delimiter", "max-keys": "max-keys"}
+"""Condition key, without `s3:`, by query parameter."""
+
+_HEADERS = frozenset(key.removeprefix("s3:") for key in SUPPLIED if key.startswith("s3:x-amz-")) - {_COPY_SOURCE}
+
+_COPIES = ("CopyObject", "UploadPartCopy")
+
+_CREATES_OBJECT = {
+    **dict.fromkeys(("PutObject", "PostObject", "CopyObject", "CompleteMultipartUpload"), "true"),
+    **dict.fromkeys(("CreateMultipartUpload", "UploadPart", "UploadPartCopy"), "false"),
+}
+"""`s3:ObjectCreationOperation` of the operations that `s3:PutObject` allows."""
+
+
+def request_facts(
+    request: Request, operation: str, query: Mapping[str, str], signature: Signature | None, now: float
+) -> Facts:
+    """The condition keys of a request. `now` is the wall clock in Unix seconds."""
+    headers = request.headers
+    facts = common_facts(request, now)
+    if signature is not None:
+        facts["s3:authtype"], facts["s3:signatureversion"] = signature.kind, signature.version
+        if signature.kind != "REST-HEADER" and signature.signed_at is not None:
+            facts["s3:signatureage"] = str(max(0, int((now - signature.signed_at) * 1000)))
+    facts |= {f"s3:{key}": query[name] for name, key in _PARAMETERS.items() if name in query}
+    facts |= {f"s3:{name}": headers[name] for name in _HEADERS if name in headers}
+    if operation in ("DeleteBucketCors", "ListenBucketNotification"):
+        facts[CALL] = f"s3:{operation}"
+    elif operation == "DeleteBucket" and headers.get(FORCE_DELETE, "false").lower() != "false":
+        facts[CALL] = "s3:ForceDeleteBucket"
+    if operation in _COPIES:
+        with suppress(Refused):  # the handler refuses an invalid source
+            source = parse_source(headers[_COPY_SOURCE])
+            facts[f"s3:{_COPY_SOURCE}"] = f"{source.bucket}/{source.key}"
+    if operation in _CREATES_OBJECT:
+        facts["s3:objectcreationoperation"] = _CREATES_OBJECT[operation]
+        with suppress(Refused):  # the handler refuses an invalid lock
+            facts |= lock_facts(parse_lock_headers(headers, 0 if ORIGINAL in headers else now), now)
+    return facts | tag_facts(_header_tags(operation, headers))
+
+
+def _header_tags(operation: str, headers: Mapping[str, str]) -> Mapping[str, str]:
+    """The tags in `x-amz-tagging`, if the operation writes an object.
+
+    A copy ignores that header unless it replaces the tags of its source. Invalid tags count as none here, because the
+    handler refuses them.
+    """
+    if operation not in _CREATES_OBJECT or (operation == "CopyObject" and headers.get(_TAGGING_DIRECTIVE) != "REPLACE"):
+        return {}
+    try:
+        return parse_tagging_header(headers.get(_TAGGING, ""))
+    except Refused:
+        return {}

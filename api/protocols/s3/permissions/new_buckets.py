@@ -1,0 +1,103 @@
+"""Authorizes the creation of a bucket with an access control list, object ownership and object lock.
+
+Source: S3 API reference, 'CreateBucket'. A new bucket exists for a moment before its ACL and ownership are set. During
+that moment only its owner has access. A private ACL needs no right of its own, because a new bucket has it anyway.
+"""
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import cast, get_args
+
+from api.core.access.identities import block_of, ownership_of
+from api.core.access.policies.acl import accepts_acl, canned_acl
+from api.core.access.policies.condition_keys import request_tag_keys
+from api.core.access.policies.public_access import blocks_acl
+from api.core.operations.permissions.bucket_access import WITH_ACLS
+from api.protocols.s3.formats.acl import acl_in_headers
+from api.protocols.s3.formats.locks import ENABLED, parse_flag
+from api.protocols.s3.permissions.acls import Acls
+from api.protocols.s3.permissions.bucket_tags import require_tagging
+from api.protocols.s3.protocol.errors import invalid_argument
+from api.protocols.s3.protocol.request import S3Request
+from cluster.errors import Refused
+from metaraft.protocol.iam.model import Acl, Ownership
+from metaraft.protocol.locks import BucketLock
+
+_OWNERSHIP = "x-amz-object-ownership"
+
+
+@dataclass(frozen=True, slots=True)
+class NewAccess:
+    """The ownership and ACL that a request asks for in a new bucket. None means the default. `settings` are the rules
+    that the bucket is created with, and `lock` is its object lock."""
+
+    ownership: Ownership | None
+    acl: Acl | None
+    settings: dict[str, bytes]
+    lock: BucketLock | None
+
+
+@dataclass(frozen=True, slots=True)
+class NewBuckets:
+    """Authorizes and sets the ownership and ACL of new buckets."""
+
+    acls: Acls
+
+    async def authorize(self, request: S3Request, constraint: str, tags: Mapping[str, str]) -> NewAccess:
+        """Authorize a CreateBucket request with its ownership, ACL and tags. `constraint` is the requested region.
+
+        Raises Refused (AccessDenied, InvalidArgument, InvalidBucketAclWithObjectOwnership,
+        InvalidBucketAclWithBlockPublicAccessError; as `acl_in_headers` and `Acls.resolve`).
+        """
+        bucket, call = request.bucket, request.call
+        require = self.acls.access.authorizer.require
+        context = request.context.with_facts({"s3:locationconstraint": constraint} if constraint else {})
+        if tags:
+            await require_tagging(self.acls.access.authorizer, "s3:TagResource", request, tags, new=True)
+        await require("s3:CreateBucket", bucket, "", call, context.with_facts(request_tag_keys(tags)))
+        ownership = _ownership(request.headers)
+        if ownership is not None:
+            await require("s3:PutBucketOwnershipControls", bucket, "", call, context, new=True)
+        lock = BucketLock() if parse_flag(request.headers, ENABLED) else None
+        for action in () if lock is None else ("s3:PutBucketObjectLockConfiguration", "s3:PutBucketVersioning"):
+            await require(action, bucket, "", call, context, new=True)
+        settings = self.acls.access.first_settings(ownership)
+        requested = acl_in_headers(request.headers)
+        is_ignored = request.like_minio and (ownership or ownership_of(settings)) == "BucketOwnerEnforced"
+        if requested is None or is_ignored:
+            return NewAccess(ownership, None, settings, lock)
+        owner = call.principal.name
+        if not requested.canned or canned_acl(requested.canned, owner) != canned_acl("private", owner):
+            await require("s3:PutBucketAcl", bucket, "", call, context, new=True)
+        acl = await self.acls.resolve(requested, owner, "", call)
+        if not accepts_acl(ownership or ownership_of(settings), owner, acl):
+            message = f"Bucket cannot have ACLs set with ObjectOwnership's BucketOwnerEnforced setting. {WITH_ACLS}"
+            raise Refused("InvalidBucketAclWithObjectOwnership", message)
+        if blocks_acl(block_of(settings), acl):
+            message = f"Bucket cannot have public ACLs set with BlockPublicAccess enabled. {WITH_ACLS}"
+            raise Refused("InvalidBucketAclWithBlockPublicAccessError", message)
+        return NewAccess(ownership, acl, settings, lock)
+
+    async def apply(self, request: S3Request, new: NewAccess) -> None:
+        """Set the ownership and ACL of the bucket that was just created.
+
+        Both are authorized again, because the bucket may have existed before, with a policy that forbids the change.
+
+        Raises Refused (AccessDenied; as `BucketAccess.set_ownership` and `set_acl`).
+        """
+        access, bucket, call = self.acls.access, request.bucket, request.call
+        require = access.authorizer.require
+        if new.ownership not in (None, "BucketOwnerEnforced"):
+            await require("s3:PutBucketOwnershipControls", bucket, "", call, request.context)
+            await access.set_ownership(bucket, new.ownership, call)
+        if new.acl is not None and set(new.acl) != set((await access.rules(bucket, call)).acl):
+            await require("s3:PutBucketAcl", bucket, "", call, request.context)
+            await access.set_acl(bucket, new.acl, call)
+
+
+def _ownership(headers: Mapping[str, str]) -> Ownership | None:
+    """The requested ownership. Raises Refused (InvalidArgument)."""
+    text = headers.get(_OWNERSHIP)
+    if text is not None and text not in get_args(Ownership.__value__):
+        raise invalid_argument(_OWNERSHIP, text, f"Invalid {_OWNERSHIP} header: {text[:40]!r}")
+    return cast(Ownership | None, text)

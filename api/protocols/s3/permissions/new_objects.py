@@ -1,0 +1,114 @@
+"""Authorizes what a request gives to a new object besides its data: tags, an access control list and a lock.
+
+The permission for PutObject covers a private ACL, which the object would have anyway, but no other ACL, tags or lock
+(S3: 'Required permissions for Amazon S3 API operations'). With `like_minio` it covers tags too.
+
+While the bucket's owner owns all objects (BucketOwnerEnforced), ACLs have no effect. An ACL that grants nothing to
+others is then accepted, because many clients always send one. Any other ACL is refused, except with `like_minio`.
+"""
+
+import time
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+from api.core.access.call import Call
+from api.core.access.policies.acl import canned_acl, owner_of_new_object
+from api.core.access.policies.decision import Bucket as Rules
+from api.core.access.principal import Context
+from api.core.encryption.choice import Choice
+from api.core.operations.permissions.bucket_access import accept_acl
+from api.core.operations.values import Changes, Description, NewObject
+from api.protocols.s3.formats.acl import acl_in_headers
+from api.protocols.s3.formats.locks import parse_lock_headers
+from api.protocols.s3.permissions.acls import Acls
+from api.runtime.http.storage_classes import requested_class
+from cluster.errors import Unavailable
+from metaraft.protocol.iam.model import Acl
+from metaraft.protocol.locks import Lock
+
+_OF_MINIO = "REDUCED_REDUNDANCY"
+"""The storage class that each MinIO has besides STANDARD."""
+
+
+@dataclass(frozen=True, slots=True)
+class NewObjects:
+    """Builds the `NewObject` of a request, if the caller may give it those tags, that ACL and that lock."""
+
+    acls: Acls
+    like_minio: bool = False
+
+    async def authorize[D: (Description, Changes)](
+        self,
+        headers: Mapping[str, str],
+        description: D,
+        target: tuple[str, str],
+        call: Call,
+        context: Context,
+        encryption: Choice | None,
+    ) -> NewObject[D]:
+        """Authorize the tags in `description`, and the ACL and lock in `headers`, for `target` (bucket, key).
+
+        Raises Refused (AccessDenied, and as `_acl` and `_lock`), Unavailable.
+        """
+        if description.tags and not self.like_minio:
+            await self.acls.access.authorizer.require("s3:PutObjectTagging", *target, call, context)
+        acl = await self._acl(headers, target, call, context)
+        lock = await self._lock(headers, target, call, context)
+        name = requested_class(headers)
+        if name == _OF_MINIO and self.like_minio and not await self.acls.access.buckets.has_class(name, call):
+            name = ""
+        return NewObject(description, acl, lock, encryption, name)
+
+    async def _lock(
+        self, headers: Mapping[str, str], target: tuple[str, str], call: Call, context: Context
+    ) -> Lock | None:
+        """The lock that a request asks for. Raises Refused (InvalidArgument, NoObjectLock, AccessDenied)."""
+        now = time.time() if call.original is None else 0  # a copy also keeps a retention that has ended
+        lock, access = parse_lock_headers(headers, now), self.acls.access
+        if lock is None:
+            return None
+        if lock == Lock(hold=False):  # some clients send this with every write, and it needs no right
+            return lock if await access.buckets.has_lock(target[0], call) else None
+        if lock.retention is not None:
+            await access.authorizer.require("s3:PutObjectRetention", *target, call, context, new=True)
+        if lock.hold:
+            await access.authorizer.require("s3:PutObjectLegalHold", *target, call, context, new=True)
+        await access.buckets.require_lock(target[0], call)
+        return lock
+
+    async def _acl(
+        self, headers: Mapping[str, str], target: tuple[str, str], call: Call, context: Context
+    ) -> Acl | None:
+        """The ACL that a request gives to the new object `target`, or None if the ACL has no effect.
+
+        Records the object's owner in `call`.
+
+        Raises Refused (AccessControlListNotSupported; AccessDenied if the caller may not set an ACL, or the bucket
+        refuses public ones; those of `Acls.resolve` and `acl_in_headers`), Unavailable.
+        """
+        requested = acl_in_headers(headers)
+        if requested is None:
+            return None
+        bucket, key = target
+        authorizer = self.acls.access.authorizer
+        before = await authorizer.check(bucket, call, lambda _: None)
+        if self.like_minio and before.ownership == "BucketOwnerEnforced":
+            return None
+        writer = authorizer.writer(call.principal.name, before)
+        acl = await self.acls.resolve(requested, writer, before.owner, call)
+        owner = owner_of_new_object(before.ownership, before.owner, writer, acl)
+        if requested.canned:
+            acl = canned_acl(requested.canned, owner, before.owner)
+
+        def accept(rules: Rules) -> None:
+            accept_acl(rules, acl)
+            if (rules.ownership, rules.owner) != (before.ownership, before.owner):
+                raise Unavailable("AccessChanged", f"the ownership of {bucket!r} has just been changed; try again")
+
+        await authorizer.check(bucket, call, accept)
+        if before.ownership == "BucketOwnerEnforced":
+            return None
+        if acl != canned_acl("private", owner):
+            await authorizer.require("s3:PutObjectAcl", bucket, key, call, context, new=True)
+        call.acl_owner = owner
+        return acl

@@ -1,0 +1,71 @@
+"""Authorizes the headers of `api.protocols.s3.formats.originals`.
+
+Whoever sets ids and dates can forge a bucket's history, and whoever silences notifications can hide a change. So both
+need a right that `s3:*` does not grant, and a signature that the holder of a presigned URL cannot make.
+"""
+
+from dataclasses import dataclass
+
+from api.core.access.authorizer import Authorizer
+from api.core.access.call import Call
+from api.core.access.policies.actions import IMPORT_VERSIONS
+from api.protocols.s3.formats.locks import parse_flag
+from api.protocols.s3.formats.originals import ORIGINAL, QUIET, parse_original
+from api.protocols.s3.permissions.signed_headers import require_signed
+from api.protocols.s3.protocol.errors import invalid_argument
+from api.protocols.s3.protocol.request import S3Request
+from api.protocols.s3.protocol.unsupported_headers import FORCE_DELETE
+from api.runtime.http.version_ids import id_of
+from cluster.errors import Refused, suppress_refused
+from metaraft.protocol.client import AccessMetadata
+from metaraft.protocol.envelope import ObjectName
+from metaraft.protocol.model import Which
+from metaraft.protocol.originals import ORIGINALS_LEVEL, revision_in
+from metaraft.protocol.queries.objects import GetObject
+
+_CREATING = ("PutObject", "CreateMultipartUpload", "CompleteMultipartUpload", "DeleteObject")
+_CHANGING = (
+    *_CREATING,
+    *("DeleteObjects", "PutObjectTagging", "DeleteObjectTagging", "PutObjectAcl"),
+    *("PutObjectRetention", "PutObjectLegalHold"),
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Originals:
+    """Handles these headers before the handler of an operation runs."""
+
+    meta: AccessMetadata
+    authorizer: Authorizer
+
+    async def admit(self, request: S3Request) -> None:
+        """Note `ORIGINAL` and `QUIET` in the call. Raises Refused (InvalidArgument, AccessDenied, LevelTooLow)."""
+        headers, call, operation = request.headers, request.call, request.operation.name
+        if (text := headers.get(ORIGINAL)) is not None:
+            if operation not in _CREATING or "versionId" in request.query or FORCE_DELETE in headers:
+                message = f"{ORIGINAL} is for a PUT, the creation and completion of an upload, and a new delete marker"
+                raise invalid_argument(ORIGINAL, text, message)
+            call.original = parse_original(text)
+        call.is_quiet = operation in _CHANGING and parse_flag(headers, QUIET)
+        if used := [ORIGINAL] * (text is not None) + [QUIET] * call.is_quiet:
+            require_signed(request, *used)
+            await self.meta.require_level(ORIGINALS_LEVEL, f"The header {used[0]}")
+            await self.authorizer.require(IMPORT_VERSIONS, request.bucket, "", call, request.context)
+
+    async def answer(self, request: S3Request) -> str:
+        """The value of `KEEPS_ORIGINALS` for the caller and the bucket of a request."""
+        with suppress_refused("LevelTooLow"):
+            await self.meta.require_level(ORIGINALS_LEVEL, "This")
+            name = ObjectName(request.bucket, "")
+            is_allowed = await self.authorizer.allows(IMPORT_VERSIONS, name, request.call, request.context)
+            return "yes" if is_allowed else "right"
+        return "level"
+
+    async def id_at(self, bucket: str, key: str, revision: str, call: Call) -> str:
+        """The id of the version with a revision, for which the request is then authorized. If there is no such version,
+        the result is an id that Trilith never makes."""
+        query = GetObject(bucket, key, with_holders=False, which=Which(revision_in(revision)))
+        try:
+            return id_of((await self.meta.read(query, deadline=call.deadline, trace_id=call.trace_id)).version)
+        except Refused:
+            return f"{0:016x}"

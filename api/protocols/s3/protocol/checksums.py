@@ -1,0 +1,234 @@
+"""Checksums as S3 clients write and read them: `x-amz-checksum-*` in headers and trailers, elements in XML. Pure.
+
+A request names at most one algorithm: by a header with the value, or by `x-amz-trailer` with the value after the body;
+`x-amz-sdk-checksum-algorithm` only repeats its name. Responses show the first checksum of an object; a COMPOSITE one
+ends in its number of parts. Source: S3, 'Checking object integrity'; messages as S3 writes them.
+"""
+
+import base64
+import binascii
+from collections.abc import Mapping
+from functools import partial
+
+from api.protocols.s3.protocol import xml
+from api.protocols.s3.protocol.request import Payload
+from api.runtime.http.digests import DIGESTS, ExpectedDigests
+from cluster.errors import Refused
+from metaraft.protocol.model import Checksum, ChecksumAlgorithm, ChecksumType
+
+ALGORITHMS: tuple[ChecksumAlgorithm, ...] = tuple(sorted(name for name, known in DIGESTS.items() if known.types))
+"""In the order in which S3 lists them."""
+
+HEADERS: dict[ChecksumAlgorithm, str] = {algorithm: f"x-amz-checksum-{algorithm.lower()}" for algorithm in ALGORITHMS}
+ELEMENTS: dict[ChecksumAlgorithm, str] = {algorithm: f"Checksum{algorithm}" for algorithm in ALGORITHMS}
+
+DEFAULT: tuple[ChecksumAlgorithm, ...] = ("CRC64NVME",)
+"""What an object gets when the client requests none."""
+
+_BY_HEADER = {header: algorithm for algorithm, header in HEADERS.items()}
+_PREFIX = "x-amz-checksum-"
+_NO_VALUES = frozenset({"x-amz-checksum-algorithm", "x-amz-checksum-mode", "x-amz-checksum-type"})
+_SDK = "x-amz-sdk-checksum-algorithm"
+
+
+def expected_digests(
+    headers: Mapping[str, str], payload: Payload | None, default: tuple[ChecksumAlgorithm, ...]
+) -> ExpectedDigests:
+    """The digests that a body must have, and the algorithm to store: `default` if the request names none.
+
+    `payload` is None for a form, whose body has neither a signed hash nor a trailer. Raises Refused (InvalidDigest,
+    InvalidRequest, BadDigest).
+    """
+    stated = stated_checksum(headers)
+    trailing = None if payload is None else _announced(payload)
+    if stated is not None and trailing is not None:
+        raise multiple_checksums()
+    algorithm = trailing if stated is None else stated[0]
+    _check_sdk(headers, algorithm)
+    signed = None if payload is None else payload.sha256
+    digests: dict[ChecksumAlgorithm, bytes | None] = {"MD5": content_md5(headers), "SHA256": signed}
+    values = {name: value for name, value in digests.items() if value is not None}
+    if stated is not None and values.setdefault(*stated) != stated[1]:
+        raise Refused("BadDigest", f"The {stated[0]} you specified did not match the calculated checksum.")
+    return ExpectedDigests(
+        values,
+        algorithms=default if algorithm is None else (algorithm,),
+        late=None if payload is None or trailing is None else partial(_trailer, payload, trailing),
+        sha256_code="BadDigest" if signed is None else "XAmzContentSHA256Mismatch",
+    )
+
+
+def is_checked(headers: Mapping[str, str], payload: Payload) -> bool:
+    """Whether the request states a digest of its body, besides the one in its signature."""
+    stated = any(name in headers for name in ("content-md5", *_BY_HEADER))
+    return stated or _announced(payload) is not None
+
+
+def content_md5(headers: Mapping[str, str]) -> bytes | None:
+    """The MD5 that a body must have. Raises Refused (InvalidDigest)."""
+    text = headers.get("content-md5")
+    if text is None:
+        return None
+    value = _base64(text, 16)
+    if value is None:
+        raise Refused("InvalidDigest", "The Content-MD5 you specified was invalid.", detail={"Content-MD5": text[:80]})
+    return value
+
+
+def is_value_header(name: str) -> bool:
+    """Whether the value of a header (by its lower-case name) is a checksum."""
+    return name.startswith(_PREFIX) and name not in _NO_VALUES
+
+
+def stated_checksum(headers: Mapping[str, str]) -> tuple[ChecksumAlgorithm, bytes] | None:
+    """The one checksum in the headers. Raises Refused (InvalidRequest)."""
+    found: tuple[ChecksumAlgorithm, bytes] | None = None
+    if _PREFIX not in " ".join(headers):
+        return None
+    for name, text in headers.items():
+        if not is_value_header(name):
+            continue
+        algorithm = _BY_HEADER.get(name)
+        if algorithm is None:
+            raise Refused("InvalidRequest", "The algorithm type you specified in x-amz-checksum- header is invalid.")
+        if found is not None:
+            raise multiple_checksums()
+        found = algorithm, decode(algorithm, text)
+    return found
+
+
+def decode(algorithm: ChecksumAlgorithm, text: str, where: str = "header") -> bytes:
+    """The bytes of a checksum. Raises Refused (InvalidRequest)."""
+    value = _base64(text, DIGESTS[algorithm].size)
+    if value is None:
+        raise Refused("InvalidRequest", f"Value for {HEADERS[algorithm]} {where} is invalid.")
+    return value
+
+
+def stated_for_upload(
+    headers: Mapping[str, str], parts: int
+) -> tuple[tuple[ChecksumAlgorithm, bytes] | None, ChecksumType | None]:
+    """The checksum and the type that a request states for an object of `parts` parts; None for what it does not state.
+
+    A value that ends in `-N` is COMPOSITE, and N must be the number of parts. Raises Refused (InvalidRequest).
+    """
+    kind = _type(headers.get("x-amz-checksum-type"))
+    found: tuple[ChecksumAlgorithm, bytes] | None = None
+    for algorithm, name in HEADERS.items():
+        if name not in headers:
+            continue
+        if found is not None:
+            raise multiple_checksums()
+        value, dash, count = headers[name].partition("-")
+        if dash and (count != str(parts) or kind == "FULL_OBJECT"):
+            raise Refused("InvalidRequest", f"Value for {name} header is invalid.")
+        kind = "COMPOSITE" if dash else kind
+        found = algorithm, decode(algorithm, value)
+    return found, kind
+
+
+def _type(text: str | None) -> ChecksumType | None:
+    match text and text.upper():
+        case None:
+            return None
+        case "COMPOSITE":
+            return "COMPOSITE"
+        case "FULL_OBJECT":
+            return "FULL_OBJECT"
+    raise Refused("InvalidRequest", "Value for x-amz-checksum-type header is invalid.")
+
+
+def parse_algorithm(text: str) -> ChecksumAlgorithm:
+    """An algorithm by its name in any case. Raises Refused (InvalidRequest)."""
+    for algorithm in ALGORITHMS:
+        if text.upper() == algorithm:
+            return algorithm
+    known = ", ".join(ALGORITHMS)
+    raise Refused(
+        "InvalidRequest",
+        f"Checksum algorithm provided is unsupported. Please try again with any of the valid types: [{known}]",
+    )
+
+
+# ---- responses
+
+
+def primary_checksum(checksums: Mapping[ChecksumAlgorithm, Checksum]) -> tuple[ChecksumAlgorithm, Checksum] | None:
+    """The checksum that S3 shows of an object or a part: the first whose algorithm S3 knows, unless it is sealed."""
+    return next(((name, one) for name, one in checksums.items() if name in HEADERS and one.value), None)
+
+
+def encode(checksum: Checksum, parts: int | None = None) -> str:
+    """A checksum as text; a COMPOSITE one ends in the number of parts."""
+    text = base64.b64encode(checksum.value).decode()
+    return f"{text}-{parts}" if checksum.type == "COMPOSITE" and parts is not None else text
+
+
+def headers_of(
+    checksums: Mapping[ChecksumAlgorithm, Checksum], parts: int | None = None, *, with_type: bool = True
+) -> list[tuple[str, str]]:
+    """The headers that show the checksum of an object, or of a part (which has no type)."""
+    found = primary_checksum(checksums)
+    if found is None:
+        return []
+    algorithm, checksum = found
+    headers = [(HEADERS[algorithm], encode(checksum, parts))]
+    return [*headers, ("x-amz-checksum-type", checksum.type)] if with_type else headers
+
+
+def elements_of(
+    checksums: Mapping[ChecksumAlgorithm, Checksum], parts: int | None = None, *, with_type: bool = True
+) -> str:
+    """The XML elements that show the checksum of an object, or of a part (which has no type)."""
+    found = primary_checksum(checksums)
+    if found is None:
+        return ""
+    algorithm, checksum = found
+    element = xml.element(ELEMENTS[algorithm], encode(checksum, parts))
+    return element + xml.element("ChecksumType", checksum.type) if with_type else element
+
+
+# ---- helpers
+
+
+def _base64(text: str, size: int) -> bytes | None:
+    try:
+        value = base64.b64decode(text, validate=True)
+    except (binascii.Error, ValueError):
+        return None
+    return value if len(value) == size else None
+
+
+def _announced(payload: Payload) -> ChecksumAlgorithm | None:
+    found = [_BY_HEADER[name] for name in payload.announced if name in _BY_HEADER]
+    if len(found) > 1:
+        raise multiple_checksums()
+    return found[0] if found else None
+
+
+def _trailer(payload: Payload, algorithm: ChecksumAlgorithm) -> ExpectedDigests:
+    """The checksum in the trailer, which is available once the whole body was read."""
+    text = payload.trailers().get(HEADERS[algorithm])
+    if text is None:
+        raise Refused("MalformedTrailerError", f"x-amz-trailer announced {HEADERS[algorithm]}, but the body has none")
+    return ExpectedDigests({algorithm: decode(algorithm, text, "trailing header")}, (algorithm,))
+
+
+def _check_sdk(headers: Mapping[str, str], algorithm: ChecksumAlgorithm | None) -> None:
+    named = headers.get(_SDK)
+    if named is None:
+        return
+    if algorithm is None:
+        raise Refused(
+            "InvalidRequest",
+            f"{_SDK} specified, but no corresponding x-amz-checksum-* or x-amz-trailer headers were found.",
+        )
+    if named.upper() != algorithm:
+        raise Refused("InvalidRequest", f"Value for {_SDK} header is invalid.")
+
+
+def multiple_checksums() -> Refused:
+    """The error for a request with more than one checksum."""
+    return Refused(
+        "InvalidRequest", "Expecting a single x-amz-checksum- header. Multiple checksum Types are not allowed."
+    )

@@ -1,0 +1,110 @@
+"""Reads and deletes the version that a request names, and gives errors S3's details."""
+
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+
+from api.core.access.authorizer import MISSING
+from api.core.operations.object_reads import Reads
+from api.core.operations.objects import Objects
+from api.core.operations.values import Deleted
+from api.protocols.s3.protocol.errors import invalid_argument
+from api.protocols.s3.protocol.request import S3Request
+from api.runtime.http.conditions import http_date
+from api.runtime.http.version_ids import parse_version
+from cluster.errors import Refused
+from metaraft.protocol.commands.objects import Condition
+from metaraft.protocol.model import Which
+from metaraft.protocol.queries.objects import ObjectFound
+
+
+def requested_version(query: Mapping[str, str]) -> Which | None:
+    """The version in `versionId`, None for the current one. Raises Refused (InvalidArgument)."""
+    text = query.get("versionId")
+    if text is None:
+        return None
+    if not text:
+        raise invalid_argument("versionId", text, "Version id cannot be the empty string")
+    return parse_version(text)
+
+
+async def find_version(
+    objects: Reads,
+    request: S3Request,
+    *,
+    with_holders: bool = False,
+    offset: int = 0,
+    length: int | None = None,
+    part: int | None = None,
+) -> ObjectFound:
+    """The version that a request names, or the current one.
+
+    Raises Refused (NoSuchBucket, NoSuchKey, NoSuchVersion, InvalidArgument; MethodNotAllowed for a delete marker).
+    """
+    version = requested_version(request.query) if request.query else None
+    try:
+        return await objects.find(
+            request.bucket,
+            request.key,
+            request.call,
+            with_holders=with_holders,
+            version=version,
+            offset=offset,
+            length=length,
+            part=part,
+        )
+    except Refused as error:
+        raise s3_refusal(error, request.key) from None
+
+
+async def delete_version(
+    objects: Objects, request: S3Request, key: str, condition: Condition, version: Which | None, *, bypass: bool
+) -> Deleted:
+    """Delete a version of a key, or the current one (None)."""
+    try:
+        return await objects.delete(request.bucket, key, condition, request.call, version=version, bypass=bypass)
+    except Refused as error:
+        outcome = refused_delete(error, key, version)
+    if isinstance(outcome, Refused):
+        raise outcome
+    return outcome
+
+
+def refused_delete(error: Refused, key: str, version: Which | None) -> Deleted | Refused:
+    """What S3 reports for a delete that was refused.
+
+    If there is no object, S3 takes a condition on its time or size as fulfilled, but not If-Match (DeleteObject).
+    """
+    detail = error.detail or {}
+    if "missing" in detail and detail["condition"] != "If-Match":
+        return Deleted(None, delete_marker=False, existed=False)
+    return no_such_key(error, key) if version is None else error
+
+
+def s3_refusal(error: Refused, key: str) -> Refused:
+    """The error of a read with S3's details, if the version is missing or a delete marker."""
+    detail = dict(error.detail or {})
+    if error.code in MISSING:
+        return Refused(error.code, error.message, detail={**detail, "key": key})
+    if error.code == "MethodNotAllowed" and "delete_marker" in detail:
+        made_ms = detail.pop("last_modified_ms", None)
+        detail |= {"allow": "DELETE"} | ({} if made_ms is None else {"last_modified": http_date(int(made_ms))})
+        message = "The specified method is not allowed against this resource: it is a delete marker."
+        return Refused("MethodNotAllowed", message, detail=detail)
+    return error
+
+
+@contextmanager
+def s3_refusals(key: str) -> Iterator[None]:
+    """Give the refusals of a change of this key S3's details, as `s3_refusal` does."""
+    try:
+        yield
+    except Refused as error:
+        raise s3_refusal(error, key) from None
+
+
+def no_such_key(error: Refused, key: str) -> Refused:
+    """The error of a write or a delete. It is NoSuchKey, as in S3, if there is no object for If-Match."""
+    detail = error.detail or {}
+    if "missing" not in detail or detail["condition"] != "If-Match":
+        return error
+    return Refused("NoSuchKey", error.message, detail={"key": key})

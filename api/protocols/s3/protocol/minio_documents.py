@@ -1,0 +1,53 @@
+"""Rewrites an XML document that MinIO accepts as the document of Amazon S3 with the same meaning. Pure.
+
+MinIO skips every element that it does not know. Here an unknown element stays, and its handler refuses it, because it
+may be a mistyped condition.
+"""
+
+from api.protocols.s3.protocol import xml
+from api.protocols.s3.protocol.minio_values import plain_number, plain_tag
+
+_OTHER_ROOTS = {
+    "Delete": ("DeleteRequest", "DeleteObjects", "DeleteObjectsRequest"),
+    "CompleteMultipartUpload": ("CompleteMultipartUploadRequest",),
+    "LifecycleConfiguration": ("BucketLifecycleConfiguration",),
+}
+
+_NUMBERS = frozenset(
+    {"PartNumber", "Days", "Years", "NoncurrentDays", "DaysAfterInitiation", "NewerNoncurrentVersions"}
+)
+_FLAGS = frozenset({"Quiet", "ExpiredObjectDeleteMarker", "BucketKeyEnabled", "ExcludeFolders"})
+_FLAG_VALUES = {"1": "true", "t": "true", "0": "false", "f": "false"}
+
+_OF_LISTINGS = frozenset({"Owner", "StorageClass", "LastModified", "IsLatest"})
+"""Scripts put the entries of a listing into DeleteObjects. These elements of an entry ask for nothing."""
+
+_EMPTY_IF_MISSING = {"Tagging": "TagSet", "Tag": "Value"}
+
+
+def parse_as_minio(body: bytes, root: str, other_roots: tuple[str, ...]) -> xml.Node:
+    """As `xml.parse`. White space may precede the declaration, and the NUL of a string in C may follow the root."""
+    if b"\0" not in body[:4]:  # UTF-16 has NUL in its characters
+        body = body.lstrip().rstrip(b"\0")
+    document = xml.parse(body, root, *other_roots, *_OTHER_ROOTS.get(root, ()), has_namespaces=False)
+    _rewrite(document)
+    return document
+
+
+def _rewrite(node: xml.Node) -> None:
+    if node.name in _NUMBERS:
+        node.text = plain_number(node.text.strip())
+    elif node.name in _FLAGS:
+        node.text = _FLAG_VALUES.get(text := node.text.strip().lower(), text)
+    elif node.name == "ETag":
+        node.text = plain_tag(node.text)
+    elif node.name == "LocationConstraint":
+        node.text = node.text.strip()
+    elif node.name in ("MFADelete", "MfaDelete"):
+        node.name, node.text = "MfaDelete", node.text or "Disabled"
+    elif node.name == "Object":
+        node.children = [child for child in node.children if child.name not in _OF_LISTINGS]
+    elif (needed := _EMPTY_IF_MISSING.get(node.name)) and node.find(needed) is None:
+        node.children.append(xml.Node(needed))
+    for child in node.children:
+        _rewrite(child)

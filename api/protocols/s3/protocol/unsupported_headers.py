@@ -1,0 +1,96 @@
+"""Refuses headers that request an unsupported feature, because ignoring them would break what the client expects."""
+
+import re
+from collections.abc import Mapping
+from functools import lru_cache
+
+from api.protocols.s3.protocol.operation import Operation
+from api.runtime.http.messages import Request
+from api.runtime.http.storage_classes import STORAGE_CLASS
+from cluster.errors import Refused
+from metaraft.protocol.classes import CLASS_NAMES, STANDARD
+
+SNOWBALL = "x-amz-meta-snowball-auto-extract"
+FORCE_CREATE = "x-minio-force-create"
+FORCE_DELETE = "x-minio-force-delete"
+
+_OF_MINIO = ("x-minio-", SNOWBALL)
+_COPIES = frozenset({"x-trilith-replica", "x-trilith-original"})
+_EXTENDED = {
+    SNOWBALL: ("PutObject", "CopyObject"),
+    FORCE_CREATE: ("CreateBucket",),
+    FORCE_DELETE: ("DeleteBucket", "DeleteObject"),
+}
+"""The operations that act on a header of MinIO. A copy stores `SNOWBALL` like other user metadata."""
+
+_OF_MINIO_READS = ("x-minio-extract", "x-minio-check-replication-ready")
+"""The only headers of MinIO that ask a read for another response."""
+
+_FEATURES: Mapping[str, str] = {
+    "x-amz-object-lock-event-hold": "an event hold",
+    "x-amz-object-lock-": "this header of object lock in this operation",
+    "x-amz-bucket-namespace": "a bucket in the namespace of an account",
+    "x-amz-write-offset-bytes": "appending to objects",
+    "x-amz-rename-source": "a rename without the parameter renameObject",
+}
+"""Feature that is not implemented, by prefix of the headers that request it."""
+
+_ENCRYPTION = ("x-amz-server-side-encryption", "x-amz-copy-source-server-side-encryption")
+
+_PREFIXES = (*_FEATURES, *_ENCRYPTION)
+
+_CONDITION = "x-amz-if-"
+_MFA = "x-amz-mfa"
+_MAY_BE_REFUSED = re.compile("|".join((*_PREFIXES, *_OF_MINIO, _CONDITION, _MFA, STORAGE_CLASS)))
+
+_NO_EFFECT: Mapping[str, str] = {
+    "x-amz-bucket-namespace": "global",
+    "x-amz-object-lock-event-hold": "off",
+    "x-amz-object-lock-legal-hold": "off",
+    "x-amz-server-side-encryption-bucket-key-enabled": "false",
+}
+"""Values (in lower case) that request nothing, by header: clients send them to switch a feature off, or they describe
+the only behaviour there is."""
+
+
+def not_implemented(what: str) -> Refused:
+    """The error for a feature that a later version may have."""
+    return Refused("NotImplemented", f"Your request needs {what}, which is not implemented.")
+
+
+def refuse_unsupported(operation: Operation, request: Request) -> None:
+    """Raises Refused (NotImplemented, InvalidArgument, InvalidRequest, InvalidStorageClass)."""
+    if operation.support == "not implemented":
+        raise not_implemented(operation.name)
+    if operation.method == "PUT" and "content-range" in request.headers:  # RFC 9110 14.5
+        raise Refused("InvalidRequest", "Content-Range is not allowed with PUT: an object can only be written whole")
+    for name in _suspects(*request.headers):
+        if operation.name in _EXTENDED.get(name, ()) or (name == SNOWBALL and not _COPIES.isdisjoint(request.headers)):
+            continue  # a copy has the metadata of its original, which asks for nothing
+        refuse_header(name, request.headers[name], operation)
+        if name.startswith(_CONDITION) and not operation.acts_on(name) and operation.method not in ("GET", "HEAD"):
+            raise not_implemented(f"the condition {name[:80]!r} of {operation.name}")
+
+
+@lru_cache(maxsize=32)  # a client sends the same names with each request
+def _suspects(*names: str) -> tuple[str, ...]:
+    return tuple(filter(_MAY_BE_REFUSED.match, names))
+
+
+def refuse_header(name: str, value: str, operation: Operation) -> None:
+    """Raises Refused for one header of an operation, or for the form field of that name."""
+    is_read = operation.method in ("GET", "HEAD")
+    if name.startswith(_OF_MINIO_READS if is_read else _OF_MINIO) and value.lower() != "false":
+        raise not_implemented(f"MinIO's {name[:80]!r} in this operation")
+    if name == _MFA:
+        raise Refused("InvalidRequest", "MFA delete is not supported; remove the header x-amz-mfa")
+    if name == STORAGE_CLASS and value != STANDARD and not (value in CLASS_NAMES and operation.acts_on(name)):
+        raise Refused("InvalidStorageClass", f"The storage class {value[:40]!r} is not supported; use {STANDARD}")
+    if not name.startswith(_PREFIXES) or operation.acts_on(name) or value.lower() == _NO_EFFECT.get(name):
+        return
+    if name.startswith(_ENCRYPTION):
+        message = f"{name[:80]} header is not supported for this operation."
+        raise Refused("InvalidArgument", message, detail={"ArgumentName": name[:80]})
+    for prefix, feature in _FEATURES.items():
+        if name.startswith(prefix):
+            raise not_implemented(feature)

@@ -1,0 +1,108 @@
+"""The CORS configuration of a bucket in XML. `api.protocols.s3.cross_origin` applies its rules to requests.
+
+Source: S3, 'Elements of a CORS configuration', and the API reference of PutBucketCors.
+"""
+
+import re
+
+from api.core.operations.settings.cors import CORS, CorsRule, CorsRules
+from api.protocols.s3.protocol import xml
+from api.protocols.s3.protocol.xml_setting import XmlSetting
+from cluster.errors import Refused
+from cluster.limits import KIB
+
+RULES_MAX = 100
+CONFIGURATION_BYTES_MAX = 64 * KIB
+"""Size of the XML (S3: 64 KB)."""
+
+METHODS = ("GET", "PUT", "POST", "DELETE", "HEAD")
+USUALLY_EXPOSED = ("ETag", "Accept-Ranges", "Content-Disposition", "Content-Range", "x-amz-version-id")
+ID_CHARACTERS_MAX = 255
+
+HEADER_NAME = re.compile(r"[A-Za-z0-9!#$%&'*+.^_`|~-]+")
+
+_ROOT = "CORSConfiguration"
+_AGE = re.compile(r"[0-9]{1,9}")
+_ELEMENTS = ("ID", "AllowedMethod", "AllowedOrigin", "AllowedHeader", "ExposeHeader", "MaxAgeSeconds")
+
+
+def parse_configuration(document: xml.Node) -> CorsRules:
+    """The rules of a `CORSConfiguration`. Raises Refused (MalformedXML, InvalidRequest)."""
+    xml.check_children(document, "CORSRule")
+    if not 1 <= len(document.children) <= RULES_MAX:
+        raise xml.malformed(f"there must be 1 to {RULES_MAX} rules, there are {len(document.children)}")
+    return tuple(_rule(node) for node in document.children)
+
+
+def _rule(node: xml.Node) -> CorsRule:
+    xml.check_children(node, *_ELEMENTS)
+    named = {name: tuple(child.text for child in node.all(name)) for name in _ELEMENTS}
+    if not named["AllowedMethod"] or not named["AllowedOrigin"]:
+        raise xml.malformed("a CORSRule must have an AllowedMethod and an AllowedOrigin")
+    for method in named["AllowedMethod"]:
+        if method not in METHODS:
+            raise _invalid(
+                f"Found unsupported HTTP method in CORS config. Unsupported method is {method[:40]!r};"
+                f" {', '.join(METHODS)} are supported"
+            )
+    for name in ("AllowedOrigin", "AllowedHeader", "ExposeHeader"):
+        for text in named[name]:
+            _check_text(name, text)
+    identifier, age = xml.optional_child(node, "ID"), xml.optional_child(node, "MaxAgeSeconds")
+    if identifier is not None and len(identifier.text) > ID_CHARACTERS_MAX:
+        raise xml.malformed(f"an ID has at most {ID_CHARACTERS_MAX} characters")
+    if age is not None and _AGE.fullmatch(age.text.strip()) is None:
+        raise xml.malformed(f"MaxAgeSeconds is a number of seconds, not {age.text[:40]!r}")
+    return CorsRule(
+        methods=named["AllowedMethod"],
+        origins=named["AllowedOrigin"],
+        headers=named["AllowedHeader"],
+        exposed=named["ExposeHeader"],
+        max_age_s=None if age is None else int(age.text),
+        id=None if identifier is None else identifier.text,
+    )
+
+
+def _check_text(element: str, text: str) -> None:
+    if element == "ExposeHeader" and "*" in text:
+        reason = "contains wildcard. We currently do not support wildcard for ExposeHeader."
+        raise _invalid(f'ExposeHeader "{text[:80]}" {reason}')
+    if text.count("*") > 1:
+        raise _invalid(f'{element} "{text[:80]}" can not have more than one wildcard.')
+    if element == "AllowedOrigin" and not text:
+        raise _invalid("AllowedOrigin can not be empty.")
+    if element != "AllowedOrigin" and text and HEADER_NAME.fullmatch(text) is None:  # tools send [""] for none
+        raise _invalid(f'{element} "{text[:80]}" contains invalid character.')
+
+
+def write_configuration(rules: CorsRules) -> bytes:
+    """The `CORSConfiguration` document of these rules."""
+    return xml.document(_ROOT, [_rule_element(rule) for rule in rules])
+
+
+def _rule_element(rule: CorsRule) -> str:
+    return xml.group(
+        "CORSRule",
+        xml.optional("ID", rule.id),
+        *[xml.element("AllowedMethod", method) for method in rule.methods],
+        *[xml.element("AllowedOrigin", origin) for origin in rule.origins],
+        *[xml.element("AllowedHeader", header) for header in rule.headers],
+        xml.optional("MaxAgeSeconds", rule.max_age_s),
+        *[xml.element("ExposeHeader", header) for header in rule.exposed],
+    )
+
+
+def _invalid(message: str) -> Refused:
+    return Refused("InvalidRequest", message)
+
+
+SETTING = XmlSetting(
+    CORS,
+    query="cors",
+    root=_ROOT,
+    parse=parse_configuration,
+    write=write_configuration,
+    bytes_max=CONFIGURATION_BYTES_MAX,
+    absent_code="NoSuchCORSConfiguration",
+    absent_message="The CORS configuration does not exist",
+)

@@ -1,0 +1,22 @@
+"""Who pays for requests to a bucket, in XML. Source: S3 API reference, PutBucketRequestPayment."""
+
+from api.core.operations.settings.payer import PAYER
+from api.protocols.s3.protocol import xml
+from api.protocols.s3.protocol.xml_setting import XmlSetting
+
+_ROOT = "RequestPaymentConfiguration"
+
+
+def _parse(document: xml.Node) -> str:
+    xml.check_children(document, "Payer")
+    payer = xml.required_child(document, "Payer").text
+    if payer not in ("BucketOwner", "Requester"):
+        raise xml.malformed(f"Payer is BucketOwner or Requester, not {payer[:40]!r}")
+    return payer
+
+
+def _write(payer: str) -> bytes:
+    return xml.document(_ROOT, [xml.element("Payer", payer)])
+
+
+SETTING = XmlSetting(PAYER, query="requestPayment", root=_ROOT, parse=_parse, write=_write, default="BucketOwner")

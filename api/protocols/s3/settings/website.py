@@ -1,0 +1,93 @@
+"""The website of a bucket in XML."""
+
+import re
+from typing import Literal
+
+from api.core.operations.settings.website import WEBSITE, Redirect, Rule, Website, checked
+from api.protocols.s3.protocol import xml
+from api.protocols.s3.protocol.xml_setting import XmlSetting
+from cluster.errors import Refused
+
+_ROOT = "WebsiteConfiguration"
+_REDIRECT = ("HostName", "Protocol", "ReplaceKeyWith", "ReplaceKeyPrefixWith", "HttpRedirectCode")
+_CONDITION = ("KeyPrefixEquals", "HttpErrorCodeReturnedEquals")
+
+
+def _parse(document: xml.Node) -> Website:
+    names = ("IndexDocument", "ErrorDocument", "RoutingRules", "RedirectAllRequestsTo")
+    xml.check_children(document, *names)
+    index, error, rules, everything = (xml.optional_child(document, name) for name in names)
+    if rules is not None:
+        xml.check_children(rules, "RoutingRule")
+    website = Website(
+        index=None if index is None else xml.required_child(index, "Suffix").text,
+        error=None if error is None else xml.required_child(error, "Key").text,
+        rules=() if rules is None else tuple(map(_rule, rules.children)),
+        redirect_all=None if everything is None else _redirect(everything),
+    )
+    return checked(website)
+
+
+def _rule(node: xml.Node) -> Rule:
+    xml.check_children(node, "Condition", "Redirect")
+    condition = xml.optional_child(node, "Condition")
+    prefix, error = (None, None) if condition is None else _texts(condition, *_CONDITION)
+    return Rule(_redirect(xml.required_child(node, "Redirect")), prefix, _status(error))
+
+
+def _redirect(node: xml.Node) -> Redirect:
+    host, protocol, key, prefix, status = _texts(node, *_REDIRECT)
+    return Redirect(host, _protocol(protocol), key, prefix, _status(status))
+
+
+def _texts(node: xml.Node, *names: str) -> list[str | None]:
+    xml.check_children(node, *names)
+    return [None if (child := xml.optional_child(node, name)) is None else child.text for name in names]
+
+
+def _protocol(text: str | None) -> Literal["http", "https"] | None:
+    if text not in (None, "http", "https"):
+        raise Refused("InvalidRequest", "Invalid protocol, protocol can be http or https.")
+    return None if text is None else "https" if text == "https" else "http"
+
+
+def _status(text: str | None) -> int | None:
+    if text is not None and not re.fullmatch(r"[0-9]{3}", text.strip()):
+        raise Refused("InvalidRequest", f"{text[:40]!r} is not a status code of HTTP")
+    return None if text is None else int(text)
+
+
+def _write(website: Website) -> bytes:
+    everything = website.redirect_all
+    elements = [
+        "" if everything is None else _redirect_element("RedirectAllRequestsTo", everything),
+        _unless_empty("IndexDocument", xml.optional("Suffix", website.index)),
+        _unless_empty("ErrorDocument", xml.optional("Key", website.error)),
+        _unless_empty("RoutingRules", *map(_rule_element, website.rules)),
+    ]
+    return xml.document(_ROOT, elements)
+
+
+def _rule_element(rule: Rule) -> str:
+    condition = _unless_empty("Condition", *map(xml.optional, _CONDITION, (rule.prefix, rule.error)))
+    return xml.group("RoutingRule", condition, _redirect_element("Redirect", rule.redirect))
+
+
+def _redirect_element(name: str, to: Redirect) -> str:
+    values: tuple[str | int | None, ...] = to.host, to.protocol, to.key, to.prefix, to.status
+    return xml.group(name, *map(xml.optional, _REDIRECT, values))
+
+
+def _unless_empty(name: str, *inner: str) -> str:
+    return xml.group(name, *inner) if any(inner) else ""
+
+
+SETTING = XmlSetting(
+    WEBSITE,
+    query="website",
+    root=_ROOT,
+    parse=_parse,
+    write=_write,
+    absent_code="NoSuchWebsiteConfiguration",
+    absent_message="The specified bucket does not have a website configuration",
+)

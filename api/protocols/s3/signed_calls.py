@@ -1,0 +1,53 @@
+"""Authenticates a call that is no S3 operation, such as a transaction, by a Signature Version 4 for S3.
+
+The signature must be in the header. A presigned URL does not cover the body, so its holder could choose what is done.
+"""
+
+import hashlib
+import time
+from collections.abc import AsyncIterator
+from copy import replace
+from dataclasses import dataclass
+from functools import partial
+
+from api.core.access.call import invocation_id
+from api.core.access.principal import Context, Principal
+from api.protocols.s3.auth.authentication import SignatureAuthentication
+from api.protocols.s3.auth.payload import HEADER
+from api.protocols.s3.permissions.condition_keys import request_facts
+from api.runtime.admission.documents import document_memory
+from api.runtime.http.messages import Request
+from cluster.errors import Refused
+
+
+@dataclass(frozen=True, slots=True)
+class SignedCalls:
+    """`api.protocols.rest.dialect.Signed`. A call has at most `bytes_max` in its body."""
+
+    authentication: SignatureAuthentication
+    bytes_max: int
+
+    async def __call__(self, request: Request) -> tuple[Principal, Request, Context]:
+        """The sender, the request with its body as it was signed, and its condition keys. Raises Refused."""
+        if HEADER not in request.headers:  # signers that are not made for S3 hash the body without naming the hash
+            request = await self._with_hash(request)
+        sender = await self.authentication.authenticate_control(request)
+        headers = request.headers
+        if (invocation := invocation_id(headers)) is not None:
+            headers = {"idempotency-key": invocation, **headers}
+        facts = partial(request_facts, request, "", {}, sender.signature, time.time())
+        request = replace(request, headers=headers, body=sender.payload.body(), length=sender.payload.size)
+        return sender.principal, request, Context(request.client, facts)
+
+    async def _with_hash(self, request: Request) -> Request:
+        with document_memory.buffer() as body:
+            async for piece in request.body:
+                document_memory.append(body, piece)
+                if len(body) > self.bytes_max:
+                    raise Refused("EntityTooLarge", f"the body has more than {self.bytes_max} bytes")
+
+        async def again() -> AsyncIterator[bytes]:
+            yield bytes(body)
+
+        headers = {**request.headers, HEADER: hashlib.sha256(body).hexdigest()}
+        return replace(request, headers=headers, body=again(), length=len(body))

@@ -1,0 +1,149 @@
+"""Serves the requests of people who have a link: an object, or the page of a folder.
+
+Only the bucket, the key and the headers of a download come from the visitor. They become a request of S3 in the name of
+the link's owner, so the owner's rights decide as they do for a presigned URL.
+"""
+
+from copy import replace
+from urllib.parse import quote, unquote, urlencode
+
+from api.core.access.call import Call
+from api.core.access.principal import ANONYMOUS, Principal
+from api.core.operations.permissions.links import PARAMETER, Link, Links, link_path
+from api.protocols.s3.auth.claims import IN_QUERY
+from api.protocols.s3.auth.signing_key import ALGORITHM
+from api.protocols.s3.dialect import S3Dialect
+from api.protocols.s3.protocol import xml
+from api.protocols.s3.protocol.address import PathStyleHost, resolve
+from api.protocols.s3.protocol.request import Authenticated, EnclosedPayload, Signature
+from api.runtime.admission.request_slots import current_ticket
+from api.runtime.http.conditions import CONDITION_HEADERS
+from api.runtime.http.messages import NO_BODY, Headers, Request, Response, parse_query
+from api.runtime.http.sandbox import sandbox_for
+from cluster.errors import TrilithError
+from cluster.text import human_bytes
+
+_PASSED = frozenset({*CONDITION_HEADERS, "if-range", "range", "origin", "referer", "user-agent"})
+
+_PRIVATE: Headers = (
+    ("cache-control", "private, no-cache"),  # a withdrawn link must end for caches too
+    ("referrer-policy", "no-referrer"),
+    ("x-robots-tag", "noindex"),
+)
+_WITHOUT_SCRIPTS = (("content-security-policy", "sandbox allow-downloads"),)
+"""A script in a shared page could send the token away."""
+
+_OF_PAGE: Headers = (
+    ("content-type", "text/html; charset=utf-8"),
+    ("content-security-policy", "default-src 'none'; style-src 'unsafe-inline'"),
+    *_PRIVATE,
+)
+_STYLE = (
+    ":root{color-scheme:light dark}body{font:1rem/1.5 system-ui,sans-serif;max-width:48rem;margin:2rem auto;"
+    "padding:0 1rem}h1{font-size:1.4rem}h1,a{overflow-wrap:anywhere}ul{list-style:none;padding:0}"
+    "li{display:flex;justify-content:space-between;gap:1rem;padding:.6rem 0;border-top:1px solid #8884}"
+    "span{white-space:nowrap}"
+)
+
+
+class Visits:
+    """Answers the requests that have the token of a stored link in their query.
+
+    It looks the token up in `links`, and lets `s3` serve the object or the listing with the rights of the link's owner.
+    A request may name its bucket in the host, as in `BUCKET.DOMAIN`, if that domain is one of the `domains`.
+    """
+
+    def __init__(self, links: Links, s3: S3Dialect, domains: tuple[str, ...]) -> None:
+        self._links = links
+        self._s3 = s3
+        self._domains = domains
+
+    async def handle(self, request: Request) -> Response:
+        """The response to a request whose query has `PARAMETER`, also for an error."""
+        request.notes.operation = "OpenLink"
+        try:
+            return await self._visit(request)
+        except TrilithError as error:
+            return self.error(error, request.request_id, request.method, request.path)
+
+    def error(self, error: TrilithError, request_id: str, method: str, path: bytes) -> Response:
+        """The response that stands for an error."""
+        return _for_people(self._s3.error(error, request_id, method, path))
+
+    async def _visit(self, request: Request) -> Response:
+        address = resolve(request.headers.get("host", ""), request.path, self._domains)
+        bucket, key = ((one or b"").decode(errors="replace") for one in (address.bucket, address.key))
+        query = parse_query(request.query)
+        token = query.get(PARAMETER, "")
+        opened = await self._links.open(bucket, token, Call(ANONYMOUS, request.deadline, request.request_id))
+        if opened is None or request.method not in ("GET", "HEAD") or not opened[0].covers(key):
+            request.notes.attempt("s3:GetObject", f"arn:aws:s3:::{bucket}/{key}")
+            request.notes.refuse("the link has ended, or does not cover this request")
+            return _for_people(Response(403, error_code="AccessDenied"))
+        link, owner = opened
+        request.notes.access_key = link.access_key
+        if (ticket := current_ticket.get()) is not None:
+            await ticket.enter(request, owner)
+        if key[-1:] not in ("", "/"):
+            version = {} if link.version is None else {"versionId": link.version}
+            response = await self._as_owner(request, link, owner, f"/{bucket}/{quote(key)}", version)
+            if response.status >= 400:
+                return _for_people(response)
+            kept = tuple(one for one in response.headers if one[0] != "cache-control")
+            return replace(response, headers=(*kept, *_PRIVATE, *(_WITHOUT_SCRIPTS if sandbox_for(kept) else ())))
+        listing = {"list-type": "2", "prefix": key, "delimiter": "/", "encoding-type": "url"}
+        listing["continuation-token"] = query.get("after", "")
+        response = await self._as_owner(replace(request, method="GET"), link, owner, f"/{bucket}", listing)
+        if response.status != 200:
+            return _for_people(response)
+        start = len(bucket) + 1 if address.virtual else 0
+        return _folder(xml.parse(response.body, "ListBucketResult"), link, bucket, key, token, start)
+
+    async def _as_owner(
+        self, visit: Request, link: Link, owner: Principal, path: str, query: dict[str, str]
+    ) -> Response:
+        headers = {name: value for name, value in visit.headers.items() if name in _PASSED}
+        headers["host"] = PathStyleHost(visit.headers.get("host", ""))
+        sent = replace(
+            visit, path=path.encode(), query=urlencode(query).encode(), headers=headers, body=NO_BODY, length=0
+        )
+        signature = Signature(IN_QUERY, ALGORITHM, link.created_s)  # policies against presigned URLs cover links too
+        return await self._s3.respond(sent, sender=Authenticated(owner, EnclosedPayload(b""), sent, signature))
+
+
+def _folder(listed: xml.Node, link: Link, bucket: str, folder: str, token: str, start: int) -> Response:
+    """The page of a folder. Its paths begin at `start`, which leaves out a bucket that the host names."""
+
+    def row(key: str, text: str, note: str = "", more: str = "") -> str:
+        path = link_path(bucket, key, token)[start:] + more
+        return f'<li><a href="{xml.escape(path)}">{xml.escape(text)}</a><span>{note}</span></li>'
+
+    rows = [] if folder == link.key else [row(folder[: folder.rfind("/", 0, -1) + 1], "Parent folder")]
+    for entry in (*listed.all("CommonPrefixes"), *listed.all("Contents")):
+        key, size = unquote(entry.value("Key") or entry.value("Prefix") or ""), entry.value("Size")
+        if key != folder:
+            rows.append(row(key, key[len(folder) :], "" if size is None else human_bytes(int(size))))
+    if after := listed.value("NextContinuationToken"):
+        rows.append(row(folder, "Next page", more=f"&after={quote(after, safe='')}"))
+    content = f"<ul>{''.join(rows)}</ul>" if rows else "<p>This folder is empty.</p>"
+    return _page(200, f"{bucket}/{folder}"[:-1].rpartition("/")[2] or "/", content)
+
+
+def _for_people(failed: Response) -> Response:
+    """The page for an error. It does not tell a link that has ended from one that never existed."""
+    title, advice = "This link does not work", "It has ended, or it is incomplete. Ask its sender for a new link."
+    if failed.status == 404:
+        title, advice = "There is no such file", "It was deleted or renamed."
+    elif failed.status >= 500:
+        title, advice = "The file is not available at the moment", "Try again later."
+    kept = tuple(one for one in failed.headers if one[0] in ("retry-after", "content-range"))
+    return replace(_page(failed.status, title, f"<p>{advice}</p>"), error_code=failed.error_code).with_headers(kept)
+
+
+def _page(status: int, title: str, content: str) -> Response:
+    body = (
+        '<!doctype html><html lang="en"><meta charset="utf-8">'
+        f'<meta name="viewport" content="width=device-width"><title>{xml.escape(title)}</title><style>{_STYLE}</style>'
+        f"<main><h1>{xml.escape(title)}</h1>{content}</main></html>"
+    ).encode()
+    return Response(status, _OF_PAGE, body, length=len(body))

@@ -1,0 +1,159 @@
+"""Serves the website of a bucket.
+
+Each page is an anonymous GetObject of the S3 dialect, so rights, conditions, ranges and CORS are those of S3. The query
+is ignored. Unlike in the S3 API, a missing key that everybody might read gives 404 without the right to list.
+Source: S3, 'Website endpoints'.
+"""
+
+from copy import replace
+from functools import lru_cache
+from http import HTTPStatus
+from urllib.parse import quote, unquote_to_bytes
+
+from api.core.access.call import Call
+from api.core.access.principal import ANONYMOUS
+from api.core.operations.buckets import Buckets
+from api.core.operations.settings.website import WEBSITE, Redirect, Website
+from api.protocols.s3.dialect import S3Dialect
+from api.protocols.s3.formats.headers import REDIRECT
+from api.protocols.s3.protocol.address import host_name, scheme_of
+from api.runtime.http.conditions import CONDITION_HEADERS
+from api.runtime.http.messages import Headers, Request, Response
+from cluster import import_lazily
+from cluster.errors import Refused, TrilithError
+
+html = import_lazily("html")
+
+_SELECTING = frozenset({"range", "if-range", *CONDITION_HEADERS})
+_VALIDATORS = frozenset({"etag", "last-modified", "accept-ranges", "cache-control", "expires"})
+_METHODS = "GET, HEAD, OPTIONS"
+_IN_URL = "/:@!$&'()*+,;="
+
+
+@lru_cache(maxsize=16)
+def website_bucket(host: str, websites: tuple[str, ...]) -> str | None:
+    """The bucket whose website has this Host header, or None."""
+    name = host_name(host)
+    if name in websites:
+        return name
+    domains = [entry[1:] for entry in websites if entry.startswith("*.") and name.endswith(entry[1:])]
+    return name.removesuffix(max(domains, key=len)) if domains else None
+
+
+class WebsiteDialect:
+    """Handles the requests to the hosts of `websites`. Its methods never raise a TrilithError."""
+
+    def __init__(self, s3: S3Dialect, buckets: Buckets, websites: tuple[str, ...]) -> None:
+        self._s3 = s3
+        self._buckets = buckets
+        self._websites = websites
+
+    def bucket_of(self, host: str) -> str | None:
+        """The bucket whose website has this Host header, or None."""
+        return website_bucket(host, self._websites)
+
+    async def handle(self, request: Request) -> Response:
+        """The response to a request, also for an error."""
+        try:
+            response = await self._serve(request)
+        except TrilithError as error:
+            response = self.error(error, request.request_id, request.method, request.path)
+        request.notes.operation = "Website"
+        return response
+
+    def error(self, error: TrilithError, request_id: str, method: str, path: bytes) -> Response:
+        """The page for an error."""
+        return _error_page(self._s3.error(error, request_id, "HEAD", path), request_id, method)
+
+    async def _serve(self, request: Request) -> Response:
+        bucket = self.bucket_of(request.headers.get("host", "")) or ""
+        if request.method == "OPTIONS":
+            return await self._read(request, bucket, b"")
+        if request.method not in ("GET", "HEAD"):
+            raise Refused("MethodNotAllowed", f"a website allows {_METHODS}", detail={"allow": _METHODS})
+        website = await WEBSITE.get(self._buckets, bucket, Call(ANONYMOUS, request.deadline, request.request_id))
+        if website is None:
+            raise Refused("NoSuchWebsiteConfiguration", "the bucket is no website")
+        key = unquote_to_bytes(request.path[1:])
+        if website.redirect_all is not None:
+            return _redirected(request, website.redirect_all, key)
+        return _by_rule(request, website, key, None) or await self._page(request, website, bucket, key)
+
+    async def _page(self, request: Request, website: Website, bucket: str, key: bytes) -> Response:
+        index, is_folder = (website.index or "").encode(), not key or key.endswith(b"/")
+        page_key = key + index if is_folder else key
+        page = described = await self._read(request, bucket, page_key)
+        if page.status in (412, 416):  # a redirect comes before conditions and ranges (RFC 9110 13.2.1)
+            described = await self._read(_unconditional(request, "HEAD"), bucket, page_key)
+        if (target := dict(described.headers).get(REDIRECT)) is not None:
+            return _redirect(301, target)
+        if page.status < 400:
+            return page
+        if page.status in (403, 404) and not is_folder:
+            folder = await self._read(_unconditional(request, "HEAD"), bucket, key + b"/" + index)
+            if folder.status == 200:
+                return _redirected(request, Redirect(status=302), key + b"/")
+            page = folder if folder.status >= 500 else page  # it is not known to be missing
+        if redirect := _by_rule(request, website, key, page.status):
+            return redirect
+        if website.error is not None and page.status in (403, 404):
+            own = await self._read(_unconditional(request, request.method), bucket, website.error.encode())
+            if own.status == 200:  # its validators and its lifetime are not those of the missing page
+                headers = tuple(header for header in own.headers if header[0] not in _VALIDATORS)
+                return replace(own, status=page.status, headers=headers, error_code=page.error_code)
+        return _error_page(page, request.request_id, request.method)
+
+    async def _read(self, request: Request, bucket: str, key: bytes) -> Response:
+        """S3's response to the request for this key. The password of a proxy in front is not meant for S3."""
+        headers = {name: value for name, value in request.headers.items() if name not in ("host", "authorization")}
+        path = f"/{quote(bucket, safe='')}/{quote(key)}".encode()
+        return await self._s3.respond(replace(request, path=path, query=b"", headers=headers), shows_missing=True)
+
+
+def _unconditional(request: Request, method: str) -> Request:
+    headers = {name: value for name, value in request.headers.items() if name not in _SELECTING}
+    return replace(request, method=method, headers=headers)
+
+
+def _by_rule(request: Request, website: Website, key: bytes, error: int | None) -> Response | None:
+    """The redirect of the first rule for this key and the status of reading it, which is None before the read."""
+    for rule in website.rules:
+        prefix, to = (rule.prefix or "").encode(), rule.redirect
+        if rule.error == error and key.startswith(prefix):
+            if to.key is not None:
+                return _redirected(request, to, to.key.encode())
+            return _redirected(request, to, key if to.prefix is None else to.prefix.encode() + key[len(prefix) :])
+    return None
+
+
+def _redirected(request: Request, to: Redirect, key: bytes) -> Response:
+    """A redirect to a key. A key of the rule may have a query or a fragment, as single-page applications use.
+
+    The location is only a path if it can be, because a CDN in front may have another host name than this request.
+    """
+    path = quote(key, _IN_URL)
+    if (written := to.key or to.prefix) is not None:
+        path = quote(written, _IN_URL + "?#%") + quote(key[len(written.encode()) :], _IN_URL)
+    if request.query and "?" not in path and "#" not in path:
+        path += "?" + quote(request.query, _IN_URL + "?%")
+    if not (to.protocol or to.host):  # a browser would read `//name` as a host
+        return _redirect(to.status or 301, f"/%2F{path[1:]}" if path.startswith("/") else f"/{path}")
+    origin = f"{to.protocol or scheme_of(request)}://{to.host or request.headers['host']}"
+    return _redirect(to.status or 301, f"{origin}/{path}")
+
+
+def _redirect(status: int, location: str) -> Response:
+    return Response(status, (("location", quote(location, _IN_URL + "?#%[]")),), length=0)
+
+
+def _error_page(failed: Response, request_id: str, method: str) -> Response:
+    """The error of S3 as a page. Its message is left out, because it may describe the bucket's rules."""
+    title = f"{failed.status} {HTTPStatus(failed.status).phrase}"
+    code = dict(failed.headers).get("x-error-code", "")
+    body = (
+        f'<!doctype html>\n<html lang="en"><title>{title}</title><h1>{title}</h1>\n'
+        f"<ul><li>Code: {html.escape(code)}</li><li>RequestId: {html.escape(request_id)}</li></ul></html>\n"
+    ).encode()
+    kept: Headers = tuple(header for header in failed.headers if header[0] != "content-type")
+    headers = (("content-type", "text/html; charset=utf-8"), *kept)
+    return Response(failed.status, headers, b"" if method == "HEAD" else body, None, len(body), failed.error_code)

@@ -1,0 +1,135 @@
+"""Builds an OpenAPI 3.1 document from described routes. Pure. Source: OpenAPI Specification 3.1.0."""
+
+import re
+from collections.abc import Iterable, Sequence
+from http import HTTPStatus
+from types import NoneType
+from typing import Any, NamedTuple, get_args
+
+import msgspec
+
+from api.runtime.openapi.operations import Operation
+from api.runtime.openapi.parameters import PARAMETERS, REQUIRED
+from trilith import __version__
+
+type Json = dict[str, Any]
+
+_COMPONENTS = "#/components/schemas/"
+
+_NOT_JSON: dict[object, Json] = {
+    bytes: {"application/octet-stream": {"schema": {"type": "string", "format": "binary"}}},
+    str: {"text/plain": {"schema": {"type": "string"}}},
+}
+
+_SECURITY = {
+    "basic": {
+        "type": "http",
+        "scheme": "basic",
+        "description": "Access key and secret key.",
+    },
+    "bearer": {"type": "http", "scheme": "bearer", "description": "The token is `ACCESS_KEY:SECRET_KEY`."},
+}
+
+
+class Route(NamedTuple):
+    """A method on a path such as `/users/{name}`. `tag` groups routes, and `needs` says who may call this one."""
+
+    method: str
+    path: str
+    operation: Operation
+    tag: str
+    needs: str
+
+
+def document(title: str, text: str, routes: Sequence[Route], error: type) -> Json:
+    """The document of an API. `error` is the type of the body of every error."""
+    used = (shape for route in routes for shape in (_body(route.operation)[0], *route.operation.returns))
+    shapes = [shape for shape in dict.fromkeys((error, *used)) if shape is not None and shape not in _NOT_JSON]
+    schemas, components = msgspec.json.schema_components(shapes, ref_template=_COMPONENTS + "{name}")
+    named = {_short(name): schema for name, schema in components.items()}
+    assert len(named) == len(components), "two types of one subject have the same name"
+    content = _NOT_JSON | {
+        shape: {"application/json": {"schema": _portable(schema)}}
+        for shape, schema in zip(shapes, schemas, strict=True)
+    }
+    paths: dict[str, Json] = {}
+    for route in routes:
+        paths.setdefault(route.path, {})[route.method.lower()] = _operation(route, content, error)
+    return {
+        "openapi": "3.1.0",
+        "info": {"title": title, "version": __version__, "description": text},
+        "security": [{name: []} for name in _SECURITY],
+        "paths": dict(sorted(paths.items())),
+        "components": {
+            # Generators name their classes by the titles, which are not unique.
+            "schemas": {name: _portable(schema) | {"title": name} for name, schema in sorted(named.items())},
+            "securitySchemes": _SECURITY,
+        },
+    }
+
+
+def _portable(schema: Any) -> Any:
+    """A schema with short names, and without the `"items": false` of tuples, which generators cannot read and
+    `maxItems` implies."""
+    match schema:
+        case dict():
+            return {name: _portable(value) for name, value in schema.items() if (name, value) != ("items", False)}
+        case list() | tuple():
+            return list(map(_portable, schema))
+        case str() if schema.startswith(_COMPONENTS):
+            return _COMPONENTS + _short(schema.removeprefix(_COMPONENTS))
+        case _:
+            return schema
+
+
+def _short(name: str) -> str:
+    """msgspec puts the module before a name that two types have: `lifecycle.configuration.Rule` is `LifecycleRule`."""
+    *module, last = name.split(".")
+    subjects = [part.removesuffix("_schema") for part in module if part not in ("configuration", "schema")]
+    return "".join(subjects[-1:]).title().replace("_", "") + last
+
+
+def _operation(route: Route, content: dict[object, Json], error: type) -> Json:
+    operation, is_head = route.operation, route.method == "HEAD"
+    name = f"head_{operation.name.removeprefix('get_')}" if is_head else operation.name
+
+    def response(text: str, shapes: Iterable[object]) -> Json:
+        found = {kind: media for shape in shapes for kind, media in content[shape].items()}
+        return {"description": text} | ({"content": found} if found and not is_head else {})
+
+    responses = {
+        str(status): response(HTTPStatus(status).phrase, operation.returns if status < 300 else ())
+        for status in operation.statuses
+    }
+    found: Json = {
+        "operationId": name,
+        "summary": name.replace("_", " ").capitalize(),
+        "description": f"{operation.text}\n\n{route.needs}".strip(),
+        "tags": [route.tag],
+        "parameters": [
+            *(_parameter(each, "path") for each in re.findall(r"\{(\w+)\}", route.path)),
+            *(_parameter(each, "query") for each in operation.query),
+            *(_parameter(each, "header") for each in operation.headers),
+        ],
+        "responses": responses | {"default": response("An error. `X-Error-Code` repeats its code.", (error,))},
+    }
+    body, is_required = _body(operation)
+    if body is not None:
+        found["requestBody"] = {"required": is_required, "content": content[body]}
+    return found
+
+
+def _body(operation: Operation) -> tuple[object, bool]:
+    """The type of the request's body, and whether the request needs one."""
+    match get_args(operation.body):
+        case (shape, optional) if optional is NoneType:
+            return shape, False
+        case _:
+            return operation.body, True
+
+
+def _parameter(name: str, place: str) -> Json:
+    kind, text = PARAMETERS.get(name, ("string", ""))
+    is_required = place == "path" or (place == "query" and name in REQUIRED)
+    found = {"name": name, "in": place, "required": is_required, "schema": {"type": kind}}
+    return found | ({"description": text} if text else {})

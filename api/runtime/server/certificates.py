@@ -1,0 +1,72 @@
+"""Reloads the TLS certificate when its files change, so that a renewal needs no restart."""
+
+import os
+import ssl
+from pathlib import Path
+
+from api.runtime.server.connection_limits import tls_context
+from cluster.errors import Refused
+from cluster.log import get_logger
+
+_log = get_logger("http")
+
+
+class Certificate:
+    """A certificate and its key in files. Open connections keep the certificate they began with.
+
+    Each handshake checks the files. While certificate and key do not match, because only one was replaced so far, the
+    former pair stays in use. Raises Refused (BadKeys) if the first pair is unusable.
+    """
+
+    def __init__(self, certificate: str, key: str, *, is_main: bool = True) -> None:
+        self._files = certificate, key
+        self._seen = self._versions()
+        self.context = self._context = tls_context(certificate, key)
+        """The context for listeners. Its callback gives each connection the newest certificate."""
+        self.context.sni_callback = self._choose
+        self._by_name = _in_subfolders(Path(certificate)) if is_main else {}
+
+    def _choose(self, connection: ssl.SSLObject | ssl.SSLSocket, name: str | None, context: ssl.SSLContext) -> None:
+        name = (name or "").lower()
+        if other := self._by_name.get(name) or self._by_name.get(f"*.{name.partition('.')[2]}"):
+            other._choose(connection, name, context)
+            return
+        seen = self._versions()
+        if seen != self._seen:
+            self._seen = seen
+            try:
+                self._context = tls_context(*self._files)
+            except Refused as error:
+                _log.warning("certificate_not_renewed", reason=error.message)
+            else:
+                _log.info("certificate_renewed", file=self._files[0])
+        connection.context = self._context
+
+    def _versions(self) -> list[tuple[int, int, int] | None]:
+        return [_version(file) for file in self._files if file]
+
+
+def _in_subfolders(main: Path) -> dict[str, Certificate]:
+    """MinIO's folder of certificates has a subfolder for each further pair. Returns these pairs by their DNS names."""
+    found: dict[str, Certificate] = {}
+    for file in sorted(main.parent.glob("[!.]*/public.crt")) if main.name == "public.crt" else ():
+        from cryptography import x509  # each API process would keep it in memory
+
+        if os.path.exists(key := file.with_name("private.key")):
+            try:
+                extensions = x509.load_pem_x509_certificate(file.read_bytes()).extensions
+                names = extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+                pair = Certificate(str(file), str(key), is_main=False)
+            except (OSError, ValueError, Refused, x509.ExtensionNotFound) as error:
+                _log.warning("certificate_not_used", file=str(file), reason=str(error))
+            else:
+                found |= {name.lower(): pair for name in names.get_values_for_type(x509.DNSName)}
+    return found
+
+
+def _version(file: str) -> tuple[int, int, int] | None:
+    try:
+        found = os.stat(file)
+    except OSError:
+        return None
+    return found.st_ino, found.st_mtime_ns, found.st_size

@@ -1,0 +1,380 @@
+"""Serves one HTTP/1.1 connection to an application, in one task and without queues.
+
+The application runs in the connection's task, pulls the body from the socket and pushes the response into it, so no
+buffer in between can grow. `100 Continue` is sent when the application first reads the body, and so after
+authentication and conditions. For an empty body, `100 Continue` is sent just before the response, because otherwise
+botocore 1.29 (Debian 12) misreads its next response. A response that is sent before the body was read closes the
+connection.
+
+A busy process serves requests without a body in batches: it reads all, handles all, and then responds to all. The
+kernel and the clients then displace Python from the CPU's caches less often, which saves a sixth of the time.
+"""
+
+import math
+import time
+from collections.abc import Awaitable, Callable, Iterable, Iterator
+
+import trio
+from hypercorn.typing import ConnectionState, HTTPScope
+
+from api.runtime.http.conditions import http_date
+from api.runtime.http.messages import Buffer, Headers
+from api.runtime.server.connection_limits import (
+    FIRST_S,
+    HANDSHAKE_S,
+    HEAD_S,
+    LINGER_S,
+    ClientGone,
+    Connections,
+    Stream,
+    lingering_close,
+    reject_connection,
+)
+from api.runtime.server.exchanges import Exchange
+from api.runtime.server.http1 import (
+    LAST_CHUNK,
+    Chunked,
+    Head,
+    chunk_line,
+    drop_empty_lines,
+    find_head,
+    header_lines,
+    parse_head,
+    response_head,
+)
+from api.runtime.server.sending import Sender, TakeBack
+from cluster.errors import Refused
+from cluster.ports import plain_address
+from cluster.rpc.streams import TlsConnection
+
+_JOIN_BYTES_MAX = 72 * 1024
+"""Head and body up to this size are sent together: a system call costs more than the copy."""
+
+_READS_IN_A_ROW = 4
+"""A body is read up to this many times before the task waits again. A wait costs as much as a read (measured)."""
+
+_HEAD_READ_BYTES = 32 * 1024
+"""Size of a read while waiting for a head: enough for the head and a small body."""
+
+_BATCH_MIN = 6
+"""With fewer connections, batches are too small to pay for their further passes of the event loop (chosen)."""
+
+_STEP_S = 0.0003
+"""A process that has waited in between needs longer from one connection to the request of the next (chosen)."""
+
+_CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
+_BODILESS = frozenset({204, 304})
+
+
+class Connection:
+    """One client's connection. `stopping` is set when the server shuts down."""
+
+    def __init__(
+        self,
+        stream: Stream,
+        app: Callable[[Exchange], Awaitable[None]],
+        connections: Connections,
+        ids: Iterator[str],
+        stopping: trio.Event,
+    ) -> None:
+        self._stream = stream
+        self._app = app
+        self.connections = connections
+        self.limits = connections.limits
+        self.sender = Sender(stream, connections.stalls)
+        self._ids = ids
+        self.now: Callable[[], float] = trio.lowlevel.current_clock().current_time
+        self.stopping = stopping
+        self.buffer = bytearray()
+        """Bytes that were read and not consumed."""
+        self._scope = trio.CancelScope()
+        self._idle = False
+        self._had_request = self._is_reused = False
+        self._reads_left = 0
+        self.overdue_at = math.inf
+        self.client = self.server = ("", 0)
+        self.scheme = "https" if isinstance(stream, TlsConnection) else "http"
+        self.tls_version = ""
+        self.caller = ""  # of its last request
+
+    async def run(self) -> None:
+        """Serve the connection until it is to be closed. Raises CLIENT_ERRORS, and the errors of the application."""
+        stream = self._stream
+        try:
+            self.client, self.server = map(plain_address, (stream.socket.getpeername(), stream.socket.getsockname()))
+        except OSError:  # closed before it was served
+            return
+        address = self.sender.address = self.client[0]
+        full = self.connections.refusal(address)
+        if full is not None:
+            await reject_connection(stream, self.connections.refuse(full, next(self._ids), address))
+            return
+        self.connections.add(self, address)
+        try:
+            with self._scope:
+                if self.scheme == "https":
+                    with trio.fail_after(HANDSHAKE_S):
+                        await stream.handshake()
+                    self.tls_version = stream.tls_version
+                while await self._one_request():
+                    self._is_reused = True
+                # close_notify proves a complete response; after errors the client must notice the truncation
+                if self.tls_version:
+                    with trio.move_on_after(LINGER_S):
+                        await stream.send_end()
+        finally:
+            self.connections.discard(self, address)
+            self.connections.unclaim(self.caller)
+
+    def close_if_idle(self) -> None:
+        """Close the connection if it is waiting for a request and none is arriving."""
+        if self._idle and self._stream.idle():
+            self._scope.deadline = self.now() + (0 if self._had_request else FIRST_S)
+
+    def close_overdue(self) -> None:
+        """Close the connection after a timeout, because it is idle or its request head is too slow."""
+        self._scope.cancel()
+
+    def shed(self) -> bool:
+        """Count this connection as a surplus one that closes, unless its client has sent a further request.
+        A new connection may be about to close anyway, so it counts only if all must close."""
+        is_shed = (self._is_reused or self.connections.surplus == math.inf) and not self._has_input()
+        self.connections.surplus -= is_shed
+        return is_shed
+
+    def _follows_another(self) -> bool:
+        """Note a step of this connection, and return whether the process has come straight from another one."""
+        (client, at), now = self.connections.last_step, self.now()
+        self.connections.last_step = self.client, now
+        return client != self.client and now < at + _STEP_S
+
+    def _has_input(self) -> bool:
+        return bool(self.buffer) or not self._stream.idle()
+
+    async def _one_request(self) -> bool:
+        """Serve one request. Returns whether the connection stays open."""
+        try:
+            head = await self._head()
+        except Refused as error:
+            response = self.connections.refuse(error, next(self._ids), self.client[0], bytes(self.buffer))
+            await self.sender.send(response)
+            await lingering_close(self._stream)
+            return False
+        if head is None:
+            return False
+        exchange = _Exchange(self, head)
+        self._reads_left = 0 if head.expects_continue else _READS_IN_A_ROW  # the body has often arrived with the head
+        if head.length == 0 and len(self.connections.open) >= _BATCH_MIN and self._follows_another():
+            exchange.is_batched = True
+            await trio.lowlevel.cancel_shielded_checkpoint()
+        await self._app(exchange)
+        if len(self.connections.open) >= _BATCH_MIN:
+            self.connections.last_step = self.client, self.now()
+        if not exchange.ended:
+            return False  # the application failed: closing shows the client that the response is incomplete
+        if not exchange.close:
+            return not self.stopping.is_set()
+        # Closing with unread bytes would reset the connection, and the response could be lost (RFC 9112 9.6).
+        # A client that has asked for the close sends no further request.
+        if not exchange.body_read or (self.scheme == "http" and (head.keep_alive or self._has_input())):
+            await lingering_close(self._stream)
+        return False
+
+    async def _head(self) -> Head | None:
+        """The head of the next request; None if the connection ends or times out. Raises Refused."""
+        buffer, searched = self.buffer, 0
+        # Yield to other tasks: pipelined requests might otherwise run one after another without ever waiting.
+        if buffer:
+            await trio.lowlevel.checkpoint()
+        idle_until = self.now() + self.limits.keep_alive_s
+        at_once = not self._had_request  # the first request has mostly arrived when the connection is accepted
+        while True:
+            if buffer.startswith(b"\r"):
+                drop_empty_lines(buffer)
+            if buffer:
+                end = find_head(buffer, searched, self.limits)
+                if end >= 0:
+                    self.overdue_at = math.inf
+                    head = parse_head(bytes(buffer[:end]), self.limits)
+                    del buffer[: end + 4]  # only after parsing: a refusal needs the head to choose its dialect
+                    self._had_request = True
+                    if self._scope.deadline != math.inf:
+                        self._scope.deadline = math.inf
+                    return head
+                if not searched:
+                    self.overdue_at = self.now() + HEAD_S
+                searched = len(buffer)
+            elif self.stopping.is_set():
+                if self._had_request:
+                    return None
+                self._scope.deadline = min(self._scope.deadline, self.now() + FIRST_S)
+            else:
+                searched, self.overdue_at = 0, idle_until
+            self._idle = not buffer
+            data = await self._stream.receive_some(_HEAD_READ_BYTES, at_once=at_once)
+            self._idle = at_once = False
+            if not data:
+                return None
+            buffer += data
+
+    async def read_more(self, announced: int, until: float) -> bytes:
+        """The next bytes from the socket; b"" at the end. The client has `announced` at least this many more. A fast
+        client is read several times before other tasks run. Raises TooSlowError at `until`."""
+        stream = self._stream
+        if not (self._reads_left and (data := stream.receive_some_nowait(stream.read_bytes))):
+            self._reads_left = _READS_IN_A_ROW
+            data = await stream.receive_some_announced(announced, until)
+        self._reads_left = self._reads_left - 1 if len(data) == stream.read_bytes else 0
+        return data
+
+    def put_back(self, data: bytes) -> None:
+        """Return bytes that belong to the next request to the buffer."""
+        self.buffer[:0] = data
+
+
+class _Exchange:
+    """One request and its response on a connection; see `Exchange`."""
+
+    _response_head: bytes | None = None
+    _response_left: int | None = None
+    _bodiless = False
+    _in_chunks = False
+    ended = is_batched = False
+
+    def __init__(self, connection: Connection, head: Head) -> None:
+        self._connection = connection
+        self.method, minor, length, self._expects_continue = head.method, head.minor, head.length, head.expects_continue
+        self.path, _, self.query = head.target.partition(b"?")
+        self.headers: Iterable[tuple[bytes, bytes]] = head.headers
+        self.now = connection.now
+        self.peer, self.scheme, self.tls_version = connection.client[0], connection.scheme, connection.tls_version
+        self._minor = minor
+        self.has_late_headers = minor > 0  # in HTTP/1.0 a truncated head would look like a response without a body
+        self._left = length or 0
+        self._chunked = None if length is not None else Chunked(connection.limits)
+        self.body_read = length == 0
+        self._before_response = _CONTINUE if self._expects_continue and length == 0 else b""
+        self.close = not head.keep_alive
+
+    @property
+    def scope(self) -> HTTPScope:
+        return {
+            "type": "http",
+            "asgi": {"version": "3.0", "spec_version": "2.4"},
+            "http_version": "1.1" if self._minor else "1.0",
+            "method": self.method,
+            "scheme": self.scheme,
+            "path": self.path.decode("latin-1"),  # lossy by ASGI's definition; handlers use raw_path
+            "raw_path": self.path,
+            "query_string": self.query,
+            "root_path": "",
+            "headers": self.headers,
+            "client": self._connection.client,
+            "server": self._connection.server,
+            "state": ConnectionState({}),
+            "extensions": {},
+        }
+
+    def claim(self, caller: str) -> None:
+        connection = self._connection
+        if caller != connection.caller:
+            connection.connections.unclaim(connection.caller)
+            connection.caller = ""
+            if (error := connection.connections.claim(caller, self.peer)) is not None:
+                self.close = True
+                raise error
+            connection.caller = caller
+
+    async def receive(self, until: float) -> bytes | None:
+        if self._expects_continue and not self._connection.buffer:
+            self._expects_continue = False
+            with trio.fail_at(until):
+                await self._connection.sender.send(_CONTINUE)
+        try:
+            data = await (self._piece(until) if self._chunked is None else self._chunk(self._chunked, until))
+        except (OSError, trio.BrokenResourceError):
+            data = None
+        if data is None:
+            self.close = True
+        return data
+
+    async def _piece(self, until: float) -> bytes | None:
+        if buffer := self._connection.buffer:
+            data = bytes(buffer)
+            buffer.clear()
+        elif not (data := await self._connection.read_more(self._left, until)):
+            return None
+        if len(data) > self._left:
+            self._connection.put_back(data[self._left :])
+            data = data[: self._left]
+        self._left -= len(data)
+        self.body_read = not self._left
+        return data
+
+    async def _chunk(self, chunked: Chunked, until: float) -> bytes | None:
+        buffer = self._connection.buffer
+        while True:
+            data = chunked.take(buffer)
+            # Each further piece would cost a timer, and SDKs send even a small body in several chunks.
+            while buffer and len(data) + len(buffer) <= _HEAD_READ_BYTES and (more := chunked.take(buffer)):
+                data += more
+            self.body_read = chunked.done
+            if data or chunked.done:
+                return data
+            more = await self._connection.read_more(chunked.left, until)
+            if not more:
+                return None
+            if len(more) < chunked.left:  # the buffer is empty then, and would only add copies
+                chunked.left -= len(more)
+                return more
+            buffer += more
+
+    def start(self, status: int, headers: Headers, length: int | None) -> None:
+        assert self._response_head is None, "a response has one head"
+        self._bodiless = self.method == "HEAD" or status in _BODILESS
+        left = self._response_left = 0 if self._bodiless else length
+        self._in_chunks = left is None and self._minor > 0  # in HTTP/1.0 closing the connection ends the body
+        self.close = self.close or not self.body_read or self._connection.stopping.is_set()
+        if self._connection.connections.surplus and not self.close:
+            self.close = self._connection.shed()
+        if length is not None:
+            headers += (("content-length", str(length)),)
+        elif self._in_chunks:
+            headers += (("transfer-encoding", "chunked"),)
+        head = response_head(status, headers, http_date(time.time_ns() // 1_000_000), close=self.close)
+        self._response_head = self._before_response + head
+
+    async def send_late(self, headers: Headers) -> None:
+        head, self._response_head = self._response_head, b"\r\n"
+        assert head is not None, "a response begins with its head"
+        await self._connection.sender.send(head.removesuffix(b"\r\n") + header_lines(headers))
+
+    async def send(self, data: Buffer, *, more: bool, take_back: TakeBack | None = None) -> int:
+        head, self._response_head = self._response_head, b""
+        assert head is not None, "a response begins with its head"
+        assert not self.ended, "a response ends once"
+        sender, suffix, unsent = self._connection.sender, b"", 0
+        if self._bodiless:
+            data = b""
+        elif self._response_left is not None:
+            self._response_left -= len(data)
+            assert self._response_left >= 0, "a response has more bytes than its Content-Length"
+        elif self._in_chunks and data:
+            head, suffix = head + chunk_line(len(data)), b"\r\n"
+        if len(head) + len(data) > _JOIN_BYTES_MAX:
+            # After the size of a chunk all of its data must follow.
+            unsent = await sender.send(head, data, None if suffix else take_back)
+            if self._response_left is not None:
+                self._response_left += unsent
+            if suffix:
+                await sender.send(suffix)
+        elif head or data:
+            await sender.send(b"".join((head, data, suffix)), b"", take_back)
+        if not more:
+            if self._in_chunks:
+                await sender.send(LAST_CHUNK)
+            self.ended = True
+            if self._response_left:
+                self.close = True
+                raise ClientGone(f"the response ended {self._response_left} bytes before its Content-Length")
+        return unsent

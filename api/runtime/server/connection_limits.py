@@ -1,0 +1,312 @@
+"""Limits on client connections: caps, timeouts, and stalled clients.
+
+A client stalls when it reads nothing for STALL_S, as a proxy with full buffers, a paused download or a paused player
+does. A stall may last for hours, so a stalled connection must not hold resources that others need. Its buffers are
+released, and it does not count as a request in progress. When a limit is exceeded or a new client needs room, the
+connection that has stalled longest is closed first. `api.runtime.admission.request_slots` limits the concurrent
+requests.
+"""
+
+import os
+import ssl
+import time
+from collections import Counter
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Protocol
+
+import trio
+from hypercorn.typing import HTTPScope
+
+from api.runtime.http.conditions import http_date
+from api.runtime.http.messages import Response
+from api.runtime.server.http1 import final_response, outline
+from api.runtime.server.sockets import Arrival
+from cluster.errors import Refused, TrilithError, Unavailable
+from cluster.fairness import is_within_share
+from cluster.idle import tick
+from cluster.limits import KIB, Limits
+from cluster.local.public import KEY_PASSWORD_VARIABLE
+from cluster.log import get_logger
+from cluster.memory import memory_budget
+from cluster.rpc import streams
+
+_log = get_logger("http")
+
+READ_BYTES = 256 * KIB
+"""Size of one read from a socket, and so of the pieces of a body."""
+
+HEAD_S = 5.5
+"""A request head must be complete this long after its first byte."""
+
+FIRST_S = 1.0
+"""When the server stops, a connected client has this long to begin its first request."""
+
+HANDSHAKE_S = 10.0
+
+LINGER_S = 2.0
+"""How long the rest of an unread body is discarded before the connection closes, so that the response arrives."""
+
+STALL_S = 1.0
+"""A client that reads nothing for this long is stalled (chosen: well below the 5 s that other requests wait for
+memory).
+"""
+
+_WATCH_S = 0.5
+"""Interval of the check for overdue and stalled connections."""
+
+type Stream = streams.Connection
+type ErrorResponse = Callable[[TrilithError, str, HTTPScope], Response]
+"""Returns the response to an error, in the dialect of the request.
+
+The scope may be as incomplete as one from `http1.outline`.
+"""
+
+
+CLIENT_ERRORS = (OSError, trio.BrokenResourceError, trio.TooSlowError)
+"""A client can cause these on its connection. They leave no state behind, and are not logged."""
+
+
+class ClientGone(OSError):
+    """The client has closed the connection or stopped reading."""
+
+
+class Closable(Protocol):
+    """An open connection. `overdue_at` is when it times out (trio's clock, infinity while a request runs)."""
+
+    overdue_at: float
+
+    def close_if_idle(self) -> None:
+        """Close the connection if it is waiting for a request."""
+
+    def close_overdue(self) -> None:
+        """Close the connection after a timeout, because it is idle or its request head is too slow."""
+
+
+class Sending(Protocol):
+    """The sending side of a connection. `address` is the client's."""
+
+    address: str
+
+    def give_back(self) -> int:
+        """Release borrowed buffers, because the client has stalled. Returns roughly how much memory stays in use."""
+
+    def drop(self) -> None:
+        """Reset the connection, and discard what is in its socket's buffer."""
+
+
+class Stalls:
+    """Tracks sends that wait for their clients, and which of these have stalled."""
+
+    def __init__(self, limits: Limits) -> None:
+        self._limits = limits
+        self._waiting: dict[Sending, float] = {}  # start of the wait (trio's clock); both dicts have the oldest first
+        self._stalled: dict[Sending, int] = {}  # memory that each holds
+
+    def __len__(self) -> int:
+        return len(self._stalled)
+
+    def begin(self, sending: Sending) -> None:
+        """A send starts to wait for its client."""
+        self._waiting[sending] = trio.current_time()
+
+    def end(self, sending: Sending) -> None:
+        """The wait is over."""
+        del self._waiting[sending]
+        self._stalled.pop(sending, None)
+
+    def check(self) -> None:
+        """Mark stalled clients, and close connections that exceed a limit."""
+        limits, now = self._limits, trio.current_time()
+        for sending, since in list(self._waiting.items()):
+            if now - since > limits.send_idle_s:
+                self._drop(sending, "send_idle_s")
+            elif now - since < STALL_S:
+                break
+            elif sending not in self._stalled:
+                self._stalled[sending] = sending.give_back()
+        while len(self._stalled) > limits.stalled_connections_max:
+            self.close_oldest("stalled_connections_max")
+        while sum(self._stalled.values()) > memory_budget.stalled_bytes_max(limits):
+            self.close_oldest("stalled_bytes_max")
+
+    def close_oldest(self, limit: str, address: str | None = None) -> bool:
+        """Close the connection (of `address`, if given) that has stalled longest. False if there is none."""
+        for sending in self._stalled:
+            if address in (None, sending.address):
+                self._drop(sending, limit)
+                return True
+        return False
+
+    def close_older(self, least_s: float) -> None:
+        """Close the stalled connections that have waited for longer than `least_s`."""
+        now = trio.current_time()
+        for sending in list(self._stalled):
+            if now - self._waiting[sending] > least_s:
+                self._drop(sending, "shutdown_s")
+
+    def _drop(self, sending: Sending, limit: str) -> None:
+        stalled_s = round(trio.current_time() - self._waiting[sending], 1)
+        _log.info("stalled_connection_ended", client=sending.address, stalled_s=stalled_s, limit=limit)
+        self._stalled.pop(sending, None)
+        sending.drop()
+
+
+class Connections:
+    """The open connections: enforces the caps, closes idle ones, and builds the responses to refused connections."""
+
+    def __init__(self, limits: Limits, error_response: ErrorResponse) -> None:
+        self.limits = limits
+        self.most = memory_budget.connections_max(limits)
+        self.stalls = Stalls(limits)
+        self._error_response = error_response
+        self.open: set[Closable] = set()
+        self._addresses: Counter[str] = Counter()
+        self._callers: Counter[str] = Counter()
+        self.refused: Counter[str] = Counter()  # requests, by error code
+        self.last_step = ("", 0), 0.0  # the client and the time of the last start or end of a request
+        # The rest is for `api.operator.extras`.
+        self.checked = trio.lowlevel.ParkingLot()
+        """Wakes its tasks after each check of several connections."""
+        self.pass_on: Callable[[list[Arrival], bool], list[Arrival]] | None = None
+        """Gets new connections, and whether they came to the public port. Returns the connections to serve here."""
+        self.surplus: float = 0
+        """This many connections close after their next response."""
+        self.waiting: Callable[[], int] = self.stalls.__len__
+        """The number of requests that only wait, for their client or for a change."""
+
+    def active(self) -> int:
+        """The number of connections that have a request which does not only wait, or have just had one."""
+        recent = trio.current_time() + self.limits.keep_alive_s - _WATCH_S
+        return max(0, sum(connection.overdue_at > recent for connection in self.open) - self.waiting())
+
+    def refusal(self, address: str) -> TrilithError | None:
+        """The error if a new connection from this address would exceed a cap, or None.
+
+        A stalled connection is closed to make room.
+        """
+        limits, stalls = self.limits, self.stalls
+        name = "connections_max"
+        if len(self.open) >= self.most and not stalls.close_oldest(name):
+            return _over(name, self.most)
+        name = "connections_per_address_max"
+        if self._addresses[address] >= limits.connections_per_address_max and not stalls.close_oldest(name, address):
+            return _over(name, limits.connections_per_address_max)
+        return None
+
+    def refuse(self, error: TrilithError, request_id: str, client: str, head: bytes = b"") -> bytes:
+        """The whole response to a request that is refused before it reaches the application.
+
+        `head` has the bytes that were received.
+        """
+        self.refused[error.code] += 1
+        scope = outline(head)
+        response = self._error_response(error, request_id, scope)
+        _log.info("refused", request_id=request_id, status=response.status, reason=error.message, client=client)
+        date = http_date(int(time.time() * 1000))
+        return final_response(response, request_id, date, head_only=scope["method"] == "HEAD")
+
+    def add(self, connection: Closable, address: str) -> None:
+        """Add an open connection."""
+        self.open.add(connection)
+        self._addresses[address] += 1
+
+    def discard(self, connection: Closable, address: str) -> None:
+        """Remove a closed connection."""
+        self.open.discard(connection)
+        self._addresses[address] -= 1
+        if not self._addresses[address]:
+            del self._addresses[address]
+
+    def claim(self, caller: str, address: str) -> TrilithError | None:
+        """Count an open connection for a caller, or return the error if that would exceed the caller's share of a cap.
+
+        Stalled connections count as free, because a new connection closes one of them.
+        """
+        for name, most, used in (
+            ("connections_max", self.most, len(self.open)),
+            ("connections_per_address_max", self.limits.connections_per_address_max, self._addresses[address]),
+        ):
+            others = max(0, used - 1 - len(self.stalls))
+            if not is_within_share(caller, min(self._callers[caller], others), max(1, most - others)):
+                return _over(name, most)
+        self._callers[caller] += 1
+        return None
+
+    def unclaim(self, caller: str) -> None:
+        """Undo `claim`. Does nothing for the empty name."""
+        if left := self._callers.pop(caller, 1) - 1:
+            self._callers[caller] = left
+
+    def close_idle(self, graceful_s: float) -> None:
+        """Close connections that wait for a request, and those whose clients have read nothing for `graceful_s`."""
+        for connection in self.open:
+            connection.close_if_idle()
+        self.stalls.close_older(graceful_s)
+
+    async def watch(self) -> None:
+        """Close overdue connections until cancelled.
+
+        All connections share this timer, because a timer for each would cost more than parsing the request.
+        """
+        while True:
+            await (trio.sleep if self.open else tick)(_WATCH_S)
+            now = trio.current_time()
+            for connection in self.open:
+                if connection.overdue_at < now:
+                    connection.close_overdue()
+            self.stalls.check()
+            if len(self.open) > 1:
+                self.checked.unpark_all()
+
+
+async def send_all(stream: Stream, data: bytes | memoryview, idle_s: float) -> None:
+    """Send all data. Raises ClientGone if there is no progress for `idle_s`."""
+    view = memoryview(data)
+    try:
+        while view:
+            with trio.fail_after(idle_s):
+                view = view[await stream.send_some(view) :]
+    except (trio.BrokenResourceError, trio.TooSlowError) as error:
+        raise ClientGone(f"the client is gone or does not read: {str(error) or type(error).__name__}") from error
+
+
+async def lingering_close(stream: Stream) -> None:
+    """Close the sending side, and discard for LINGER_S what the client still sends (RFC 9112 9.6)."""
+    with trio.move_on_after(LINGER_S), suppress(trio.BrokenResourceError):  # the client may close first
+        if not stream.tls_version:
+            await stream.send_end()
+        while await stream.receive_some(READ_BYTES):
+            pass
+
+
+async def reject_connection(stream: Stream, answer: bytes) -> None:
+    """Refuse a connection that exceeds a cap, without reading a request.
+
+    A TLS connection gets no response, because the handshake would cost more than the refusal saves.
+    """
+    if not isinstance(stream, streams.TlsConnection):
+        try:
+            await send_all(stream, answer, LINGER_S)
+        except ClientGone:
+            return
+        await lingering_close(stream)
+
+
+def _over(limit: str, value: int) -> TrilithError:
+    return Unavailable("SlowDown", f"{limit} is {value}; try again", limit={limit: value}, retry_after_s=1)
+
+
+def tls_context(certificate: str, key: str) -> ssl.SSLContext:
+    """TLS for clients: 1.2 and newer, HTTP/1.1 only. Raises Refused (BadKeys)."""
+    context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+    context.minimum_version = ssl.TLSVersion.TLSv1_2
+    context.options |= ssl.OP_NO_RENEGOTIATION  # a send must never wait for a read
+    context.set_alpn_protocols(["http/1.1"])
+    try:
+        context.load_cert_chain(
+            certificate, key or None, password=os.environ.get(KEY_PASSWORD_VARIABLE, "")
+        )  # no prompt
+    except (OSError, ssl.SSLError) as error:
+        raise Refused("BadKeys", f"tls_cert {certificate} and tls_key {key} cannot be used: {error}") from error
+    return context

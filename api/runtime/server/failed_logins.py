@@ -1,0 +1,62 @@
+"""Slows down clients that guess keys.
+
+After some failed authentications, the response to each further failure from the same address is delayed. Requests that
+succeed are never delayed, so other clients behind the same proxy are not affected.
+"""
+
+from collections import OrderedDict
+from math import exp2
+
+import trio
+
+from api.runtime.http.messages import Handler, Request, Response
+from api.runtime.http.networks import network_of
+
+CODES = frozenset({"InvalidAccessKeyId", "InvalidClientTokenId", "InvalidCredentials", "SignatureDoesNotMatch"})
+"""Errors of a request whose key or signature is wrong."""
+
+FREE = 10
+"""Failures that are not delayed, because programs with an outdated key retry their requests."""
+
+HALF_LIFE_S = 60.0
+"""Half-life of an address's count of failures."""
+
+ADDRESSES_MAX = 10_000
+"""Addresses that are remembered; the one whose last failure is oldest is forgotten first."""
+
+WAITING_MAX = 100
+"""Responses that may be delayed at the same time, because each holds a connection. Further ones are not delayed."""
+
+
+class FailedLogins:
+    """Counts the failures of each address."""
+
+    def __init__(self, delay_s_max: float) -> None:
+        self._delay_s_max = delay_s_max
+        self._counts: OrderedDict[str, tuple[float, float]] = OrderedDict()  # count, and the time of the last failure
+        self._waiting = 0
+
+    def slowed(self, handler: Handler) -> Handler:
+        """Wrap a handler so that its responses to failed authentications are delayed."""
+
+        async def handle(request: Request) -> Response:
+            response = await handler(request)
+            if response.error_code in CODES and self._waiting < WAITING_MAX:
+                self._waiting += 1
+                try:
+                    await trio.sleep(self.failed(request.client, trio.current_time()))
+                finally:
+                    self._waiting -= 1
+            return response
+
+        return handle
+
+    def failed(self, client: str, now: float) -> float:
+        """Count a failure. Returns how many seconds the response waits."""
+        address = network_of(client)
+        count, at = self._counts.pop(address, (0.0, now))
+        count = count * exp2((at - now) / HALF_LIFE_S) + 1
+        self._counts[address] = count, now
+        if len(self._counts) > ADDRESSES_MAX:
+            self._counts.popitem(last=False)
+        return min(self._delay_s_max, 0.1 * (count - FREE)) if count > FREE else 0.0

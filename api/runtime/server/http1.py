@@ -1,0 +1,369 @@
+"""Parses and writes HTTP/1.1 for a server (RFC 9110, RFC 9112). Pure.
+
+The parser ignores offers to upgrade, empty lines before a request, trailers and chunk extensions. It refuses input that
+two parsers may interpret differently, because a proxy in front may be the other parser (request smuggling). Each
+refusal closes the connection. This module is used instead of `httptools` because its rules are stricter than the RFCs,
+which let a server accept:
+
+* a line feed alone as the end of a line, or several spaces in the request line (RFC 9112 2.2, 3)
+* control characters in a header's value (RFC 9110 5.5)
+* Content-Length as a list of equal numbers, or beside Transfer-Encoding (RFC 9112 6.1, 6.3)
+* transfer codings other than `chunked`, and empty members in their list (RFC 9112 6.1, RFC 9110 5.6.1)
+
+Connections of HTTP/1.0 close after each response: old proxies forward `keep-alive` unread (RFC 9112 C.2.2). One rule is
+laxer: bytes above 0x7f in the target are treated as percent-encoded, because some clients send names unencoded.
+"""
+
+import http
+import re
+from functools import lru_cache
+from typing import cast
+
+import msgspec
+from hypercorn.typing import HTTPScope
+
+from api.runtime.http.messages import Headers, Response
+from cluster.errors import Refused
+from cluster.limits import Limits
+
+CHUNK_LINE_BYTES_MAX = 256
+"""Size line of a chunk, with its extensions."""
+
+_TEXT = bytes({0x09, *range(0x20, 0x7F), *range(0x80, 0x100)})
+"""Bytes allowed within a line of a head."""
+
+_FOLDS = (b" ", b"\t")
+_BARE_LF = re.compile(rb"(?<!\r)\n")
+_TOKEN = re.compile(rb"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
+_REQUEST_LINE = re.compile(rb"(%b) ([^ \t]*) (?:HTTP/1\.([0-9])|[^ \t]*)" % _TOKEN.pattern)
+_HOST = re.compile(rb"(?:\[[0-9A-Za-z:.%_~-]+\]|[0-9A-Za-z._~%!$&'()*+,;=-]*)(?::[0-9]*)?")
+_ABSOLUTE = re.compile(rb"https?://([^/?#]+)([^#]*)", re.IGNORECASE)
+_INVISIBLE = re.compile(rb"[^\x21-\x7e]")
+_HIGH = re.compile(rb"[\x80-\xff]")
+_DIGITS = re.compile(rb"[0-9]{1,18}")
+_CHUNK_LINE = re.compile(rb"([0-9A-Fa-f]{1,15})[ \t]*(?:;[\t\x20-\x7e\x80-\xff]*)?\r\n")
+_FRAMING = frozenset({b"host", b"content-length", b"transfer-encoding", b"connection", b"expect"})
+
+SHOWN_BYTES_MAX = 4096
+"""Length of a path in the log or in a refusal: enough for a bucket and a percent-encoded key of 1,024 bytes."""
+
+_CACHED_HEAD_BYTES_MAX = 2048
+"""The lines of a head up to this size are cached: a client sends most of them with each request."""
+
+
+class Head(msgspec.Struct, frozen=True):
+    """The head of a request. `length` is None when the body is chunked; names are in lower case.
+
+    The target begins with a slash, or is the `*` of an OPTIONS request.
+    """
+
+    method: str
+    target: bytes
+    minor: int
+    headers: list[tuple[bytes, bytes]]
+    length: int | None
+    keep_alive: bool
+    expects_continue: bool
+
+
+def drop_empty_lines(buffer: bytearray) -> None:
+    """Discard empty lines before a request: some clients send one after a body (RFC 9112 2.2)."""
+    while buffer.startswith(b"\r\n"):
+        del buffer[:2]
+
+
+def find_head(buffer: bytearray, searched: int, limits: Limits) -> int:
+    """The position of a head's blank line, -1 if incomplete. Raises Refused.
+
+    `searched` is how many bytes an earlier call has searched.
+    """
+    most = limits.request_head_bytes_max
+    if not searched and (end := buffer.find(b"\r\n\r\n", 0, most)) >= 0:  # usually the whole head arrives at once
+        return end
+    if len(buffer) > most and buffer.find(b"\r\n", 0, most) < 0:
+        raise Refused(
+            "RequestTargetTooLong",
+            f"the request line is over {most} bytes",
+            limit={"request_head_bytes_max": most},
+        )
+    end = _find_blank_line(buffer, searched, limits)
+    if end < 0 and buffer and buffer[0] < 0x21 and buffer != b"\r":
+        raise _bad("not valid HTTP/1.1: illegal request line")
+    return end
+
+
+def find_trailers_end(buffer: bytearray, searched: int, limits: Limits) -> int:
+    """The length of a chunked body's trailers with their blank line, -1 if incomplete. Raises Refused."""
+    if buffer.startswith(b"\r\n"):
+        return 2
+    end = _find_blank_line(buffer, searched, limits)
+    if end < 0:
+        return -1
+    if any(line.startswith(_FOLDS) for line in _lines(bytes(buffer[:end]))[1:]):
+        raise _bad_lines()
+    return end + 4
+
+
+def _find_blank_line(buffer: bytearray, searched: int, limits: Limits) -> int:
+    most = limits.request_head_bytes_max
+    end = buffer.find(b"\r\n\r\n", max(0, searched - 3))
+    if (end + 4 if end >= 0 else len(buffer)) > most:
+        raise Refused(
+            "RequestHeadTooLarge",
+            f"request line and headers are over {most} bytes",
+            limit={"request_head_bytes_max": most},
+        )
+    if end < 0 and _BARE_LF.search(buffer, searched):
+        raise _bad_lines()
+    return end
+
+
+def _lines(block: bytes) -> list[bytes]:
+    """The lines of a block. Raises Refused if it has any control character besides the CRLF between two lines."""
+    lines = block.split(b"\r\n")
+    if len(block.translate(None, _TEXT)) != 2 * (len(lines) - 1):
+        raise _bad_lines()
+    return lines
+
+
+def parse_head(block: bytes, limits: Limits) -> Head:
+    """Parse a head without its blank line. Raises Refused."""
+    lines = _lines(block)
+    if len(lines) - 1 > limits.request_headers_max:
+        raise Refused(
+            "TooManyHeaders",
+            f"there are {len(lines) - 1} headers; at most {limits.request_headers_max} are allowed",
+            limit={"request_headers_max": limits.request_headers_max},
+        )
+    method, target, authority, minor = _request_line(lines[0])
+    headers = list(map(_cached_header if len(block) <= _CACHED_HEAD_BYTES_MAX else _header, lines[1:]))
+    length, keep_alive, expects_continue = _framing(minor, *[header for header in headers if header[0] in _FRAMING])
+    if authority is not None:  # overrides the Host header (RFC 9112 3.2.2)
+        headers = [header for header in headers if header[0] != b"host"]
+        headers.append((b"host", authority))
+    return Head(method, target, minor, headers, length, keep_alive, expects_continue)
+
+
+@lru_cache(maxsize=16)
+def _framing(minor: int, *headers: tuple[bytes, bytes]) -> tuple[int | None, bool, bool]:
+    """The length of the body, whether the connection stays open, and whether the client expects `100 Continue`."""
+    framing: dict[bytes, list[bytes]] = {}
+    for name, value in headers:
+        framing.setdefault(name, []).append(value)
+    host = _single(framing, b"host")
+    if host is None and minor:
+        raise _bad("the Host header is missing")
+    if host is not None and _HOST.fullmatch(host) is None:
+        raise _bad("the Host header is not HOST or HOST:PORT")
+    expectations = _members(framing, b"expect") if minor else []
+    if any(expectation != b"100-continue" for expectation in expectations):
+        raise Refused("ExpectationFailed", "the only supported expectation is 100-continue")
+    return _length(framing, minor), minor == 1 and b"close" not in _members(framing, b"connection"), bool(expectations)
+
+
+def _request_line(line: bytes) -> tuple[str, bytes, bytes | None, int]:
+    """Method, target, the authority of a target that is a URL, and the minor version of the response."""
+    found = _REQUEST_LINE.fullmatch(line)
+    if found is None:
+        raise _bad("not valid HTTP/1.1: illegal request line")
+    method, target, minor = found.groups()
+    if minor is None:
+        raise _bad("only HTTP/1.1 and 1.0 are supported")
+    if method == b"CONNECT":
+        raise Refused("NotImplemented", "CONNECT is not supported: this is not a proxy")
+    authority = None
+    if not target.startswith(b"/"):
+        target, authority = _other_target(method, target)
+    if not target.isascii():
+        target = _HIGH.sub(lambda match: b"%%%02X" % match[0][0], target)
+    return method.decode(), target, authority, 0 if minor == b"0" else 1
+
+
+def _other_target(method: bytes, target: bytes) -> tuple[bytes, bytes | None]:
+    """Path and authority of a target that is `*` or a URL (RFC 9112 3.2.2, 3.2.4)."""
+    if target == b"*" and method == b"OPTIONS":
+        return target, None
+    url = _ABSOLUTE.fullmatch(target)
+    if url is None or url[1].startswith(b":") or _HOST.fullmatch(url[1]) is None:
+        raise _bad("the request target must be a path that begins with /, or an http URL")
+    authority, path = url.groups()
+    if not path and method == b"OPTIONS":
+        return b"*", authority
+    return path if path.startswith(b"/") else b"/" + path, authority
+
+
+def _header(line: bytes) -> tuple[bytes, bytes]:
+    """The name in lower case, and the value."""
+    name, colon, value = line.partition(b":")
+    if _TOKEN.fullmatch(name) is None:
+        if line.startswith(_FOLDS):
+            raise _bad_lines()
+        raise _bad("a header's name is empty or has an invalid character, such as a space")
+    if not colon:
+        raise _bad("a header line has no colon")
+    return name.lower(), value.strip(b" \t")
+
+
+_cached_header = lru_cache(maxsize=256)(_header)
+
+
+def _single(framing: dict[bytes, list[bytes]], name: bytes) -> bytes | None:
+    values = framing.get(name)
+    if values is None:
+        return None
+    if len(values) > 1:
+        raise _bad(f"header {name.decode()!r} is given more than once")
+    return values[0]
+
+
+def _members(framing: dict[bytes, list[bytes]], name: bytes) -> list[bytes]:
+    """The members of a list in lower case, without empty ones (RFC 9110 5.6.1)."""
+    values = framing.get(name)
+    if values is None:
+        return []
+    return [member for each in b",".join(values).lower().split(b",") if (member := each.strip(b" \t"))]
+
+
+def _length(framing: dict[bytes, list[bytes]], minor: int) -> int | None:
+    codings = framing.get(b"transfer-encoding")
+    length = _single(framing, b"content-length")
+    if codings is not None:
+        if length is not None or not minor:
+            raise _bad("Transfer-Encoding excludes Content-Length and HTTP/1.0; the body's end would be ambiguous")
+        coding = b",".join(codings).lower()
+        if coding == b"chunked":
+            return None
+        if b"chunked" in coding and not coding.endswith(b"chunked"):
+            raise _bad("chunked is not the last transfer coding; the body's end would be ambiguous")
+        raise Refused("NotImplemented", "the only supported transfer coding is chunked")
+    return _content_length(length)
+
+
+def _content_length(text: bytes | None) -> int:
+    if text is None:
+        return 0
+    if _DIGITS.fullmatch(text) is None:
+        raise _bad("Content-Length is not a number of at most 18 digits")
+    return int(text)
+
+
+def parse_chunk_line(line: bytes | bytearray) -> int:
+    """The size of a chunk from its line, which ends in CRLF. Raises Refused."""
+    match = _CHUNK_LINE.fullmatch(line)
+    if match is None:
+        raise _bad("a chunk's size line is not hex digits and CRLF")
+    return int(match[1], 16)
+
+
+class Chunked:
+    """Decodes a chunked body from a buffer, piece by piece. `left` counts the missing bytes of the present chunk."""
+
+    def __init__(self, limits: Limits) -> None:
+        self._limits = limits
+        self.left = 0
+        self._closing = False  # the data of a chunk is complete, its CRLF is missing
+        self._trailers = False
+        self._searched = 0  # bytes of trailers
+        self.done = False
+
+    def take(self, buffer: bytearray) -> bytes:
+        """The next bytes of the body; b"" if the buffer has none, or the body is complete. Raises Refused."""
+        while not self.done:
+            if self.left:
+                piece = bytes(buffer[: self.left])
+                del buffer[: self.left]
+                self.left -= len(piece)
+                self._closing = not self.left
+                return piece
+            if self._trailers:
+                self._take_trailers(buffer)
+                return b""
+            if self._closing:
+                if len(buffer) < 2:
+                    return b""
+                if buffer[:2] != b"\r\n":
+                    raise _bad("a chunk does not end in CRLF")
+                del buffer[:2]
+                self._closing = False
+            end = buffer.find(b"\n", 0, CHUNK_LINE_BYTES_MAX)
+            if end < 0:
+                if len(buffer) >= CHUNK_LINE_BYTES_MAX:
+                    raise _bad(f"a chunk's size line is over {CHUNK_LINE_BYTES_MAX} bytes")
+                return b""
+            self.left = parse_chunk_line(buffer[: end + 1])
+            self._trailers = not self.left
+            del buffer[: end + 1]
+        return b""
+
+    def _take_trailers(self, buffer: bytearray) -> None:
+        end = find_trailers_end(buffer, self._searched, self._limits)
+        self._searched = len(buffer)
+        if end >= 0:
+            del buffer[:end]
+            self.done = True
+
+
+def outline(raw: bytes) -> HTTPScope:
+    """A rough scope from a refused head, good only for choosing the dialect of the response."""
+    line, *lines = raw.split(b"\n")
+    method, _, rest = line.partition(b" ")
+    path, _, query = rest.partition(b" ")[0].strip().partition(b"?")
+    headers = [(name.strip().lower(), value.strip()) for name, _, value in (each.partition(b":") for each in lines)]
+    known = {
+        "type": "http",
+        "method": method.decode("latin-1"),
+        "raw_path": _INVISIBLE.sub(lambda match: b"%%%02X" % match[0][0], path[:SHOWN_BYTES_MAX]),
+        "query_string": query,
+        "headers": headers,
+    }
+    return cast(HTTPScope, known)
+
+
+_REASONS = {status.value: status.phrase.encode() for status in http.HTTPStatus}
+
+
+def response_head(status: int, headers: Headers, date: str, *, close: bool) -> bytes:
+    """The head of a response as bytes. Asserts as `header_lines`."""
+    own = (("date", date), ("connection", "close")) if close else (("date", date),)
+    return b"HTTP/1.1 %d %b\r\n%b\r\n" % (status, _REASONS.get(status, b""), header_lines((*headers, *own)))
+
+
+def header_lines(headers: Headers) -> bytes:
+    """The lines of these headers. Asserts that no header has a line end, which would be our own bug."""
+    names, values = zip(*headers, strict=True) if headers else ((), ())
+    lines = (_template(names) % values).encode()
+    if not lines.count(b"\n") == lines.count(b"\r") == len(headers) or b"\0" in lines:
+        raise AssertionError("a header of a response has a line end or NUL")
+    return lines
+
+
+@lru_cache(maxsize=64)
+def _template(names: tuple[str, ...]) -> str:
+    """The lines with `%s` for each value. A response of S3 has its names as Amazon S3 spells them, because clients such
+    as libs3 and Fluent Bit compare names by their case: the standard ones are capitalized, and its own are not."""
+    if "x-amz-id-2" in names:
+        names = tuple("ETag" if one == "etag" else one if one.startswith("x-") else one.title() for one in names)
+    return "".join(f"{name.replace('%', '%%')}: %s\r\n" for name in names)
+
+
+LAST_CHUNK = b"0\r\n\r\n"
+"""The end of a chunked response without trailers."""
+
+
+def chunk_line(size: int) -> bytes:
+    """The size line before a chunk of `size` (not 0) bytes; CRLF follows the chunk."""
+    return b"%x\r\n" % size
+
+
+def final_response(response: Response, request_id: str, date: str, *, head_only: bool) -> bytes:
+    """A whole response, after which the connection closes."""
+    headers = (*response.headers, ("x-request-id", request_id), ("content-length", str(len(response.body))))
+    return response_head(response.status, headers, date, close=True) + (b"" if head_only else response.body)
+
+
+def _bad(message: str) -> Refused:
+    return Refused("BadRequest", message)
+
+
+def _bad_lines() -> Refused:
+    return _bad("the head has a control character, a bare CR or LF, or a folded line")

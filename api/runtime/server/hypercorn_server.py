@@ -1,0 +1,178 @@
+"""Hypercorn's trio worker with limits on connections, slow heads, idle connections, and clients that do not read.
+
+Differences from Hypercorn 0.18: connections are capped in total and per address; a head must be complete in time; a
+send without progress ends the connection (Hypercorn sends under a shield, without a timeout); after a response that
+left a body unread the connection lingers, so that the client can read it before the reset; keep-alive has no maximum
+number of requests; idle connections close at once on shutdown.
+"""
+
+import math
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import closing
+
+import trio
+from hypercorn.config import Config as ServerConfig
+from hypercorn.events import Closed, Event, RawData, Updated
+from hypercorn.trio.tcp_server import TCPServer
+from hypercorn.trio.worker_context import WorkerContext
+from hypercorn.typing import AppWrapper, ASGIFramework, ConnectionState
+from hypercorn.utils import wrap_app
+
+from api.runtime.server.connection_limits import (
+    HANDSHAKE_S,
+    HEAD_S,
+    READ_BYTES,
+    ClientGone,
+    Connections,
+    Stream,
+    lingering_close,
+    reject_connection,
+    send_all,
+)
+from api.runtime.server.hypercorn_protocol import StrictProtocol, StrictTaskGroup
+from cluster.ports import plain_address
+
+_SEND_IDLE_S = 60.0
+"""A client that reads nothing for this long is disconnected, because Hypercorn cannot release lent buffers."""
+
+
+class StrictServer(TCPServer):
+    """Serves one connection."""
+
+    def __init__(
+        self,
+        app: AppWrapper,
+        config: ServerConfig,
+        context: WorkerContext,
+        stream: Stream,
+        connections: Connections,
+        ids: Iterator[str],
+    ) -> None:
+        super().__init__(app, config, context, {}, stream)  # type: ignore[arg-type]  # only this class uses it
+        self._stream = stream
+        self._connections = connections
+        self._ids = ids
+        self._send_idle_s = min(_SEND_IDLE_S, connections.limits.send_idle_s)
+        self._idle = True
+        self._head_deadline: float | None = None
+        self._read_scope = trio.CancelScope()
+        self._ending = False
+        self.overdue_at = math.inf  # this class enforces its timeouts itself
+
+    async def run(self) -> None:
+        """Serve the connection to its end. Raises CLIENT_ERRORS, and the errors of the application."""
+        stream = self._stream
+        try:
+            client = plain_address(stream.socket.getpeername())
+        except OSError:  # closed before it was served
+            return
+        address = client[0]
+        full = self._connections.refusal(address)
+        if full is not None:
+            await reject_connection(stream, self._connections.refuse(full, next(self._ids), address))
+            return
+        self._connections.add(self, address)
+        try:
+            with trio.fail_after(HANDSHAKE_S):
+                await stream.handshake()
+            await self._serve(client, plain_address(stream.socket.getsockname()))
+        finally:
+            self._connections.discard(self, address)
+
+    async def _serve(self, client: tuple[str, int] | None, server: tuple[str, int] | None) -> None:
+        async with StrictTaskGroup() as task_group:
+            assert isinstance(task_group, StrictTaskGroup)
+            self._protocol = StrictProtocol(  # in place of Hypercorn's wrapper, which negotiates HTTP/2
+                self.app,
+                self.config,
+                self.context,
+                task_group,
+                ConnectionState({}),
+                bool(self._stream.tls_version),
+                client,
+                server,
+                self.protocol_send,
+                connections=self._connections,
+                ids=self._ids,
+            )
+            try:
+                await self._read_data()
+            except (OSError, trio.BrokenResourceError):
+                await self._protocol.handle(Closed())  # ends the application of the request
+
+    async def _read_data(self) -> None:
+        while not self._ending:
+            if self._idle and self.context.terminated.is_set():
+                break
+            if self._idle and self._head_deadline is None:
+                deadline = trio.current_time() + self._connections.limits.keep_alive_s
+            else:
+                deadline = self._head_deadline or math.inf
+            with trio.CancelScope(deadline=deadline) as self._read_scope:
+                data = await self._stream.receive_some(READ_BYTES)
+            if self._read_scope.cancelled_caught:
+                break
+            await self._protocol.handle(RawData(data))
+            if not data:
+                break
+            if self._idle and self._head_deadline is None and self._protocol.head_has_begun:
+                self._head_deadline = trio.current_time() + HEAD_S
+        if self._ending:
+            await lingering_close(self._stream)
+        else:
+            await self._protocol.handle(Closed())
+
+    def close_if_idle(self) -> None:
+        """Close the connection if it waits for a request."""
+        if self._idle:
+            self._read_scope.cancel()
+
+    def close_overdue(self) -> None:
+        """Close it after a timeout."""
+        self._read_scope.cancel()
+
+    async def protocol_send(self, event: Event) -> None:
+        """Handle an event of the protocol. Raises ClientGone."""
+        match event:
+            case RawData():
+                async with self.send_lock:
+                    await self._send(event.data)
+            case Closed():
+                if not self._ending:
+                    self._ending = True
+                    self._read_scope.cancel()
+                    await self._protocol.handle(Closed())
+            case Updated():
+                self._idle = event.idle
+                self._head_deadline = None
+                self._read_scope.deadline = (
+                    trio.current_time() + self._connections.limits.keep_alive_s if event.idle else math.inf
+                )
+            case _:
+                raise NotImplementedError(f"{type(event).__name__} is not known")
+
+    async def _send(self, data: bytes) -> None:
+        try:
+            await send_all(self._stream, data, self._send_idle_s)
+        except ClientGone:
+            self._ending = True
+            self._read_scope.cancel()
+            raise
+
+
+def hypercorn_handler(
+    app: ASGIFramework, connections: Connections, ids: Iterator[str], context: WorkerContext
+) -> Callable[[Stream], Awaitable[None]]:
+    """The function that serves one connection by Hypercorn."""
+    config = ServerConfig()
+    config.accesslog = None
+    config.include_server_header = False
+    config.max_app_queue_size = 4
+    config.keep_alive_max_requests = 1 << 62
+    wrapped = wrap_app(app, config.wsgi_max_body_size, "asgi")
+
+    async def handle(stream: Stream) -> None:
+        with closing(stream):
+            await StrictServer(wrapped, config, context, stream, connections, ids).run()
+
+    return handle

@@ -1,0 +1,297 @@
+"""Turns the exchanges of a server into `Request` and `Response` values, with the limits and the logs of a port.
+
+Bodies are pulled from and pushed to the server piece by piece, so both directions have back-pressure. A request body
+that stalls or is too slow ends the request; only the time spent waiting for the client counts. A request needs a place
+(`api.runtime.admission.request_slots`) before its body is read or its download begins.
+"""
+
+from collections.abc import Awaitable, Callable, Container, Iterator, Mapping
+from contextlib import aclosing
+from typing import TYPE_CHECKING
+
+import msgspec
+import trio
+from hypercorn.typing import ASGIReceiveCallable, ASGISendCallable, HTTPScope
+
+from api.runtime.admission.request_slots import FREE_BYTES, Places, Ticket, current_ticket
+from api.runtime.http.counters import RequestCounters
+from api.runtime.http.messages import NO_BODY, POLLS, Handler, Notes, Request, Response, Returnable, parse_headers
+from api.runtime.server.connection_limits import ClientGone, ErrorResponse
+from api.runtime.server.exchanges import AsgiExchange, Exchange
+from api.runtime.server.forwarded import Origin, TrustedProxies
+from api.runtime.server.request_log import RequestLog
+from cluster.errors import Refused, TrilithError, Unavailable
+from cluster.fairness import OWN_WORK, current_caller
+from cluster.limits import Limits
+from cluster.log import get_logger
+
+if TYPE_CHECKING:
+    from cluster.tracing.exporter import SpanExporter
+
+RATE_WINDOW_S = 60.0
+"""The window in which the minimum rate of a body is measured."""
+
+_BATCHED_BYTES_MAX = 8 * 1024
+"""A larger response does not wait for its batch, because no budget counts its memory."""
+
+_NO_PROXIES = TrustedProxies(())
+
+_log = get_logger("http")
+
+
+class Ended(msgspec.Struct, frozen=True):
+    """A request that has ended, for the observer of a port."""
+
+    request_id: str
+    client: str
+    method: str
+    path: bytes
+    notes: Notes
+    status: int
+    code: str
+    seconds: float
+    received_bytes: int
+    sent_bytes: int
+
+
+class TimedBody:
+    """A request's body as an async iterator. Raises Refused (RequestTimeout, IncompleteBody), Unavailable
+    (SlowDown)."""
+
+    __slots__ = ("_counters", "_exchange", "_limits", "_received", "_ticket", "_waited", "total")
+
+    def __init__(self, exchange: Exchange, limits: Limits, counters: RequestCounters, ticket: Ticket) -> None:
+        self._ticket = ticket
+        self._counters = counters
+        self._exchange = exchange
+        self._limits = limits
+        self._waited = 0.0
+        self._received = 0
+        self.total = 0
+
+    def __aiter__(self) -> "TimedBody":
+        return self
+
+    async def __anext__(self) -> bytes:
+        exchange, ticket = self._exchange, self._ticket
+        if not ticket.caller:
+            await ticket.enter()
+        while not exchange.body_read:
+            began, idle_s = exchange.now(), self._limits.body_idle_s
+            try:
+                data = await exchange.receive(began + idle_s)
+            except trio.TooSlowError:
+                raise _too_slow(f"no byte of the body came for {idle_s:g} s", {"body_idle_s": idle_s}) from None
+            if data is None:
+                raise Refused("IncompleteBody", f"the connection ended after {self.total} bytes of the body")
+            self._measure(len(data), exchange.now() - began)
+            if ticket.limits or (self.total > FREE_BYTES and ticket.places.is_shared):
+                # The response waits for the last piece, so that the wait does not use up the request's deadline.
+                await ticket.pace(len(data), self.total - len(data), may_refuse=True, may_wait=not exchange.body_read)
+            if data:
+                return data
+        raise StopAsyncIteration
+
+    def _measure(self, size: int, waited: float) -> None:
+        self._counters.received_bytes += size
+        self.total += size
+        self._received += size
+        self._waited += waited
+        if self._waited >= RATE_WINDOW_S:
+            least = self._limits.body_rate_bytes_per_s_min
+            if self._received < least * self._waited:
+                raise _too_slow(
+                    f"the body came with less than {least} bytes per second over {RATE_WINDOW_S:g} s",
+                    {"body_rate_bytes_per_s_min": least},
+                )
+            self._waited, self._received = 0.0, 0
+
+
+class ObjectPort:
+    """Serves exchanges with a handler of requests. It is also an ASGI application."""
+
+    def __init__(
+        self,
+        handler: Handler,
+        error_response: ErrorResponse,
+        limits: Limits,
+        ids: Iterator[str],
+        *,
+        deadline_s: float,
+        places: Places | None = None,
+        audit: Callable[[Request, int, str], object] = lambda _request, _status, _code: None,
+        origin: Callable[[str, str, Mapping[str, str]], Origin] = _NO_PROXIES.origin,
+        admit: Callable[[Request], Awaitable[Request]] | None = None,
+        polled: Container[bytes] = (),
+        counters: RequestCounters | None = None,
+        spans: "SpanExporter | None" = None,
+    ) -> None:
+        """`audit` is called with each request that has ended, its status and its error code.
+
+        `origin` takes the address and scheme of the connection and the headers.
+        `admit` returns the request that is handled and logged. `polled` has further paths that monitors read
+        constantly; their successes are not logged. `counters` are those of the process. `spans` gets a span for every
+        request.
+        """
+        self._handler = handler
+        self._error_response = error_response
+        self._limits = limits
+        self._ids = ids
+        self._deadline_s = deadline_s
+        self._audit = audit
+        self._origin = origin
+        self._admit = admit
+        self._polled = polled
+        self.places = places or Places(limits)
+        self._request_log = RequestLog()
+        self._spans = spans
+        self.observer: Callable[[Ended], None] | None = None  # gets each request that is logged
+        self._counters = counters or RequestCounters()
+
+    @property
+    def in_flight(self) -> int:
+        """The number of requests that have a place."""
+        return self.places.slots.taken
+
+    async def __call__(self, scope: HTTPScope, receive: ASGIReceiveCallable, send: ASGISendCallable) -> None:
+        """Serve one request of an ASGI server."""
+        await self.serve(AsgiExchange(scope, receive, send))
+
+    async def serve(self, exchange: Exchange) -> None:
+        """Serve one request. Raises ClientGone."""
+        began = exchange.now()
+        request_id = next(self._ids)
+        ticket = Ticket(self.places, began, exchange.claim)
+        reply, notes, client = _Reply(exchange, request_id, self._counters, ticket), Notes(), exchange.peer
+        request: Request | None = None
+        span = None if self._spans is None else self._spans.begin(request_id, exchange.method, exchange.headers)
+        current_ticket.set(ticket)
+        try:
+            request = self._request(exchange, request_id, ticket, notes)
+            if not self.places.wait_s or not ("authorization" in request.headers or b"Signature=" in request.query):
+                await ticket.enter(request)
+            if self._admit is not None:
+                request = await self._admit(request)
+            response = await self._handler(request)
+            if not ticket.caller and (response.status >= 400 or request.method in ("GET", "HEAD", "OPTIONS")):
+                await ticket.enter()  # its credentials were wrong, or were not checked
+            await reply.send(response)
+        except TrilithError as error:
+            await self._failed(reply, error)
+        except ClientGone:
+            reply.status = 499
+            raise
+        except Exception:  # noqa: BLE001 - a failing request ends here, its traceback is in the log
+            _log.exception("handler_failed", request_id=request_id)
+            await self._failed(reply, _internal_error())
+        finally:
+            if ticket.has_place:
+                self.places.slots.release(ticket.caller)
+            ticket.leave_large_place()
+            current_ticket.set(None)
+            current_caller.set(OWN_WORK)
+            status, code, seconds = reply.status, reply.code, exchange.now() - began
+            self._counters.ended(notes.operation, status, code, reply.started_at and reply.started_at - began, seconds)
+            if status != 200 or (exchange.path not in self._polled and notes.operation not in POLLS):
+                client = client if request is None else request.client
+                method, path, user = exchange.method, exchange.path, notes.user
+                self._request_log.request(
+                    request_id, method, path, status, reply.sent, seconds, code, client=client, user=user
+                )
+                if self.observer is not None:
+                    read = request.body.total if request and isinstance(request.body, TimedBody) else 0
+                    self.observer(
+                        Ended(request_id, client, method, path, notes, status, code, seconds, read, reply.sent)
+                    )
+            if span is not None and self._spans is not None:
+                self._spans.end(span, request_id, notes.operation, status, code)
+            if request is not None:
+                self._audit(request, status, code)
+
+    async def _failed(self, reply: "_Reply", error: TrilithError) -> None:
+        if reply.started:  # part of the body was sent: only closing the connection can signal the error
+            _log.error("download_aborted", request_id=reply.request_id, code=error.code, reason=error.message)
+            reply.status, reply.code = 599, error.code
+            raise ClientGone(error.code) from error
+        await reply.send(self._error_response(error, reply.request_id, reply.exchange.scope))
+
+    def _request(self, exchange: Exchange, request_id: str, ticket: Ticket, notes: Notes) -> Request:
+        headers = parse_headers(exchange.headers)
+        length = None if "transfer-encoding" in headers else int(headers.get("content-length", 0))
+        client, scheme, claimed = self._origin(exchange.peer, exchange.scheme, headers)
+        body = NO_BODY if length == 0 else TimedBody(exchange, self._limits, self._counters, ticket)
+        method, path, query = exchange.method, exchange.path, exchange.query
+        ticket.client, deadline = client, ticket.began + self._deadline_s
+        tls = exchange.tls_version if client == exchange.peer else ""
+        return Request(
+            method, path, query, headers, body, length, client, request_id, deadline, scheme, notes, tls, "", claimed
+        )
+
+
+class _Reply(msgspec.Struct):
+    """Sends the response to one request, and records what the request log needs."""
+
+    exchange: Exchange
+    request_id: str
+    counters: RequestCounters
+    ticket: Ticket
+    started: bool = False
+    started_at: float | None = None
+    status: int = 0
+    sent: int = 0
+    code: str = ""
+
+    async def send(self, response: Response) -> None:
+        exchange, ticket = self.exchange, self.ticket
+        ticket.leave_large_place()
+        is_download = exchange.method == "GET"  # other requests have had their effect, and cannot be refused
+        if response.stream is None or exchange.method == "HEAD":
+            if ticket.limits and response.status < 300 and exchange.method != "HEAD":
+                await ticket.pace(len(response.body), 0, may_refuse=is_download)
+            slots = ticket.places.slots
+            # A batch must not make other requests wait for a place.
+            if exchange.is_batched and len(response.body) <= _BATCHED_BYTES_MAX and 2 * slots.taken <= slots.most():
+                await trio.lowlevel.cancel_shielded_checkpoint()
+            self._start(response)
+            await exchange.send(response.body, more=False)
+            self._count(len(response.body))
+            return
+        async with response.stream() as pieces:
+            if response.late_headers is not None and exchange.has_late_headers:
+                self._start(response)
+                await exchange.send_late(())
+                async with aclosing(response.late_headers()) as late_headers:
+                    async for headers in late_headers:
+                        await exchange.send_late(headers)
+            take_back = pieces.take_back if isinstance(pieces, Returnable) else None
+            async for piece in pieces:  # the head is sent only once the first bytes are verified
+                size = len(piece)  # a piece that is taken back is released
+                if ticket.limits or (self.sent + size > FREE_BYTES and ticket.places.is_shared):
+                    await ticket.pace(size, self.sent, may_refuse=is_download)
+                if not self.started:
+                    self._start(response)
+                self._count(size - await exchange.send(piece, more=True, take_back=take_back))
+            if not self.started:
+                self._start(response)
+            await exchange.send(b"", more=False)
+
+    def _start(self, response: Response) -> None:
+        self.status, self.code, self.started_at = response.status, response.error_code, self.exchange.now()
+        length = response.length
+        if length is None and response.stream is None and response.status not in (204, 304):
+            length = len(response.body)
+        headers = (*response.headers, ("x-request-id", response.request_id or self.request_id))
+        self.exchange.start(response.status, headers, length)
+        self.started = response.stream is not None
+
+    def _count(self, size: int) -> None:
+        self.sent += size
+        self.counters.sent_bytes += size
+
+
+def _internal_error() -> Unavailable:
+    return Unavailable("InternalError", "the request failed because of an internal error; see the log of the server")
+
+
+def _too_slow(message: str, limit: dict[str, int | float | str]) -> Refused:
+    return Refused("RequestTimeout", message, limit=limit)

@@ -1,0 +1,76 @@
+"""A port for other machines: the same number as on loopback, at `s3.public_listen`, and always with TLS.
+
+Linux gives each connection to the socket with the most specific address. So programs of this host go on speaking plain
+HTTP at the loopback address, also after the port was opened while they were connected.
+"""
+
+import socket
+
+import trio
+
+from api.runtime.http.ports import PortName
+from api.runtime.server.certificates import Certificate
+from api.runtime.server.sockets import Listener, bind
+from api.runtime.workers.states import WorkerStates
+from cluster.config import Config
+from cluster.errors import Refused
+from cluster.local.changes import POLL_S, wait_configured
+from cluster.local.first_layout import began_as_server
+from cluster.local.public import CERTIFICATE, KEY
+from cluster.log import get_logger
+from cluster.ports import is_loopback, join_listen
+
+_WORKER = "public_port"
+
+_log = get_logger("http")
+
+
+async def open_public_port(
+    config: Config, workers: WorkerStates, name: PortName, local: socket.socket, *, has_tls: bool
+) -> Listener:
+    """Wait until the configuration has `s3.public_listen`, and listen there. `local` is the port on loopback. This
+    never returns if the two sockets could have the same address, and would share their connections."""
+    local_host, port = local.getsockname()[:2]
+    is_private = name == "operator" and not config.s3.public_operator
+    if is_private and config.s3.public_listen and not (has_tls or is_loopback(local_host)) and config.is_server:
+        workers.add("operator_https").note_error(
+            f"the console at port {port} serves plain HTTP to other machines; run `trilith settings set "
+            "s3.public_operator=true`, and restart `trilith server`"
+        )
+    if is_private or (has_tls and not is_loopback(local_host)):
+        await trio.sleep_forever()
+    host = await wait_configured(config, lambda present: present.s3.public_listen or None)
+    if is_loopback(host):
+        await trio.sleep_forever()
+    if not is_loopback(local_host):
+        workers.add(f"{name}_https").note_error(
+            f"port {port} serves plain HTTP to other machines; restart `trilith server` on this host, or start "
+            "`trilith up` with that port on loopback"
+        )
+        await trio.sleep_forever()
+    if host == "0.0.0.0" and began_as_server(config):  # noqa: S104 - MinIO answers over IPv6 too at this address
+        host = "::"
+    folder, logged = config.path(config.identity.tls), ""
+    local.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)  # or else the two sockets exclude each other
+    state = workers.add(f"{name}_{_WORKER}")  # so that the status shows a failure
+    while True:
+        try:
+            context = Certificate(str(folder / CERTIFICATE), str(folder / KEY)).context
+            bound = bind(join_listen(host, port), shared=True)
+        except Refused as error:
+            if error.code != logged:
+                _log.error("not_listening", code=error.code, reason=error.message)
+            logged = error.code
+            state.note_error(f"{error.code}: {error.message}")
+            await trio.sleep(POLL_S)
+        else:
+            state.note_success()
+            _log.info("listening", **{name: f"https://{join_listen(host, port)}"})
+            return Listener(bound, context)
+
+
+def closed_port(workers: WorkerStates, name: PortName | None = None) -> str:
+    """Why `open_public_port` fails in this process, for one port or for any; empty if it does not."""
+    return next(
+        (one.error for one in workers.states if one.failures and one.name.endswith(f"{name or ''}_{_WORKER}")), ""
+    )

@@ -1,0 +1,77 @@
+"""Request ids, and one log line per request: the same JSON as other log lines, by a faster path.
+
+Queries, headers and keys of clients are never logged.
+"""
+
+import itertools
+import secrets
+import sys
+import time
+from collections.abc import Iterator
+from datetime import UTC, datetime
+from functools import lru_cache
+
+import msgspec
+import structlog
+
+from api.runtime.server.http1 import SHOWN_BYTES_MAX
+from cluster.log import LineLogger
+from cluster.text import printable_json
+
+encode = msgspec.json.Encoder().encode
+
+_ID_MASK = (1 << 64) - 1
+_ID_STEP = 0x9E3779B97F4A7C15  # odd, so that all 2^64 values come before one repeats
+
+
+def request_ids() -> Iterator[str]:
+    """Endless ids of 16 hex digits. They begin at a random value, so they are practically unique among processes."""
+    start = secrets.randbits(64)
+    return (f"{number & _ID_MASK:016x}" for number in itertools.count(start, _ID_STEP))
+
+
+class _Facts(msgspec.Struct, omit_defaults=True, gc=False):
+    request_id: str
+    method: str
+    path: str
+    status: int
+    bytes: int
+    ms: float
+    client: str = ""
+    user: str = ""
+    code: str = ""
+
+
+class RequestLog:
+    """Writes the lines to standard error, with the role and node bound by `cluster.log.configure`."""
+
+    def __init__(self) -> None:
+        bound = structlog.contextvars.get_contextvars()
+        self._common = encode({"event": "request", **bound, "level": "info", "part": "http"})[1:-1]
+        self._out = LineLogger(sys.stderr)
+
+    def request(
+        self,
+        request_id: str,
+        method: str,
+        path: bytes,
+        status: int,
+        size: int,
+        seconds: float,
+        code: str,
+        *,
+        client: str = "",
+        user: str = "",
+    ) -> None:
+        """Log one request. `size` is the size of the response's body; `code` the error code, or empty; `client` the
+        address, and `user` whose key the request was signed with."""
+        shown, ms = path[:SHOWN_BYTES_MAX].decode("latin-1"), int(seconds * 100_000 + 0.5) / 100
+        facts = _Facts(request_id, method, shown, status, size, ms, client, user, code)
+        second, micros = divmod(time.time_ns() // 1000, 1_000_000)
+        line = b'%b,%b,"time":"%b.%06dZ"}' % (encode(facts)[:-1], self._common, _second(second), micros)
+        self._out.msg(printable_json(line))
+
+
+@lru_cache(maxsize=2)
+def _second(second: int) -> bytes:
+    return datetime.fromtimestamp(second, UTC).strftime("%Y-%m-%dT%H:%M:%S").encode()

@@ -1,0 +1,87 @@
+"""Sends responses to clients of any speed, and releases borrowed buffers while a client reads nothing.
+
+The kernel distinguishes a dead peer from a paused one. A paused peer answers window probes; a dead peer is dropped
+after `tcp_retries2` unanswered probes, which take half an hour at most (tcp(7)). TCP_USER_TIMEOUT would drop both,
+because Linux also counts the time in which the window is closed. Keep-alive does not help, because its probes are not
+sent while data waits.
+"""
+
+import os
+import socket
+from collections.abc import Callable
+
+import trio
+
+from api.runtime.http.messages import Buffer
+from api.runtime.server.connection_limits import ClientGone, Stalls, Stream
+
+_NOTHING = memoryview(b"")
+
+type TakeBack = Callable[[int], int]
+"""Called with the number of unsent bytes. Returns how much memory stays in use."""
+
+
+class Sender:
+    """The sending side of one connection. One task sends at a time."""
+
+    def __init__(self, stream: Stream, stalls: Stalls) -> None:
+        self._stream = stream
+        self._stalls = stalls
+        self._own_bytes = 0  # of `own`, unsent
+        self._lent = _NOTHING  # the unsent part; no other view of it may outlive a stall
+        self._take_back: TakeBack | None = None
+        self._returned_bytes = 0
+        self.address = ""
+
+    async def send(self, own: Buffer, lent: Buffer = b"", take_back: TakeBack | None = None) -> int:
+        """Send `own`, then `lent`, which belongs to a shared pool. Raises ClientGone.
+
+        If the client stalls, `take_back` is called with the number of unsent bytes of `lent`, and those bytes are not
+        used afterwards. Returns that number once the client reads again, or 0 if everything was sent.
+        """
+        stream = self._stream
+        try:
+            sent = stream.send_nowait(own, lent) if lent else stream.send_nowait(own)
+            if sent == len(own) + len(lent) and not stream.unsent:  # the socket mostly has room
+                return 0
+            self._take_back, self._returned_bytes = take_back, 0
+            own, self._lent = memoryview(own), memoryview(lent)
+            while True:
+                own, self._lent = own[sent:], self._lent[max(0, sent - len(own)) :]
+                self._own_bytes = len(own)
+                if not (own or self._lent or stream.unsent):
+                    return self._returned_bytes
+                await self._wait()
+                if self._returned_bytes:
+                    self._check()
+                sent = stream.send_nowait(own, self._lent)
+        except (trio.BrokenResourceError, OSError) as error:
+            raise ClientGone(f"the client is gone: {str(error) or type(error).__name__}") from error
+        finally:
+            self._take_back, self._lent = None, _NOTHING
+
+    def _check(self) -> None:
+        """Raises OSError if the client is gone, so that the download does not fetch the unsent bytes again in vain."""
+        error = self._stream.socket.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
+        if error:
+            raise OSError(error, os.strerror(error))
+
+    async def _wait(self) -> None:
+        self._stalls.begin(self)
+        try:
+            await self._stream.wait_writable()
+        finally:
+            self._stalls.end(self)
+
+    def give_back(self) -> int:
+        """Release lent bytes, because the client has stalled. Returns roughly how much memory stays in use."""
+        # Call `take_back` only once, although the client may stall again while `own` is sent.
+        take_back, self._take_back = self._take_back, None
+        if take_back is None:
+            return self._own_bytes + len(self._lent)
+        self._returned_bytes, self._lent = len(self._lent), _NOTHING
+        return self._own_bytes + take_back(self._returned_bytes)
+
+    def drop(self) -> None:
+        """Reset the connection; a send in progress raises ClientGone."""
+        self._stream.reset()

@@ -1,0 +1,126 @@
+"""Serves an application on listening sockets, and completes open requests on shutdown.
+
+Closing a listening socket resets the connections in its queue, even if another process listens on the same port. So the
+queue is emptied first, and the connections in it are served.
+
+The object port is served by `api.runtime.server.connection`; Hypercorn, with stricter rules, serves the operator port,
+and is the second server on which the object application is tested. Neither server sends ASGI's lifespan events:
+`api.process` starts and stops all services.
+"""
+
+import socket
+import ssl
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import closing, suppress
+from typing import Any, Literal, Protocol
+
+import trio
+from hypercorn.trio.worker_context import WorkerContext
+
+from api.runtime.server.connection import Connection
+from api.runtime.server.connection_limits import CLIENT_ERRORS, Connections, Stream
+from api.runtime.server.exchanges import Exchange
+from api.runtime.server.hypercorn_server import hypercorn_handler
+from api.runtime.server.kept_ports import are_kept
+from api.runtime.server.sockets import Listener
+from cluster.containment import contain
+from cluster.log import get_logger
+from cluster.memory import memory_budget
+from cluster.ports import BACKLOG
+from cluster.rpc.streams import tcp_connection
+from cluster.tasks import cancel_after
+
+_ACCEPTS_MAX = 64
+"""Connections accepted before other tasks run again (chosen). With one at a time, the last of 64 connections to a busy
+process would wait for half a second."""
+
+_ACCEPT_PAUSE_S = 0.1
+"""Pause after the process ran out of file descriptors."""
+
+_log = get_logger("server")
+
+type Server = Literal["own", "hypercorn"]
+
+
+class Application(Protocol):
+    """What both servers can serve."""
+
+    def serve(self, exchange: Exchange) -> Awaitable[None]:
+        """Serve one request of `api.runtime.server.connection`."""
+
+    def __call__(self, scope: Any, receive: Any, send: Any) -> Awaitable[None]:
+        """Serve one request of Hypercorn, by ASGI."""
+
+
+async def serve(
+    server: Server,
+    app: Application,
+    listeners: Sequence[Listener],
+    connections: Connections,
+    ids: Iterator[str],
+    *,
+    stopping: trio.Event,
+    graceful_s: float,
+    open_later: Callable[[], Awaitable[Listener]] | None = None,
+    task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
+) -> None:
+    """Serve until `stopping`; then open requests have `graceful_s` to complete, and idle connections close.
+
+    `open_later` returns a further listener, whenever that is due.
+    """
+    context = WorkerContext(None)
+
+    def by_own(stream: Stream) -> Awaitable[None]:
+        return Connection(stream, app.serve, connections, ids, stopping).run()
+
+    handle = by_own if server == "own" else hypercorn_handler(app, connections, ids, context)
+
+    async def accepted(client: socket.socket, tls: ssl.SSLContext | None) -> None:
+        try:
+            with closing(tcp_connection(client, tls)) as stream:
+                if (size := memory_budget.socket_bytes(len(connections.open) + 1)) is not None:
+                    stream.limit_buffers(size)
+                await handle(stream)
+        except BaseException as error:  # noqa: BLE001 - raises what must pass
+            client.close()
+            contain(error, expected=CLIENT_ERRORS)
+
+    def take_arrivals(listener: Listener, most: int) -> None:
+        arrivals = listener.arrivals(most)
+        if connections.pass_on is not None:
+            arrivals = connections.pass_on(arrivals, listener not in listeners)
+        for client, tls in arrivals:
+            requests.start_soon(accepted, client, tls, name="connection")
+
+    async def accept(listener: Listener) -> None:
+        try:
+            while True:
+                await trio.lowlevel.wait_readable(listener.socket)
+                try:
+                    take_arrivals(listener, _ACCEPTS_MAX)
+                except OSError as error:
+                    _log.warning("not_accepting", reason=error.strerror)
+                    await trio.sleep(_ACCEPT_PAUSE_S)
+        finally:
+            with closing(listener), suppress(OSError):
+                if stopping.is_set() and not are_kept():
+                    take_arrivals(listener, 2 * BACKLOG)
+
+    async def accept_later(opened: Callable[[], Awaitable[Listener]]) -> None:
+        await accept(await opened())
+
+    async with trio.open_nursery() as timing:
+        async with trio.open_nursery() as requests:
+            async with trio.open_nursery() as accepting:
+                for listener in listeners:
+                    accepting.start_soon(accept, listener)
+                if open_later is not None:
+                    accepting.start_soon(accept_later, open_later)
+                accepting.start_soon(connections.watch)
+                task_status.started()
+                await stopping.wait()
+                accepting.cancel_scope.cancel()
+            await context.terminated.set()
+            connections.close_idle(graceful_s)
+            timing.start_soon(cancel_after, requests.cancel_scope, graceful_s)
+        timing.cancel_scope.cancel()

@@ -1,0 +1,73 @@
+"""Listening sockets for HTTP."""
+
+import errno
+import socket
+import ssl
+
+import trio
+
+from api.runtime.server.kept_ports import inherited, note_listening
+from cluster.errors import Refused
+from cluster.ports import BACKLOG, join_listen, parse_listen, socket_for
+
+type Arrival = tuple[socket.socket, ssl.SSLContext | None]
+
+
+def bind(listen: str, *, shared: bool) -> socket.socket:
+    """A listening socket. `shared`: other processes of this cluster listen on the same port.
+
+    Raises Refused (CannotListen).
+    """
+    bound = inherited(listen) or _new_socket(listen, shared=shared)
+    if not listen.endswith(":0"):  # two ports may have that address
+        note_listening(listen, bound)
+    return bound
+
+
+def _new_socket(listen: str, *, shared: bool) -> socket.socket:
+    host, port = parse_listen(listen)
+    try:
+        bound, address = socket_for(host, port)
+    except OSError as error:
+        raise Refused("CannotListen", f"cannot listen on {listen}: {error}") from error
+    try:
+        bound.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        if shared:
+            bound.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+        bound.bind(address)
+        bound.listen(BACKLOG)
+        bound.setblocking(False)
+    except OSError as error:
+        bound.close()
+        raise Refused("CannotListen", f"cannot listen on {listen}: {error.strerror}") from error
+    return bound
+
+
+class Listener:
+    """A listening socket. With `tls` its connections begin with a handshake."""
+
+    def __init__(self, bound: socket.socket, tls: ssl.SSLContext | None = None) -> None:
+        bound.setblocking(False)
+        self.socket, self.tls = bound, tls
+
+    def arrivals(self, most: int) -> list[Arrival]:
+        """The connections that wait. Raises OSError if the process lacks the descriptor or the memory for the first."""
+        found: list[Arrival] = []
+        try:
+            while len(found) < most:
+                found.append((self.socket.accept()[0], self.tls))
+        except OSError as error:  # with any other error, no connection waits or one has failed (accept(2))
+            if not found and error.errno in (errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS):
+                raise
+        return found
+
+    def close(self) -> None:
+        """Close the socket, which resets the connections that wait."""
+        trio.lowlevel.notify_closing(self.socket)
+        self.socket.close()
+
+
+def address_of(bound: socket.socket) -> str:
+    """`HOST:PORT` that a socket is bound to."""
+    host, port = bound.getsockname()[:2]
+    return join_listen(host, port)

@@ -1,0 +1,136 @@
+"""The one loop that repeats background work, and records how each step ends.
+
+A step may fail or be cancelled at any point, so it must be safe to repeat. A worker that has to continue under another
+steward stores its cursor and its progress in the metadata, through commands that carry the epoch of its lease or share.
+
+The `note_` functions concern the step that the calling task belongs to, and do nothing outside a worker.
+"""
+
+import math
+from collections.abc import Awaitable, Callable, Iterable
+from contextvars import ContextVar
+from dataclasses import dataclass
+from functools import partial
+
+import trio
+
+from api.runtime.workers.states import FAILING_S, WorkerState, WorkerStates
+from cluster.backoff import Backoff
+from cluster.errors import TrilithError
+from cluster.idle import doze
+from cluster.limits import Timings
+from cluster.log import get_logger
+
+QUIET_S = 20.0
+"""An endless step has recovered after this time without an error (chosen: its tasks retry more often)."""
+
+_POLL_S_MIN = 0.5
+"""A shorter wait is a pause within work, which an idle process does not extend."""
+
+_log = get_logger("steward")
+
+
+@dataclass(frozen=True, slots=True)
+class Worker:
+    """Work that a process repeats. `step` does what is due, and returns the seconds until the next step.
+
+    A step that raises TrilithError or OSError is retried after `timings.reconnect_s`. That backoff doubles up to
+    `backoff_s_max`. The first step runs after `delay_s`. `log` replaces the steward's event `job_failed`.
+
+    Before a steward hands slices over, it waits for `finish`, and only then cancels the step.
+    """
+
+    name: str
+    step: Callable[[], Awaitable[float]]
+    backoff_s_max: float
+    delay_s: float = 0.0
+    log: Callable[..., object] | None = None
+    finish: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint
+
+
+@dataclass(slots=True)
+class _Step:
+    state: WorkerState
+    proven_at: float  # the step has then outlasted the previous one, if that one failed
+    may_succeed: bool = True
+    error_at: float = -math.inf
+
+
+_step = ContextVar[_Step | None]("step", default=None)
+
+
+async def run_workers(workers: Iterable[Worker], timings: Timings, states: WorkerStates | None = None) -> None:
+    """Run workers concurrently until cancelled, and list them in `states` meanwhile. Returns when a step finds that
+    its lease or share has ended."""
+    states = states or WorkerStates()
+    running = [(worker, states.add(worker.name)) for worker in workers]
+    try:
+        async with trio.open_nursery() as nursery:
+            for worker, state in running:
+                nursery.start_soon(_repeat, worker, state, timings, nursery.cancel_scope)
+    finally:
+        for _, state in running:
+            states.states.remove(state)
+
+
+def note_error(error: TrilithError, subject: str) -> None:
+    """The step has failed for one disk, bucket or key, and continues with the others."""
+    if step := _step.get():
+        step.state.note_error(f"{error.code}: {subject}: {error.message}")
+        step.may_succeed, step.error_at = False, trio.current_time()
+
+
+def note_postponed() -> None:
+    """The step does not retry yet what has failed, so its end is no success."""
+    if step := _step.get():
+        step.may_succeed = False
+
+
+def note_paused(*, is_paused: bool) -> None:
+    """Whether the step does nothing because the cluster is paused."""
+    if step := _step.get():
+        step.state.is_paused = is_paused
+
+
+def note_progress(pause_s: float = 0.0) -> None:
+    """The step is not stuck, and continues after a pause. A step may take hours, so progress can count as a success."""
+    if step := _step.get():
+        step.state.due_at = max(step.state.due_at or 0.0, trio.current_time() + pause_s)
+        if step.may_succeed and trio.current_time() >= step.proven_at:
+            step.state.note_success()
+
+
+def note_round() -> None:
+    """An endless step, which keeps tasks running, has completed a round."""
+    if step := _step.get():
+        step.state.due_at = trio.current_time()
+        if trio.current_time() >= step.error_at + QUIET_S:
+            step.state.note_success()
+
+
+async def _repeat(worker: Worker, state: WorkerState, timings: Timings, all_workers: trio.CancelScope) -> None:
+    """Run one worker. An error code is logged once, until a step returns or fails with another code."""
+    log = worker.log or partial(_log.warning, "job_failed", job=worker.name)
+    wait_s, logged, failed_after_s = worker.delay_s, "", 0.0
+    while True:
+        state.due_at = trio.current_time() + max(0.0, wait_s)
+        await (trio.sleep if state.failures or wait_s < _POLL_S_MIN else doze)(max(0.0, wait_s))
+        began = trio.current_time()
+        _step.set(step := _Step(state, began + 2 * failed_after_s + FAILING_S))
+        try:
+            wait_s, logged = await worker.step(), ""
+            if step.may_succeed:
+                state.note_success()
+        except (TrilithError, OSError) as error:
+            code = error.code if isinstance(error, TrilithError) else type(error).__name__
+            reason = error.message if isinstance(error, TrilithError) else str(error)
+            state.note_error(f"{code}: {reason}")
+            if code != logged:
+                log(code=code, reason=reason)
+            if code == "StaleSteward":
+                all_workers.cancel()
+            wait_s, logged = Backoff(timings.reconnect_s, worker.backoff_s_max).after(state.failures), code
+        if state.error_at is not None and state.error_at >= began:
+            failed_after_s = state.error_at - began
+        elif not state.failures:
+            failed_after_s = 0.0

@@ -1,1 +1,0 @@
-"""Bucket settings in S3's XML. Each file declares one `SETTING`, which `api.s3.buckets.configurations` serves."""

@@ -1,0 +1,194 @@
+"""A host's part in the registry and the shared files. Each API process and each steward runs it; every step is safe
+while another process takes the same one."""
+
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+
+import trio
+from msgspec.structs import replace
+
+from api.runtime.workers.states import WorkerStates
+from api.runtime.workers.worker import Worker, run_workers
+from api.steward.host_sync.envelope import Recipient
+from api.steward.host_sync.items import SETTING, files_of, read_item
+from api.steward.host_sync.registration import SyncState, change_registry, own_gate, own_sponsor, read_sync_state
+from api.steward.host_sync.sharing import (
+    apply_shared,
+    deferred_changes,
+    foreign_items,
+    forget_items,
+    opened,
+    own_recipient,
+    share,
+)
+from api.steward.host_sync.survey import SERVERS, survey
+from cluster.config import FILE_NAME, Config
+from cluster.errors import TrilithError
+from cluster.host_files import AUTHORITY, CLUSTER_KEY, MINIO_CONFIG, ROOT_KEY
+from cluster.identity import NodeIdentity, file_version, has_authority
+from cluster.idle import idle_since
+from cluster.local.key_files import apis_with_other_keys
+from cluster.local.settings import setting_keys
+from cluster.log import get_logger
+from cluster.node_keys.host_keys import HostKeys, host_keys, reloaded
+from cluster.node_keys.peer_check import stored_key
+from cluster.node_keys.registry import RECIPIENT, NodeKey, Registry, with_keys_in_use
+from metaraft.protocol.calls import MetaCalls
+from metaraft.protocol.client import MetaClient
+from metaraft.protocol.commands.node_keys import SetHostState
+from metaraft.protocol.node_keys import HostState
+
+ROUND_S = 1.0
+"""Pause between two rounds. A round in which nothing has changed costs one small query."""
+
+COMPARE_S, IDLE_COMPARE_S = 10.0, 110.0
+"""How often the files of the host are compared with the shared ones while nothing changes (chosen)."""
+
+SURVEY_S = 5.0
+"""Pause between two surveys, while a host is missing in the registry (chosen)."""
+
+FIRST_ROUND_S = 2.0
+"""How long a starting process waits for the keys that were replaced while its host was down (chosen)."""
+
+_log = get_logger("identity")
+
+
+class HostSync:
+    """Registers this host's keys, applies the shared files, seals them for new hosts, and reports the host's state."""
+
+    def __init__(self, config: Config, meta: MetaClient, me: NodeIdentity) -> None:
+        self._config = config
+        self._meta = meta
+        self._me = me
+        self._config_version: tuple[int, int] | None = None
+        self._own: tuple[object, HostKeys, Recipient] | None = None
+        self._survey_at = -SURVEY_S
+        self._registered: object = None
+        self._reported: HostState | None = None
+        self._synced: SyncState | None = None
+        self._settled: tuple[object, float] = (None, 0.0)  # what left nothing to do, and when
+
+    async def run(self, states: WorkerStates, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        """Follow until cancelled. With several hosts, it reports that it has started after a first, short round."""
+        if len(own_gate(self._config).current().recipients) > 1:
+            with trio.move_on_after(FIRST_ROUND_S), suppress(TrilithError, OSError):  # the worker retries at once
+                await self._step()
+        task_status.started()
+        worker = Worker("host_sync", self._step, ROUND_S, log=partial(_log.info, "shared_files_not_followed"))
+        await run_workers([worker], self._config.timings, states)
+
+    async def _step(self) -> float:
+        await self.round(skips_settled=True)
+        return ROUND_S
+
+    async def round(self, *, skips_settled: bool = False) -> None:
+        """Take each step once; with `skips_settled`, only if one may be needed. Raises TrilithError, OSError."""
+        if (version := file_version(Path(self._config.base, FILE_NAME))) != self._config_version:
+            self._config = await trio.to_thread.run_sync(reloaded, self._config)
+            self._config_version = version
+        config, meta = self._config, self._meta
+        self._synced = synced = await read_sync_state(config, meta, self._synced)
+        if synced is None:
+            return
+        keys, recipient = await self._own_keys()
+        inputs = (synced, keys, self._own and self._own[0])
+        settled, settled_at = self._settled
+        is_recent = trio.current_time() < settled_at + (IDLE_COMPARE_S if idle_since() < settled_at else COMPARE_S)
+        if skips_settled and settled == inputs and is_recent:
+            return
+        if await self._register(synced.registry, keys, recipient):
+            synced = await read_sync_state(config, meta) or synced
+        if (items := opened(synced, recipient)) is not None:
+            state = await self._follow_files(synced, recipient, items)
+            if synced.registry.enforced and state in synced.hosts and not (state.problem or state.differing):
+                self._settled = inputs, trio.current_time()
+        if not synced.registry.enforced and trio.current_time() >= self._survey_at:
+            await survey(config, meta, self._me, own_sponsor(config))
+            self._survey_at = trio.current_time() + SURVEY_S
+
+    async def _own_keys(self) -> tuple[HostKeys, Recipient]:
+        """The keys of this host. They are read again when the configuration or the folder `tls` has changed."""
+        config = self._config
+        version = (self._config_version, file_version(config.path(config.identity.tls)))
+        if self._own is None or self._own[0] != version or not self._own[1].address:  # a name may not resolve yet
+            self._own = await trio.to_thread.run_sync(lambda: (version, host_keys(config), own_recipient(config)))
+        return self._own[1:]
+
+    async def _register(self, registry: Registry, own: HostKeys, recipient: Recipient) -> bool:
+        """Register the keys that this host uses. Returns whether that has changed the registry."""
+        clients = [key for key in own.keys if key.role not in SERVERS]
+        if not clients:
+            return False
+        # While any certificate counts, this host may be one that was replaced. Only the survey can tell.
+        known = next(filter(None, map(registry.find, clients)), None)
+        if not registry.enforced and known is None and own.address:
+            return False
+        host = own.address or (clients[0].name if known is None else known.host)
+        keys = [*(own.keys if registry.enforced else clients), NodeKey(clients[0].name, RECIPIENT, recipient.public)]
+        if (registry.signature, keys, host) == self._registered:
+            return False
+        sponsor = own_sponsor(self._config)
+        if with_keys_in_use(registry, host, keys, sponsor) == registry:
+            self._registered = (registry.signature, keys, host)
+            return False
+        await change_registry(self._config, self._meta, lambda before: with_keys_in_use(before, host, keys, sponsor))
+        return True
+
+    async def _leave_fork(self, synced: SyncState, items: dict[str, bytes]) -> set[str]:
+        """Forget the versions that the log does not have. Returns the items that stay a fork's, because the log has
+        no version of them. An only host keeps all: its metadata was set back, and a recovery may need its keys."""
+        config = self._config
+        if len(synced.registry.recipients) < 2:
+            return set()
+        if not (names := {*await trio.to_thread.run_sync(foreign_items, config, synced.files, items)}):
+            return names
+        again = await read_sync_state(config, self._meta)  # another process may have applied a newer revision
+        if again is None or again.files != synced.files:
+            return set()
+        unshared = {name for name in names - items.keys() if _can_share(config, name)}
+        if names - unshared:
+            _log.warning("shared_files_of_a_fork", items=sorted(names - unshared))
+            await trio.to_thread.run_sync(forget_items, config, names - unshared)
+        return unshared
+
+    async def _follow_files(self, synced: SyncState, recipient: Recipient, items: dict[str, bytes]) -> HostState:
+        config, meta, files = self._config, self._meta, synced.files
+        of_fork = await self._leave_fork(synced, items)
+        wanted = {name for state in synced.hosts for name in state.differing if _can_share(config, name)}
+        if wanted := wanted - items.keys() - of_fork:
+            files = await share(
+                config, meta, recipient, {one: read_item(config, one) for one in wanted}, files.versions
+            )
+        elif AUTHORITY not in items and has_authority(config.path(config.identity.tls)):
+            files = await share(config, meta, recipient, {AUTHORITY: read_item(config, AUTHORITY)})
+        elif (
+            MINIO_CONFIG not in {*items, *of_fork} and files_of(config, MINIO_CONFIG)[0].exists()
+        ):  # set before it grew
+            files = await share(config, meta, recipient, {MINIO_CONFIG: read_item(config, MINIO_CONFIG)})
+        elif items and files.wrapped.keys() != {entry.key.public for entry in synced.registry.recipients}:
+            files = await share(config, meta, recipient, {})
+        if deferred := await trio.to_thread.run_sync(deferred_changes, config, files):
+            files = await share(config, meta, recipient, deferred, files.versions)
+        state = await trio.to_thread.run_sync(apply_shared, config, files, recipient)
+        foreign_keys = await trio.to_thread.run_sync(_foreign_keys, config, synced, recipient)
+        state = replace(state, foreign_keys=foreign_keys, differing=tuple(sorted({*state.differing, *of_fork})))
+        if state in synced.hosts:
+            self._reported = state
+        elif state != self._reported and not await trio.to_thread.run_sync(apis_with_other_keys, config):
+            await MetaCalls(meta, config.timings).commit(SetHostState(state))
+            self._reported = state  # not sent again, in case another process of this host sees it differently
+        return state
+
+
+def _can_share(config: Config, name: str) -> bool:
+    """Whether an item is equal on all hosts, also before anybody has shared it."""
+    return name in (ROOT_KEY, CLUSTER_KEY, MINIO_CONFIG, *(SETTING + key for key in setting_keys(config)))
+
+
+def _foreign_keys(config: Config, synced: SyncState, recipient: Recipient) -> tuple[str, ...]:
+    """The nodes of other hosts whose private keys are here. With those, this host could not be locked out."""
+    folder = config.path(config.identity.tls)
+    own = {entry.host for entry in synced.registry.recipients if entry.key.public == recipient.public}
+    others = [entry.key for entry in synced.registry.active if entry.host not in own]
+    return tuple(sorted({key.name for key in others if key == stored_key(folder, key.name)}))

@@ -1,0 +1,109 @@
+"""The items that hosts share, and where a host keeps each. Blocking.
+
+An item is a group of `HOST_FILES`, or one setting. Its content is the contents of the files, or the setting's value as
+JSON. Processes read the files, as they do on a single machine.
+"""
+
+from collections.abc import Collection, Mapping
+from contextlib import suppress
+from pathlib import Path
+
+import msgspec
+
+from api.steward.host_sync.restarts import note_change
+from cluster.config import Config
+from cluster.disk import write_file
+from cluster.errors import Refused
+from cluster.host_files import CERTIFICATE, CLUSTER_KEY, HOST_FILES
+from cluster.identity import read_cluster_keys
+from cluster.local.address import apply_change, own_servers
+from cluster.local.hosts import AddressChange
+from cluster.local.public import extend_if_due, is_extension_of
+from cluster.local.settings import change_settings, setting_value, use_certificate
+from cluster.sealing import ClusterKeys, key_id
+
+CERTIFICATE_USE = "choice of the certificate"
+"""An item without content. Each version points the API processes that have a certificate of their own to the shared
+one. It is apart from `CERTIFICATE`, which also changes when a host joins."""
+SETTING = "setting "
+"""Begins the name of a setting's item, as in `setting s3.region`."""
+ADDRESS = "address of "
+"""Begins the name of an item with the `AddressChange` of a host, for the hosts whose cluster.toml has its nodes."""
+
+type Contents = tuple[bytes | None, ...]
+"""The contents of an item's files. None stands for a file that does not exist."""
+
+encode_contents = msgspec.msgpack.Encoder().encode
+decode_contents = msgspec.msgpack.Decoder(Contents).decode
+
+
+def files_of(config: Config, name: str) -> tuple[Path, ...]:
+    """The files of an item, in the order in which they are written. An item of a later release has none."""
+    return tuple(config.host_file(one.name) for one in HOST_FILES if one.shared_as == name)
+
+
+def read_item(config: Config, name: str) -> bytes:
+    """The content of a setting or of an item of files, as this host has it. Raises OSError."""
+    if name.startswith(SETTING):
+        return msgspec.json.encode(setting_value(config, name.removeprefix(SETTING)))
+    return encode_contents([file.read_bytes() if file.exists() else None for file in files_of(config, name)])
+
+
+def has_item(config: Config, name: str, content: bytes) -> bool:
+    """Whether this host has this content. Raises OSError, Refused (BadConfig)."""
+    if name.startswith(SETTING):
+        key = name.removeprefix(SETTING)
+        wanted = change_settings(config, {key: msgspec.json.decode(content)}, write=False)
+        return bool(setting_value(wanted, key) == setting_value(config, key))
+    if name == CERTIFICATE:  # each host renews its own copy
+        (*own, mine), (*shared, theirs) = decode_contents(read_item(config, name)), decode_contents(content)
+        return own == shared and (mine == theirs or is_extension_of(config.path(config.identity.tls), theirs or b""))
+    return not files_of(config, name) or read_item(config, name) == content
+
+
+def write_items(config: Config, items: Mapping[str, bytes]) -> None:
+    """Give this host these contents. Raises OSError, Refused (BadConfig), Unavailable (ConfigInUse)."""
+    for name, content in items.items():
+        if files_of(config, name):
+            _write_files(config, name, decode_contents(content))
+        elif name.startswith(ADDRESS):
+            _follow_address(config, msgspec.json.decode(content, type=AddressChange))
+    values = {
+        name.removeprefix(SETTING): msgspec.json.decode(content)
+        for name, content in items.items()
+        if name.startswith(SETTING)
+    }
+    if values:
+        note_change(config, change_settings(config, values, write=True))
+    if CERTIFICATE in items:  # it may have been shared long ago, or by an earlier release
+        extend_if_due(config.path(config.identity.tls))
+    if CERTIFICATE_USE in items:
+        files_of(config, CERTIFICATE)[-1].stat()  # raises if the certificate could not be written
+        note_change(config, use_certificate(config))
+
+
+def _follow_address(config: Config, change: AddressChange) -> None:
+    is_own = any(node.name in change.nodes for node in own_servers(config)[1])  # it may have moved again since
+    if change.cluster_id == config.cluster_id and not is_own:
+        after = apply_change(config, change)
+        if after.chunkd != config.chunkd:  # running processes find members through the log
+            note_change(config, after)
+
+
+def _write_files(config: Config, name: str, contents: Contents) -> None:
+    for file, content in zip(files_of(config, name), contents, strict=True):
+        if content is None:
+            file.unlink(missing_ok=True)
+        elif not file.exists() or file.read_bytes() != content:
+            if name == CLUSTER_KEY:
+                keep_unknown_key(file, ClusterKeys.decode(content.decode()).all)
+            file.parent.mkdir(mode=0o700, exist_ok=True)
+            write_file(file, content, 0o644 if file.suffix == ".pem" else 0o600)
+
+
+def keep_unknown_key(file: Path, wanted: Collection[bytes] = ()) -> None:
+    """Keep a copy of the file if the `wanted` keys lack its current key, because what it encrypted is lost with it."""
+    with suppress(Refused):  # the file has no key
+        present = read_cluster_keys(file)
+        if present.current not in wanted:
+            write_file(file.with_name(f"{file.name}.{key_id(present.current).hex()}"), present.encode(), 0o600)

@@ -1,0 +1,81 @@
+"""Tells the cluster the new address of this host (`cluster.local.address`). Each step can be repeated.
+
+The certificates of the nodes have names and no addresses, so they stay.
+"""
+
+from collections.abc import Collection
+from urllib.parse import urlsplit
+
+import msgspec
+import trio
+from msgspec.structs import replace
+
+from api.core.data.space import disks_in_use
+from api.steward.host_sync.items import ADDRESS, SETTING, read_item
+from api.steward.host_sync.registration import change_registry, read_sync_state
+from api.steward.host_sync.sharing import apply_shared, opened, own_recipient, share
+from cluster.config import Config
+from cluster.errors import suppress_refused
+from cluster.host_files import CERTIFICATE
+from cluster.local import public
+from cluster.local.address import changed_url, place_of
+from cluster.local.hosts import AddressChange, local_nodes_only
+from cluster.node_keys.host_keys import host_keys, reloaded
+from cluster.node_keys.registry import with_address
+from metaraft.protocol.calls import MetaCalls
+from metaraft.protocol.client import Metadata
+from metaraft.protocol.commands.disks import RegisterDisk, RenameZone
+from metaraft.protocol.model import Disk
+from metaraft.protocol.queries.chunks import GetSpace
+
+_PUBLIC_URL = f"{SETTING}s3.public_url"
+
+
+async def publish(config: Config, meta: Metadata, change: AddressChange) -> None:
+    """Publish all but the addresses of members, which only an operator may change. Raises TrilithError, OSError."""
+    await _publish_disks(config, meta, change)
+    keys = (await trio.to_thread.run_sync(host_keys, config)).keys
+    await change_registry(config, meta, lambda before: with_address(before, keys, change.former, change.address))
+    here = await trio.to_thread.run_sync(local_nodes_only, config)
+    if change.leaving and (here.api or here.steward):  # other hosts have no part in the shared files
+        await _share(config, meta, change)
+
+
+async def _publish_disks(config: Config, meta: Metadata, change: AddressChange) -> None:
+    """Store the addresses of the disks, and rename their zone. Raises TrilithError."""
+    calls = MetaCalls(meta, config.timings)
+    for zone in _zones_of_host(disks_in_use((await calls.read(GetSpace())).space), change):
+        with suppress_refused("LevelTooLow", "ZoneExists", "InvalidDisk"):  # the zone works under its old name too
+            await calls.commit(RenameZone(zone, change.address))
+    places = {node.name: place_of(config, node) for node in config.chunkd if node.name in change.nodes}
+    for disk in disks_in_use((await calls.read(GetSpace())).space):
+        if places.get(disk.node, disk.address) != disk.address:
+            await calls.commit(RegisterDisk(replace(disk, address=places[disk.node])))
+
+
+def _zones_of_host(disks: Collection[Disk], change: AddressChange) -> set[str]:
+    """The zones that are named after a former address of the host, and have only its disks."""
+    return {disk.zone for disk in disks if disk.zone in change.former} - {
+        disk.zone for disk in disks if disk.node not in change.nodes
+    }
+
+
+async def _share(config: Config, meta: Metadata, change: AddressChange) -> None:
+    """Change the certificate for clients, the public URL, and the other hosts' sections of this host's nodes."""
+    if (synced := await read_sync_state(config, meta)) is None:
+        return
+    recipient = await trio.to_thread.run_sync(own_recipient, config)
+
+    def wanted() -> dict[str, bytes]:
+        apply_shared(config, synced.files, recipient)  # what has changed while this host was away
+        items = {ADDRESS + min(change.nodes): msgspec.json.encode(replace(change, leaving=(), peers=()))}
+        if public.has_authority(folder := config.path(config.identity.tls)):
+            public.issue(folder, [change.address])
+            items[CERTIFICATE] = read_item(config, CERTIFICATE)
+        if urlsplit(url := changed_url(reloaded(config).s3.public_url, change)).hostname == change.address:
+            items[_PUBLIC_URL] = msgspec.json.encode(url)
+        return items
+
+    items = await trio.to_thread.run_sync(wanted)
+    if changes := dict(items.items() - (opened(synced, recipient) or {}).items()):
+        await share(config, meta, recipient, changes, synced.files.versions)

@@ -1,0 +1,71 @@
+"""Lets the API processes of all hosts restart one at a time, each only when all others are healthy.
+
+Each process has its phase in the report of its workers (`api.core.data.worker_reports`), so the turns need no write and
+no quorum. A process first publishes that it is leaving, and then reads the phases again. So of two processes that leave
+at the same moment, at least one notices the other and waits.
+
+A process that does not come back stops the restarts, so a bad setting costs one process. The others do not wait for a
+process that was down before the change, or for one whose whole host is down.
+"""
+
+from collections.abc import Collection, Mapping
+
+import trio
+
+from api.core.data.nodes import Nodes
+from api.core.data.worker_reports import publish_workers, read_workers
+from api.runtime.workers.states import Phase
+from api.steward.host_sync.registration import own_gate
+from cluster.config import Config
+
+GATHER_S = 10.0
+"""How long the first restart waits for all processes to notice the change, which takes them about four seconds. Only a
+process that has noticed it misses one that fails to come back (chosen)."""
+
+STEADY_S = 2.0
+"""How long a new process serves before it counts as healthy, so that load balancers use it again (chosen)."""
+
+STALLED_S = 120.0
+"""The restarts are stalled if no process has become healthy for this long (chosen: several times a slow restart)."""
+
+ROUND_S = 0.5
+
+
+async def wait_for_turn(config: Config, nodes: Nodes) -> None:
+    """Return when this API process may restart. One that is not healthy itself needs no turn."""
+    own, me = nodes.workers, nodes.me.name
+    names = {entry.key.name for entry in own_gate(config).current().active if entry.key.role == "api"}
+    names = (names | {api.name for api in config.api}) - {me}
+    if not names:
+        return
+    seen, unaware, hosted = set[str](), {*names}, _hosted(nodes)
+    gathered_at = trio.current_time() + GATHER_S
+    served, advanced_at = set[str](), trio.current_time()
+    while True:
+        phases = {name: phase for name, phase in (await read_workers(nodes)).phases.items() if name in names}
+        seen |= phases.keys()
+        serving = {name for name, phase in phases.items() if phase == "serving"}
+        unaware &= serving
+        if serving - served:
+            advanced_at = trio.current_time()
+        served, own.restarts_stalled = serving, trio.current_time() >= advanced_at + STALLED_S
+        is_late, lost = trio.current_time() >= gathered_at, hosted - _hosted(nodes)
+        is_clear = (is_late or not unaware) and _is_turn_of(me, phases, seen - lost)
+        if (is_clear and own.phase == "leaving") or (is_late and own.phase == "starting"):
+            return
+        phase: Phase = "leaving" if is_clear else "waiting"
+        if own.phase not in (phase, "starting"):
+            own.phase = phase
+            await publish_workers(nodes)
+        await trio.sleep(ROUND_S)
+
+
+def _is_turn_of(name: str, others: Mapping[str, Phase], expected: Collection[str]) -> bool:
+    """Whether all `expected` processes serve, and none with an earlier name waits. Pure."""
+    return all(others.get(one) == "serving" or (others.get(one) == "waiting" and one > name) for one in expected)
+
+
+def _hosted(nodes: Nodes) -> set[str]:
+    """The API processes of the hosts that have a responding disk."""
+    statuses = (nodes.last_status(node) for node in nodes.responding())
+    return {name for status in statuses if status is not None for name in status.pollers.apis}

@@ -1,0 +1,71 @@
+"""Brings changed settings into use: API processes and stewards exit, and their supervisor starts them again.
+
+A change leaves a marker in the folder `run`. A process is out of date if it started before the marker was written. The
+API processes of all hosts restart one after another (`api.steward.host_sync.restart_order`). Members and chunk daemons
+are not restarted: they only read limits and timings, and the status names each host that needs a restart for those.
+"""
+
+import os
+import time
+from pathlib import Path
+
+import trio
+
+from api.runtime.workers.states import WorkerStates
+from cluster.config import Config
+from cluster.idle import tick
+from cluster.local.supervisor import PID_FILE, RUN_NAME
+from cluster.process import read_pid
+
+_CHECK_S = 1.0
+_SERVICES = "settings.changed"
+_ALL = "limits.changed"
+
+_STARTED = time.time()  # a process imports this module before it reads its configuration
+
+
+def note_change(before: Config, after: Config) -> None:
+    """Mark the processes of this host as out of date, if the change concerns them. Raises OSError."""
+    run = Path(after.base, RUN_NAME)
+    if after != before:
+        run.mkdir(mode=0o700, exist_ok=True)
+        if (after.limits, after.timings) != (before.limits, before.timings):
+            (run / _ALL).touch()
+        (run / _SERVICES).touch()
+
+
+def needs_restart(config: Config) -> bool:
+    """Whether processes of this host use earlier settings, and will not restart by themselves."""
+    run = Path(config.base, RUN_NAME)
+    if read_pid(run / PID_FILE) is None:
+        return _written(run / _SERVICES) > _STARTED
+    return _written(run / _ALL) > _written(run / PID_FILE)
+
+
+def is_outdated(config: Config) -> bool:
+    """Whether the settings have changed since this process started."""
+    return _STARTED < _written(Path(config.base, RUN_NAME, _SERVICES)) <= time.time()
+
+
+async def wait_until_outdated(config: Config, report: WorkerStates) -> None:
+    """Return when this process should exit, to be started with new settings. Without a supervisor that is never.
+
+    The result of each check goes into `report`, for the command that waits for the restarts.
+    """
+    run = Path(config.base, RUN_NAME)
+    while True:
+        await tick(_CHECK_S, ticks=2)
+        now = trio.current_time()
+        if not is_outdated(config):
+            report.settings_checked_at = now
+        elif read_pid(run / PID_FILE) == os.getppid():
+            return
+        else:
+            report.is_unsupervised = True
+
+
+def _written(file: Path) -> float:
+    try:
+        return file.stat().st_mtime
+    except OSError:
+        return 0.0

@@ -1,0 +1,77 @@
+"""Fills a new registry, and enforces it once it has the keys of every process.
+
+Each member and each disk is asked for the keys of its host, at the address that the log has. So a host that was
+replaced before the registry began is not registered, and a host that is down only delays the enforcement. The disks
+of a new cluster may not be in the log yet, so they are asked at their configured addresses.
+"""
+
+from contextlib import suppress
+
+import trio
+from msgspec.structs import replace
+
+from api.core.data.space import awaited_disks, disks_in_use
+from api.steward.host_sync.registration import change_registry
+from chunkd.protocol.messages import Method as DiskMethod
+from cluster.config import CHUNK_DAEMON, MEMBER, Config, address
+from cluster.errors import UNDECODABLE, TrilithError
+from cluster.identity import NodeIdentity
+from cluster.node_keys.host_keys import HostKeys, decode_host_keys
+from cluster.node_keys.registry import Registry, Sponsor, with_keys
+from cluster.rpc.client import Channel
+from metaraft.protocol.calls import MetaCalls
+from metaraft.protocol.client import MetaClient
+from metaraft.protocol.messages import Method as MemberMethod
+from metaraft.protocol.queries.chunks import GetSpace
+
+SERVERS = (MEMBER, CHUNK_DAEMON)
+"""The roles that have an address in the log."""
+
+
+async def survey(config: Config, meta: MetaClient, me: NodeIdentity, sponsor: Sponsor) -> None:
+    """Register the keys that are reported. Enforce the registry if nothing is missing. Raises TrilithError."""
+    calls = MetaCalls(meta, config.timings)
+    space = (await calls.read(GetSpace())).space
+    places = {node.name: node.dial or node.listen for node in config.chunkd}
+    awaited = awaited_disks(space, config)  # their keys are registered when they return
+    disks = {
+        disk.node: disk.address or places.get(disk.node, "") for disk in disks_in_use(space) if disk not in awaited
+    }
+    logged = {disk.node for disk in space.disks} | {disk.disk_id.hex() for disk in space.disks}
+    disks |= {node.name: places[node.name] for node in config.chunkd if logged.isdisjoint((node.name, node.disk_id))}
+    members = {member.name: meta.channel(member.slot) for member in await meta.status()}
+    reports: dict[str, HostKeys] = {}
+
+    async def ask(channel: Channel, method: int) -> None:
+        with trio.move_on_after(2 * config.timings.connect_s), suppress(TrilithError, *UNDECODABLE):
+            await channel.wait_connected()
+            reports[channel.peer] = decode_host_keys(await channel.call(method, b"", deadline=calls.deadline()))
+
+    async with trio.open_nursery() as connections:
+        async with trio.open_nursery() as asking:
+            for channel in members.values():
+                asking.start_soon(ask, channel, MemberMethod.HOST_KEYS)
+            for name, place in disks.items():
+                if place:
+                    dial = address(place, config.base)
+                    channel = Channel(dial, name, CHUNK_DAEMON, me, config.limits, config.timings)
+                    connections.start_soon(channel.run)
+                    asking.start_soon(ask, channel, DiskMethod.HOST_KEYS)
+        connections.cancel_scope.cancel()
+    await change_registry(config, meta, lambda before: with_reports(before, reports, {*members, *disks}, sponsor))
+
+
+def with_reports(registry: Registry, reports: dict[str, HostKeys], asked: set[str], sponsor: Sponsor) -> Registry:
+    """The registry with the keys that nodes have reported, by their names. Pure.
+
+    A node does not vouch for another member or disk, because its host may still have the key of one that has moved.
+    """
+    if registry.enforced:
+        return registry
+    needed = set(asked)
+    for name, report in sorted(reports.items()):
+        keys = [key for key in report.keys if key.name == name or (key.name not in asked and key.role not in SERVERS)]
+        registry = with_keys(registry, report.address, keys, sponsor)
+        needed |= {*report.clients}
+    known = {entry.key.name for entry in registry.entries}
+    return replace(registry, enforced=reports.keys() == asked and needed <= known)

@@ -1,0 +1,106 @@
+"""Takes the batches of restores, clones and renames, each with the rights of the job's starter.
+
+A batch and its cursor are one command, so another steward continues where this one stopped. Jobs are not throttled,
+because a person waits for them. Other writes wait for one batch at most.
+"""
+
+import time
+from contextlib import suppress
+
+from api.core.access.keyring import Keyring
+from api.core.data.readability import Readability
+from api.core.kms.object_keys import ObjectKeys
+from api.core.operations.commits import maybe_commit
+from api.core.operations.jobs.actors import Acting, act_as, decode_actor
+from api.core.operations.jobs.batches import Batch, Batches
+from api.steward.access_control import access_control
+from cluster.config import Config
+from cluster.errors import TrilithError
+from cluster.log import get_logger
+from cluster.sealing import Sealer
+from cluster.tasks import open_tasks
+from metaraft.protocol.calls import MetaCalls
+from metaraft.protocol.client import AccessMetadata
+from metaraft.protocol.commands.jobs import AdvanceJob, SetJobState
+from metaraft.protocol.jobs import BucketJob
+
+_FINAL = frozenset(
+    {"AccessDenied", "InvalidCredentials", "ExpiredToken", "NoSuchBucket", "NoSuchSnapshot", "OutsideHistory"}
+)
+"""Refusals that fail a job. After all other errors it waits, and tries again."""
+
+_log = get_logger("steward")
+
+
+class JobTurns:
+    """Takes turns for a while. It does not notice that the root key is replaced."""
+
+    def __init__(self, config: Config, meta: AccessMetadata, sealer: Sealer, readability: Readability) -> None:
+        self._readability = readability
+        self._config = config
+        self._meta = MetaCalls(meta, config.timings)
+        self._sealer = sealer
+        self._deciders: dict[str, tuple[Keyring, Batches]] = {}
+        self._ahead: dict[tuple[int, str], tuple[Acting, Batch]] = {}  # by job and cursor
+
+    async def turn(self, job: BucketJob, epoch: int) -> bool:
+        """Take one batch, and move the cursor of `job`. Returns whether the next batch can follow at once. A fault of
+        one job must not stop the others."""
+        try:
+            return await self._advance(job, epoch)
+        except TrilithError as error:
+            if error.code == "StaleSteward":
+                raise
+            reason = f"{error.code}: {error.message}"
+            if error.code not in ("JobChanged", "NoSuchJob") and reason != job.error:
+                _log.warning("job_stopped", job=job.job_id, code=error.code, reason=error.message)
+                command = SetJobState(job.job_id, "failed" if error.code in _FINAL else "running", reason, epoch)
+                await self._meta.commit(command)
+            return False
+
+    async def _advance(self, job: BucketJob, epoch: int) -> bool:
+        decided = self._ahead.pop((job.job_id, job.cursor), None)
+        acting, batch = decided or await self._decide(job, job.cursor)
+        command = AdvanceJob(
+            job.job_id,
+            job.is_checking,
+            job.cursor,
+            batch.until,
+            batch.steps,
+            owner=acting.call.owner_in(job.scope.to_bucket),
+            skipped=tuple(batch.skipped),
+            unchanged=batch.unchanged,
+            kept=len(batch.kept),
+            epoch=epoch,
+        )
+        async with open_tasks() as nursery:
+            if batch.until is not None:
+                nursery.start_soon(self._decide_ahead, job, batch.until)
+            done = await maybe_commit(self._meta.client, command, acting.call, None)
+        if done is None:  # the access rules have changed, so the batch is decided again
+            return True
+        job.cursor, job.is_checking, job.error = done.job.cursor, done.job.is_checking, ""
+        if done.job.state != "running":
+            counts = done.job.counts
+            _log.info("job_ended", job=job.job_id, state=done.job.state, changed=counts.changed, skipped=counts.skipped)
+        return done.job.state == "running"
+
+    async def _decide(self, job: BucketJob, after: str) -> tuple[Acting, Batch]:
+        actor = decode_actor(job.starter.actor)
+        keyring, batches = self._decider(actor.root)
+        acting = await act_as(actor, keyring, time.time(), self._meta.deadline(), f"{job.job_id:016x}")
+        if job.scope.kind == "rename":
+            await batches.require_folders(job.scope, acting)
+        return acting, await batches.decide(job.scope, job.base, after, acting)
+
+    async def _decide_ahead(self, job: BucketJob, after: str) -> None:
+        """Decide the next batch while the members apply one. Its commit checks that rights and keys are unchanged."""
+        with suppress(TrilithError):  # the next turn meets the error itself
+            self._ahead[job.job_id, after] = await self._decide(job, after)
+
+    def _decider(self, root: str) -> tuple[Keyring, Batches]:
+        if root not in self._deciders:
+            meta = self._meta.client
+            keyring, keys, authorizer = access_control(self._config, meta, self._sealer, root)
+            self._deciders[root] = keyring, Batches(meta, authorizer, ObjectKeys(meta, keys), self._readability)
+        return self._deciders[root]

@@ -1,0 +1,122 @@
+"""The headers and parts with which a version is sent, so that its replica equals it. Pure."""
+
+import math
+import re
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+
+from api.client.parts import PART_BYTES_MIN
+from api.client.s3 import forwarded_header
+from api.client.s3_writes import LARGE_PART_BYTES, SINGLE_BYTES_MAX, lasting_lock, tagging_header
+from api.core.encryption.choice import Choice
+from api.core.encryption.headers import encryption_headers
+from api.protocols.s3.formats.headers import METADATA, object_headers
+from api.protocols.s3.formats.locks import lock_headers
+from api.protocols.s3.protocol.checksums import HEADERS
+from api.protocols.s3.protocol.unsupported_headers import SNOWBALL
+from api.runtime.http.digests import DIGESTS
+from api.runtime.http.ranges import Span
+from cluster.limits import KIB, MIB, UPLOAD_PARTS_MAX
+from metaraft.protocol.model import Checksum, ChecksumAlgorithm, PartHead, Version
+from metaraft.protocol.replication import Route
+
+ORIGIN = f"{METADATA}trilith-origin"
+"""Has the origin of a replica in another store."""
+
+EQUAL_PART_BYTES = 64 * MIB
+"""The least size of the parts of an object that is cut anew (chosen)."""
+
+_METADATA_BYTES_MAX = 2 * KIB
+"""S3's limit for user metadata. MinIO also counts the prefix of each name."""
+
+_ORIGIN_BYTES_MAX = 67
+
+_MD5 = re.compile(r"[0-9a-f]{32}")
+
+
+@dataclass(frozen=True, slots=True)
+class Piece:
+    """The bytes of one request: a whole object (`number` 0) or a part. `md5` is None if it must be computed."""
+
+    number: int
+    span: Span
+    md5: bytes | None = None
+    checksums: dict[ChecksumAlgorithm, Checksum] = field(default_factory=dict)
+
+
+def pieces_of(version: Version, heads: Sequence[PartHead], part_bytes_min: int = PART_BYTES_MIN) -> list[Piece]:
+    """The parts of a version as they are, so that the ETag stays, unless S3 does not allow their sizes."""
+    shows_md5 = version.encryption is None or version.encryption.mode == "s3"
+    if not heads and version.size <= SINGLE_BYTES_MAX:
+        is_md5 = shows_md5 and not version.has_given_etag and _MD5.fullmatch(version.etag)
+        return [Piece(0, Span(0, version.size), bytes.fromhex(version.etag) if is_md5 else None, version.checksums)]
+    pieces, start = [], 0
+    for head in heads:
+        pieces.append(
+            Piece(head.number, Span(start, start + head.size), head.md5 if shows_md5 else None, head.checksums)
+        )
+        start += head.size
+    sizes = [head.size for head in heads]
+    if sizes and min(sizes[:-1], default=part_bytes_min) >= part_bytes_min and max(sizes) <= SINGLE_BYTES_MAX:
+        return pieces
+    return _cut(version.size, LARGE_PART_BYTES)
+
+
+def equal_pieces(pieces: list[Piece]) -> list[Piece]:
+    """Parts as every store accepts them: numbered without a gap, and of one size except for a smaller last one. These
+    are the given ones if possible."""
+    size = pieces[-1].span.stop
+    like_first = _cut(size, max(pieces[0].span.stop, PART_BYTES_MIN))
+    if [(one.number, one.span) for one in pieces] == [(one.number, one.span) for one in like_first]:
+        return pieces
+    return _cut(size, max(EQUAL_PART_BYTES, math.ceil(size / UPLOAD_PARTS_MAX)))
+
+
+def _cut(size: int, part_bytes: int) -> list[Piece]:
+    starts = enumerate(range(0, max(size, 1), part_bytes), 1)
+    return [Piece(number, Span(start, min(start + part_bytes, size))) for number, start in starts]
+
+
+def has_room_for_origin(version: Version) -> bool:
+    """Whether the user metadata of a version stays within the limit of other stores if it gets `ORIGIN`."""
+    sizes = {name: len(value) for name, value in object_headers(version) if name.startswith(METADATA)}
+    return sum(len(name) + size for name, size in (sizes | {ORIGIN: _ORIGIN_BYTES_MAX}).items()) <= _METADATA_BYTES_MAX
+
+
+def plain_description(key: str, version: Version) -> tuple[str, ...] | None:
+    """The content type and the names of the user metadata of a version that has nothing else that a store could drop.
+    Some stores make a folder of a key that ends in a slash."""
+    is_plain = not (version.headers or version.tags or version.lock or version.encryption or key.endswith("/"))
+    return (version.content_type, *version.user_metadata) if is_plain and key.isprintable() else None
+
+
+def algorithm_of(version: Version, pieces: Sequence[Piece]) -> ChecksumAlgorithm | None:
+    """The first of the version's checksums that the target can verify and keep."""
+    for algorithm, checksum in version.checksums.items():
+        types = DIGESTS[algorithm].types if pieces and pieces[0].number else ("FULL_OBJECT",)
+        if algorithm in HEADERS and checksum.type in types and all(algorithm in piece.checksums for piece in pieces):
+            return algorithm
+    return None
+
+
+def object_description(version: Version, route: Route, now_ms: float, *, raw: bool) -> dict[str, str]:
+    """The headers that give a replica the metadata, tags, lock and encryption of a version. With `raw`, user metadata
+    is sent whole, and in UTF-8 as it is stored."""
+    shown = dict(object_headers(version))
+    shown.pop("x-amz-tagging-count", None)
+    if raw:
+        shown |= {METADATA + name: value for name, value in version.user_metadata.items()}
+    else:
+        shown.pop(SNOWBALL, None)  # MinIO would unpack the replica over other keys
+    shown.pop(ORIGIN, None)
+    headers = dict(forwarded_header(name, value.encode().decode("latin-1")) for name, value in shown.items())
+    if version.tags:
+        headers["x-amz-tagging"] = tagging_header(version.tags)
+    if route.storage_class:
+        headers["x-amz-storage-class"] = route.storage_class
+    if version.lock is not None:
+        headers.update(lock_headers(lasting_lock(version.lock, now_ms)))
+    if (encryption := version.encryption) is not None:
+        choice = Choice(encryption.mode, route.kms_key if encryption.mode == "kms" else "", encryption.context)
+        headers.update(encryption_headers(choice, with_context=True))
+    return headers

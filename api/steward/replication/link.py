@@ -1,0 +1,338 @@
+"""Works off one steward's slices of a link's backlog: keys in parallel, and the versions of each key in order.
+
+After an error the target is probed. If it cannot be used, all these keys wait, and no version counts as failed.
+Otherwise only that key is held back, and is retried with backoff.
+
+While existing versions are copied, the keys that clients change have passes and connections of their own.
+
+A version is sent by rules and a target that were read after the version entered the backlog.
+"""
+
+import dataclasses
+import math
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager, nullcontext, suppress
+from functools import partial
+
+import trio
+from msgspec.structs import replace
+
+from api.runtime.workers.throttle import SLEEP_PER_STEP
+from api.runtime.workers.worker import note_error
+from api.steward.replication.batches import Batches
+from api.steward.replication.replica import Replica
+from api.steward.replication.retries import Retries
+from api.steward.replication.source import Cluster
+from api.steward.replication.target import PARALLEL, Remote
+from api.steward.replication.transfer import Transfer
+from api.steward.replication.verifier import Verifier
+from cluster.backoff import Backoff
+from cluster.errors import Corrupt, Refused, TrilithError
+from cluster.log import get_logger
+from metaraft.protocol.commands.replication import (
+    NoteDeliveries,
+    NoteDelivery,
+    NoteLinkChecked,
+    NoteLinkError,
+    RecheckKey,
+)
+from metaraft.protocol.model import Which
+from metaraft.protocol.originals import ORIGINALS_LEVEL
+from metaraft.protocol.queries.replication import GetReplication, ListBacklog
+from metaraft.protocol.queries.targets import GetTarget
+from metaraft.protocol.replication import VERIFYING_LEVEL, Delivery, Link, Route, Waiting, route_of
+
+PROBE_S_MAX = 10.0
+"""The longest backoff for a target that cannot be used, and how often a busy one is checked (chosen)."""
+
+IDLE_PROBE_S = 60.0
+"""How often the target of a link without a backlog is checked (chosen)."""
+
+RETRY_S_MAX = 60.0
+"""The longest backoff for keys that have failed (chosen)."""
+
+_FRESH_S = 5.0
+"""A version that has waited longer for a connection is read again, because it may have been deleted (chosen)."""
+
+_RECHECK_S = 2.0
+"""How long a steward that stops waits to report a request that may be late."""
+
+_OVERTAKEN = ("NoSuchVersion", "NoSuchBucket", "NoSuchTarget", "LinkChanged", "NoSlices")
+"""Something was deleted or changed during a step, or the feature level was raised."""
+
+_log = get_logger("steward")
+
+
+class LinkSender:
+    """Sends the backlog of a link, checks its target, and runs its verifications. `open_remote` gives the target, and
+    may raise a TrilithError."""
+
+    def __init__(self, cluster: Cluster, link: Link, open_remote: Callable[[], Remote]) -> None:
+        self._cluster = cluster
+        self._link = link
+        self._open_remote = open_remote
+        self._error = link.obstacles.of(cluster.share)
+        self._is_usable = False
+        self._routes: tuple[Route, ...] = ()
+        self._level = 0
+        self._checked_turn = 0  # the routes and the target were read after a version with this turn
+        self._busy: dict[str, trio.CancelScope] = {}
+        self._queued: set[str] = set()  # busy keys that wait for a connection behind existing versions
+        self._notes = Batches[NoteDelivery](lambda notes: cluster.meta.commit(NoteDeliveries(notes, cluster.epoch)))
+        self._retries = Retries(Backoff(cluster.timings.reconnect_s, RETRY_S_MAX))
+        self._checked_at, self._failed_checks = -math.inf, 0
+        self._asked, self._has_failed_since = 0, False
+        self._is_repairing = False
+
+    async def run(self, next_poll: Callable[[], Awaitable[Link]]) -> None:
+        """Work until cancelled. `next_poll` returns the link when the steward has read it again."""
+        async with trio.open_nursery() as nursery:
+            with suppress(TrilithError):  # saves a new link one poll; the loop repeats the step, and logs its error
+                await self._watch(self._link)
+            nursery.start_soon(self._repeat, self._watch, next_poll)
+            nursery.start_soon(self._repeat, self._verify, next_poll)
+            for express in (False, True):
+                nursery.start_soon(self._repeat, partial(self._pass, nursery, express=express), next_poll)
+
+    async def _repeat(self, step: Callable[[Link], Awaitable[None]], next_poll: Callable[[], Awaitable[Link]]) -> None:
+        failures = 0
+        while True:
+            try:
+                await step(await next_poll())
+                failures = 0
+            except TrilithError as error:
+                self._log_failure(error)
+                failures += 1
+                await trio.sleep(self._backoff_s(failures))
+
+    def _backoff_s(self, failures: int) -> float:
+        return Backoff(self._cluster.timings.reconnect_s, PROBE_S_MAX).after(failures)
+
+    # ---- the target
+
+    async def _watch(self, link: Link) -> None:
+        """Check the target when that is due or asked for. A request is done when no stored failure can be outdated."""
+        pause_s = PROBE_S_MAX if link.waiting else IDLE_PROBE_S
+        if not self._is_usable:
+            pause_s = self._backoff_s(self._failed_checks)
+        if link.asked > self._asked or trio.current_time() >= self._checked_at + pause_s:
+            await self._check(link)
+        if link.asked > self._asked:
+            # The failure of a key that must not be uploaded yet stands.
+            self._asked, self._has_failed_since = link.asked, not self._retries.hasten(trio.current_time())
+        still_fails = (link.failed > 0 and self._has_failed_since) or not self._is_usable
+        if link.asked and (still_fails or (not link.failed and self._cluster.share.slices & ~link.answered)):
+            checked = NoteLinkChecked(link.link_id, link.asked, epoch=self._cluster.epoch, still_fails=still_fails)
+            await self._cluster.meta.commit(checked)
+
+    async def _check(self, link: Link) -> None:
+        """A target that was restored or set up anew works, but lacks the replica that it got last."""
+        if is_usable := await self._probe():
+            await self._read_settings(self._open_remote(), self._checked_turn)
+            if self._cluster.tends(link) and await self._has_lost(link):
+                await self._cluster.meta.commit(NoteLinkChecked(link.link_id, has_lost=True, epoch=self._cluster.epoch))
+        self._is_usable = is_usable and not self._error
+        self._checked_at, self._failed_checks = trio.current_time(), 0 if is_usable else self._failed_checks + 1
+
+    async def _has_lost(self, link: Link) -> bool:
+        key, revision = link.last_sent or ("", None)
+        if not key or (found := await self._cluster.find(link.bucket, key, Which(revision))) is None:
+            return False
+        replica = Replica(self._cluster, self._open_remote(), link.link_id, key, found)
+        with suppress(TrilithError):  # one key that cannot be read must not stop the link
+            is_gone = replica.delivery.state == "completed" and await replica.find() is None
+            return is_gone and await replica.is_kept() and await replica.is_unchanged()
+        return False
+
+    async def _probe(self) -> bool:
+        """Whether the target can be used. Records each change of the reason why not."""
+        try:
+            await self._open_remote().probe()
+            error = ""
+        except TrilithError as failure:
+            error = failure.message
+        self._is_usable &= not error
+        if error != self._error:
+            await self._cluster.meta.commit(NoteLinkError(self._link.link_id, error, self._cluster.epoch))
+            self._error = error
+            _log.info("replication_target", bucket=self._link.bucket, target=self._link.target, error=error)
+        return not error
+
+    async def _verify(self, link: Link) -> None:
+        is_repairing = link.is_verifying and link.verification is not None and link.verification.repairs
+        if is_repairing and not self._is_repairing:
+            self._retries.clear()
+        self._is_repairing = is_repairing
+        if link.is_verifying and self._is_usable and self._cluster.tends(link):
+            await Verifier(self._cluster, self._open_remote(), link, self._probe).run()
+
+    # ---- the backlog
+
+    async def _pass(self, nursery: trio.Nursery, link: Link, *, express: bool) -> None:
+        """Start a task for each key that has none. A pass does not wait for them, so a large object delays no other."""
+        if not link.waiting:
+            self._retries.clear()
+            return
+        if express and (self._level < VERIFYING_LEVEL or not (link.copying or link.scan)):
+            return
+        share, start, with_others = self._cluster.share, "", trio.current_time() >= self._retries.others_at
+        while self._is_usable:
+            remote, began = self._open_remote(), trio.current_time()
+            found = await self._cluster.meta.read(ListBacklog(link.link_id, start, express=express, epoch=share.epoch))
+            if not (page := found.waiting) and not found.skipped:
+                break
+            start = (found.skipped or page[-1].key) + "\x01"
+            if not page:  # the backlogs of other stewards must not occupy the leader
+                await trio.sleep(SLEEP_PER_STEP * (trio.current_time() - began) / share.fraction)
+                continue
+            await self._read_settings(remote, max(self._checked_turn, *(waiting.turn for waiting in page)))
+            if any(waiting.error for waiting in page):  # a backlog of failed keys must not occupy the leader
+                await trio.sleep((trio.current_time() - began) / share.fraction)
+            for waiting in page:
+                if express and waiting.key in self._queued:
+                    self._queued.remove(waiting.key)
+                    self._busy.pop(waiting.key).cancel()
+                if self._is_due(waiting, with_others):
+                    await self._start_key(nursery, remote, waiting, express)
+
+    def _is_due(self, waiting: Waiting, with_others: bool) -> bool:
+        is_free = self._is_usable and waiting.key not in self._busy
+        return is_free and self._retries.is_due(waiting, trio.current_time(), with_others=with_others)
+
+    async def _read_settings(self, remote: Remote, turn: int) -> None:
+        """Read the routes and check the target, for the versions up to a `turn` that the backlog has shown.
+
+        Raises Refused (LinkChanged) if `remote` is outdated. The steward replaces this sender at its next poll.
+        """
+        found = await self._cluster.meta.read(GetReplication(self._link.bucket))
+        if (await self._cluster.meta.read(GetTarget(self._link.target))).targets != (remote.target,):
+            raise Refused("LinkChanged", f"the target {self._link.target!r} has been changed")
+        self._cluster, self._level = dataclasses.replace(self._cluster, ancestors=found.ancestors), found.level
+        if turn >= self._checked_turn:  # another key's task may have read newer routes meanwhile
+            routes = () if found.rules is None else found.rules.routes
+            if routes != self._routes:
+                self._retries.clear()
+            self._checked_turn, self._routes = turn, routes
+
+    async def _start_key(self, nursery: trio.Nursery, remote: Remote, waiting: Waiting, express: bool) -> None:
+        """Does not yield while there is room. Keys would otherwise end as fast as they begin, and fill no batch."""
+        room = remote.express_slots if express else remote.window
+        try:
+            room.acquire_nowait()
+        except trio.WouldBlock:
+            await room.acquire()
+        nursery.start_soon(self._send_key, remote, waiting, express, room)
+
+    async def _send_key(self, remote: Remote, waiting: Waiting, express: bool, room: trio.Semaphore) -> None:
+        try:
+            if self._is_due(waiting, with_others=True):  # the other pass may have taken the key meanwhile
+                with trio.CancelScope() as self._busy[waiting.key]:
+                    await self._send_versions(remote, waiting, express)
+                    del self._busy[waiting.key]
+        finally:
+            room.release()
+
+    async def _send_versions(self, remote: Remote, waiting: Waiting, express: bool) -> None:
+        try:
+            while self._is_usable and await self._send(remote, waiting, express):
+                query = ListBacklog(self._link.link_id, waiting.key, 1, express, epoch=0)
+                page = (await self._cluster.meta.read(query)).waiting
+                if not page or page[0].key != waiting.key:
+                    break
+                waiting = page[0]
+        except TrilithError as error:
+            self._log_failure(error)
+
+    async def _send(self, remote: Remote, waiting: Waiting, express: bool) -> bool:
+        """Send a version and record the result. Returns whether the key may have more to send."""
+        if waiting.turn > self._checked_turn:
+            await self._read_settings(remote, waiting.turn)
+        cluster, link, key = self._cluster, self._link, waiting.key
+        found = await cluster.find(link.bucket, key, Which(None if waiting.null else waiting.revision))
+        found_at = trio.current_time()
+        if found is None or not _still_waits(waiting, found.version.delivery(link.link_id)):
+            return False
+        replica = Replica(cluster, remote, link.link_id, key, found)
+        route = route_of(self._routes, link.target, key, found.version.tags) or Route(link.target)
+        note = partial(self._note_progress, waiting)
+        transfer = Transfer(remote, cluster.reads, cluster.new_call, note, replica=replica, route=route)
+        try:
+            try:
+                async with nullcontext() if express else self._slot(remote, key):
+                    is_stale = trio.current_time() > found_at + _FRESH_S and not await replica.is_unchanged()
+                    if is_stale or not self._is_usable:
+                        return True
+                    result = await transfer.run()
+            except TrilithError as error:
+                if error.code == "StaleSteward":
+                    raise
+                await self._note_failure(waiting, transfer.delivery, error, transfer.uploads)
+                return False
+            await (self._note_missing(waiting) if result is None else self._note_result(waiting, result, express))
+        except BaseException:
+            if transfer.has_written and not remote.is_trilith:
+                await self._recheck(key)
+            raise
+        if result is not None:
+            self._retries.note_success(key)
+        return not found.current
+
+    @asynccontextmanager
+    async def _slot(self, remote: Remote, key: str) -> AsyncIterator[None]:
+        """Until the key has its slot, the express pass may take it over."""
+        self._queued.add(key)
+        async with remote.slots:
+            await trio.lowlevel.checkpoint_if_cancelled()
+            self._queued.remove(key)
+            yield
+
+    async def _note_result(self, waiting: Waiting, delivery: Delivery, express: bool) -> None:
+        """Waits for a batch only while more keys are in progress than can be sent, so that no connection is idle."""
+        if self._level < ORIGINALS_LEVEL:
+            delivery = replace(delivery, revision=0)
+        if len(self._busy) > PARALLEL and not express and self._level >= NoteDeliveries.level_min:
+            await self._notes.add(NoteDelivery(waiting.key, waiting.revision, waiting.turn, delivery))
+        else:
+            await self._note(waiting, delivery)
+
+    async def _note(self, waiting: Waiting, delivery: Delivery, error: str = "", *, is_missing: bool = False) -> None:
+        version = (waiting.key, waiting.revision, waiting.turn)
+        await self._cluster.meta.commit(NoteDelivery(*version, delivery, error, self._cluster.epoch, is_missing))
+
+    async def _note_progress(self, waiting: Waiting, delivery: Delivery) -> None:
+        """An attempt that has not ended leaves the error of the one before."""
+        await self._note(waiting, replace(delivery, state="failed" if waiting.failed else "pending"), waiting.error)
+
+    async def _note_missing(self, waiting: Waiting) -> None:
+        """Below level 4 the version is sent with its first origin, so it arrives only if no later one has."""
+        sends_anew = self._level >= VERIFYING_LEVEL
+        delivery = Delivery(self._link.link_id, "superseded" if sends_anew else "pending")
+        await self._note(waiting, delivery, is_missing=sends_anew)
+
+    async def _note_failure(self, waiting: Waiting, delivery: Delivery, error: TrilithError, uploads: int) -> None:
+        """Only an error that a retry is unlikely to cure makes a version FAILED."""
+        if await self._probe():
+            lasts = self._retries.note_failure(waiting, trio.current_time(), uploads=uploads)
+            has_failed = lasts or waiting.failed or isinstance(error, Refused | Corrupt)
+            delivery = replace(delivery, state="failed" if has_failed else "pending")
+            await self._note(waiting, delivery, f"{error.code}: {error.message}")
+            self._has_failed_since |= has_failed
+
+    async def _recheck(self, key: str) -> None:
+        """Another steward may have sent newer versions before this one's request arrived, and not every store refuses
+        such a request. The next steward then sends the newest version again."""
+        with trio.move_on_after(_RECHECK_S, shield=True), suppress(TrilithError):
+            await self._cluster.meta.commit(RecheckKey(self._link.link_id, key))
+
+    def _log_failure(self, error: TrilithError) -> None:
+        if error.code not in _OVERTAKEN:
+            _log.warning("replication_interrupted", bucket=self._link.bucket, code=error.code, reason=error.message)
+            note_error(error, f"bucket {self._link.bucket}")
+
+
+def _still_waits(waiting: Waiting, delivery: Delivery | None) -> bool:
+    """Whether a version is as the backlog has listed it. One that is to be sent anew may have to follow an older
+    one."""
+    if delivery is None or delivery.state in ("completed", "superseded"):
+        return False
+    return delivery.origin is None or delivery.origin.revision <= waiting.turn

@@ -1,0 +1,227 @@
+"""Finds the replica of a version at a target, and tells how the target's current object relates to that version.
+
+A replica has the origin of its version: in another Trilith as a header, in any other store as user metadata. The origin
+names the cluster in which the version was written, so it stays the same in a cluster that is restored from a backup.
+"""
+
+from email.message import Message
+from email.utils import mktime_tz, parsedate_tz
+from operator import methodcaller
+from urllib.parse import unquote_plus
+
+from blake3 import blake3
+from msgspec.structs import replace
+
+from api.client.http import status_of
+from api.client.s3 import path_of
+from api.protocols.s3.formats.originals import REVISION
+from api.protocols.s3.formats.replication import REPLICA, maybe_origin
+from api.runtime.http.version_ids import NULL, id_of
+from api.steward.replication.description import ORIGIN, has_room_for_origin
+from api.steward.replication.source import Cluster
+from api.steward.replication.target import Remote
+from cluster.errors import Refused
+from metaraft.protocol.model import DeleteMarker, Which
+from metaraft.protocol.originals import revision_in
+from metaraft.protocol.queries.objects import ObjectFound
+from metaraft.protocol.replication import Delivery, VersionOrigin
+
+_PAGES_MAX = 100
+"""Pages of one key's versions that are searched for a replica (chosen)."""
+
+_CLOCKS_MS = 2000
+"""By how much a Last-Modified at another site may seem too early: it has whole seconds, and clocks differ (chosen)."""
+
+
+class Replica:
+    """The replica that the version `found` of `key` has, or should have, at the target of a link.
+
+    Its methods raise the errors of the target and of the metadata.
+    """
+
+    def __init__(self, cluster: Cluster, remote: Remote, link: int, key: str, found: ObjectFound) -> None:
+        self.key, self.found = key, found
+        self.delivery = found.version.delivery(link) or Delivery(link)
+        self.path = path_of(remote.target.bucket, key)
+        self.is_marker = isinstance(found.version.body, DeleteMarker)
+        self._origin_header = REPLICA if remote.is_trilith else ORIGIN
+        self.was_restored = bool(cluster.ancestors)
+        self._cluster, self._remote = cluster, remote
+        own = self.delivery.origin or replace(found.version.origin, revision=found.version.revision)
+        writer = cluster.id_at(own.revision)
+        self._is_from_backup = writer != cluster.cluster_id
+        self._may_have_original = bool(own.source) and remote.is_trilith
+        self.origin = found.version.origin if self._may_have_original else replace(own, source=self._source(writer))
+
+    async def head(self, which: str = "", headers: dict[str, str] | None = None) -> Message | None:
+        """The headers of a version at the target, or of the current one. None if there is none."""
+        try:
+            return await self._remote.request("HEAD", self.path, self._remote.version_query(which), headers)
+        except Refused as error:
+            if status_of(error) in ("404", "405") or (
+                status_of(error) == "400" and which not in ("", NULL)
+            ):  # another store's id
+                return None
+            raise
+
+    async def find(self, headers: dict[str, str] | None = None) -> Message | None:
+        """The headers of the replica. If its id is not known, it is found only while it is current."""
+        known = self.delivery.version_id
+        if not known and (shown := await self.original(headers)) is not None:
+            return shown
+        if not known and self._remote.is_trilith:
+            known = id_of(self.found.version)
+        for which in (known, "") if self._remote.version_query(known) else ("",):
+            if (shown := await self.head(which, headers)) is not None and self.is_in(shown):
+                return shown
+        return None
+
+    async def search(self, headers: dict[str, str] | None = None) -> Message | None:
+        """The headers of the replica among all versions of the key at the target. Raises Refused (TooManyVersions)."""
+        version, bucket = self.found.version, path_of(self._remote.target.bucket)
+        query = {"versions": "", "prefix": self.key, "encoding-type": "url"}
+        for _ in range(_PAGES_MAX):
+            page = await self._remote.run(methodcaller("document", bucket, query))
+            decode = unquote_plus if page.value("EncodingType") == "url" else str
+            own = [one for one in page.all("Version") if (key := one.find("Key")) and decode(key.text) == self.key]
+            for one in sorted(own, key=lambda one: one.value("ETag") != f'"{version.etag}"'):
+                has_size = one.value("Size") == str(version.size)
+                if (
+                    has_size
+                    and (shown := await self.head(one.value("VersionId") or NULL, headers))
+                    and self.is_in(shown)
+                ):
+                    return shown
+            marker = page.find("NextKeyMarker")
+            last = max((decode(key.text) for one in page.all("Version") if (key := one.find("Key"))), default=self.key)
+            if page.value("IsTruncated") != "true" or marker is None or last != self.key:
+                return None
+            query |= {"key-marker": decode(marker.text), "version-id-marker": page.value("NextVersionIdMarker") or ""}
+        raise Refused("TooManyVersions", f"the target lists over {_PAGES_MAX} pages of versions for this key")
+
+    async def original(self, headers: dict[str, str] | None = None) -> Message | None:
+        """The headers of the original, if the version is itself a replica of a version that the target has."""
+        if not self._may_have_original:
+            return None
+        shown = await self.head(f"{self.origin.revision:016x}", (headers or {}) | {REVISION: "true"})
+        return shown if shown is not None and self.is_in(shown) else None
+
+    def has_origin(self, shown: Message) -> bool:
+        """Whether an object at the target names this version. The source does not count, because a restore by a release
+        of level 3 has changed it."""
+        origin = self._origin_in(shown)
+        return origin is not None and replace(origin, source=self.origin.source) == self.origin
+
+    def is_in(self, shown: Message) -> bool:
+        """Whether an object at the target is the replica, or the original of a version that came from there."""
+        if self.has_origin(shown):
+            return True
+        version, which = self.found.version, id_in(shown)
+        has_size = shown.get("content-length") == str(version.size)
+        has_etag = shown.get("etag") == f'"{version.etag}"'
+        has_date = _date_ms(shown) // 1000 == version.created_ms // 1000
+        if self._remote.is_trilith and which == id_of(version) and has_size and has_etag and has_date:
+            return True  # also if both sites have imported the version
+        if self._may_have_original:
+            has_own_etag = _revision(shown) == self.origin.revision and version.encryption is not None
+            return has_size and (has_etag or has_own_etag) and _date_ms(shown) <= self.origin.order_ms
+        lacks_origin = self._origin_header not in shown and not self._remote.is_trilith  # it may have had no room
+        may_be_current = self.found.current and (has_etag or not has_room_for_origin(version))
+        if which == NULL:  # Garage names a version in its response to a write, but not to a HEAD
+            return lacks_origin and bool(self.delivery.version_id) and may_be_current
+        return lacks_origin and which == self.delivery.version_id
+
+    def is_followed_by(self, shown: Message) -> bool:
+        """Whether an object at the target is the replica of a later version. A version from a backup yields to every
+        later replica, because several clusters may have continued from that backup."""
+        origin = self._origin_in(shown)
+        is_comparable = origin is not None and (self._is_from_backup or origin.source == self.origin.source)
+        return origin is not None and is_comparable and origin.follows(self.origin)
+
+    async def would_destroy(self, current: Message) -> bool:
+        """Whether a write would destroy an object that was written after this cluster's backup. One without
+        an origin may be such an object, unless it is older than the version or has its content."""
+        if (origin := self._origin_in(current)) is None:
+            is_other = current.get("etag") != f'"{self.found.version.etag}"' and not self._remote.is_trilith
+            is_newer = self._is_from_backup and is_other and self._may_be_later(current)
+        else:
+            sources = (
+                self._source(one.cluster_id) for one in self._cluster.ancestors if origin.revision > one.revision
+            )
+            is_newer = origin.source in sources
+        return (
+            is_newer and self.delivery.purpose != "overwrite" and not await keeps_versions(self._remote, default=False)
+        )
+
+    async def is_ahead(self, current: Message | None) -> bool:
+        """Whether the target's current object is newer than all versions that the key has here."""
+        newest = None if current is None else await self.newest()
+        if current is None or newest is None or newest.is_in(current):
+            return False
+        origin = self._origin_in(current)
+        is_clients = origin is None and self._remote.is_trilith and newest._may_be_later(current)
+        return (
+            is_clients or (origin is not None and origin.follows(newest.origin)) or await newest.would_destroy(current)
+        )
+
+    async def newest(self) -> "Replica | None":
+        """The replica of the key's newest version."""
+        found = await self._cluster.find(self.found.bucket.name, self.key)
+        return None if found is None else Replica(self._cluster, self._remote, self.delivery.link, self.key, found)
+
+    async def is_kept(self) -> bool:
+        """Whether the target can have the replica. One without versioning has only the current versions."""
+        return self.found.current or (
+            (self.delivery.version_id != NULL or (self.found.version.null and self._remote.keeps_originals))
+            and await keeps_versions(self._remote, default=bool(self.delivery.version_id))
+        )
+
+    async def is_unchanged(self) -> bool:
+        """Whether the version is still as it was found, so that what the target has shown since applies to it."""
+        version = self.found.version
+        again = await self._cluster.find(
+            self.found.bucket.name, self.key, Which(None if version.null else version.revision)
+        )
+        return again is not None and (again.version, again.current) == (version, self.found.current)
+
+    def _may_be_later(self, shown: Message) -> bool:
+        """For an object without an origin. Where the dates are too close, the revision of an original decides."""
+        precedes_original = self._may_have_original and 0 < _revision(shown) < self.origin.revision
+        return _date_ms(shown) + (0 if precedes_original else _CLOCKS_MS) > self.origin.order_ms
+
+    def _origin_in(self, shown: Message) -> VersionOrigin | None:
+        return maybe_origin(shown.get(self._origin_header, ""))
+
+    def _source(self, cluster_id: str) -> str:
+        """In another store the source names the key too, because copies there inherit the origin."""
+        bucket, key = self.found.bucket, "" if self._remote.is_trilith else self.key
+        return blake3(f"{cluster_id}/{bucket.bucket_id}/{bucket.created_ms}/{key}".encode()).hexdigest(16)
+
+
+async def keeps_versions(remote: Remote, *, default: bool) -> bool:
+    """Whether the target's bucket has versioning enabled, or the `default` if the key may not read that."""
+    try:
+        found = await remote.run(lambda client: client.document(path_of(remote.target.bucket), {"versioning": ""}))
+    except Refused as error:
+        return default and status_of(error) == "403"
+    return found.value("Status") == "Enabled"
+
+
+def id_in(shown: Message) -> str:
+    """The id of the version that a response shows."""
+    return shown.get("x-amz-version-id", NULL)
+
+
+def stated_revision(shown: Message) -> int:
+    """The revision that a Trilith states for a version with an original, or 0."""
+    text = shown.get(REVISION, "")
+    return int(text) if text.isascii() and text.isdecimal() and len(text) < 20 else 0
+
+
+def _revision(shown: Message) -> int:
+    return stated_revision(shown) or revision_in(id_in(shown))
+
+
+def _date_ms(shown: Message) -> int:
+    date = parsedate_tz(shown.get("last-modified", ""))
+    return 0 if date is None or not 1970 <= date[0] <= 9999 else 1000 * mktime_tz(date)

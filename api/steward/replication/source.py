@@ -1,0 +1,49 @@
+"""The cluster whose buckets are replicated."""
+
+from dataclasses import dataclass
+
+from api.core.access.call import Call
+from api.core.access.principal import Principal
+from api.core.operations.object_reads import Reads
+from cluster.errors import suppress_refused
+from cluster.limits import Timings
+from metaraft.protocol.calls import MetaCalls
+from metaraft.protocol.model import Which
+from metaraft.protocol.queries.objects import GetObject, ObjectFound
+from metaraft.protocol.replication import Ancestor, Link
+from metaraft.protocol.slices import SLICES, Share
+
+_STEWARD = Principal("", "root", "steward")
+
+
+@dataclass(frozen=True, slots=True)
+class Cluster:
+    """This cluster, as the steward of one share sees it."""
+
+    cluster_id: str
+    meta: MetaCalls
+    reads: Reads
+    timings: Timings
+    share: Share
+    ancestors: tuple[Ancestor, ...] = ()
+
+    @property
+    def epoch(self) -> int:
+        return self.share.epoch
+
+    def tends(self, link: Link) -> bool:
+        """Whether this steward does the work of a link that concerns no single key, such as its verification."""
+        return self.share.has(link.link_id % SLICES)
+
+    def new_call(self) -> Call:
+        return Call(_STEWARD, self.meta.deadline(), "")
+
+    def id_at(self, revision: int) -> str:
+        """The id that the cluster had at a revision. A restore changes the id."""
+        return next((one.cluster_id for one in self.ancestors if revision <= one.revision), self.cluster_id)
+
+    async def find(self, bucket: str, key: str, which: Which | None = None) -> ObjectFound | None:
+        """A version or a delete marker, by default the newest of its key. None if there is none."""
+        with suppress_refused("NoSuchKey", "NoSuchVersion"):
+            return await self.meta.read(GetObject(bucket, key, which=which))
+        return None

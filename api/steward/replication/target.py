@@ -1,0 +1,289 @@
+"""The connections to one S3 target, and its bandwidth limit.
+
+Requests go through the blocking `S3Client`, each in a thread. A cancelled request is interrupted, and is never begun
+afterwards.
+"""
+
+import io
+import math
+import threading
+from collections import defaultdict
+from collections.abc import AsyncIterator, Callable, Hashable
+from contextlib import AbstractAsyncContextManager, suppress
+from dataclasses import dataclass, field
+from email.message import Message
+from typing import Any
+
+import trio
+
+from api.client.http import PIECE_BYTES, Response, status_of
+from api.client.s3 import S3Client, path_of
+from api.core.events.senders import Destination
+from api.protocols.s3.formats.originals import KEEPS_ORIGINALS, lack_in
+from api.protocols.s3.formats.replication import ACCEPTS_REPLICAS
+from api.runtime.http.messages import Buffer
+from api.runtime.http.version_ids import NULL
+from api.runtime.workers.throttle import Pace
+from api.steward.replication.client import TargetClient
+from cluster.errors import Refused, TrilithError, Unavailable
+from cluster.limits import KIB, MIB
+from cluster.tasks import open_tasks
+from metaraft.protocol.targets import Target
+
+PARALLEL = 16
+"""Keys that are sent to one target at once (chosen: 300 small objects a second across 50 ms)."""
+
+WINDOW = 128
+"""Keys in progress for one target. Most wait for a connection, or for their batch of commits (chosen)."""
+
+PARTS_PARALLEL = 8
+"""Parts that are sent to one target at once, besides one for each key (chosen)."""
+
+RETRY_AFTER_S_MAX = 600.0
+"""The longest pause that a target can ask for (chosen)."""
+
+SILENCE_S = 30.0
+"""The longest silence on a connection (chosen)."""
+
+RESPONSE_BYTES_MAX = 4 * MIB
+"""The longest response is a list of 1,000 parts, with some 300 KB (chosen)."""
+
+ID_CHARACTERS_MAX = 1024
+"""The id of a version or an upload at the target, which is stored with the version. S3's limit for a version's id."""
+
+_IDLE_S = 4.0
+"""An older idle connection is not used, because many servers close theirs after 5 s."""
+
+_WHOLE_BYTES_MAX = 256 * KIB
+"""A body up to this size is read before its request, which saves the pipe to the client's thread."""
+
+_THROTTLED = ("SlowDown", "Http503", "ServiceUnavailable")
+
+_REASONS = {
+    "301": "it is in another region",
+    "400": "the region may be wrong, or the session token may have expired",
+    "403": "the key is wrong or has expired, or lacks the right s3:ListBucket",
+    "404": "it does not exist",
+}
+
+type Body = AbstractAsyncContextManager[AsyncIterator[Buffer]]
+
+
+def checked_id(text: str) -> str:
+    """An id that the target has given. Raises Unavailable (BadAnswer) if it cannot be one."""
+    if len(text) > ID_CHARACTERS_MAX:
+        raise Unavailable("BadAnswer", f"the target has given an id of more than {ID_CHARACTERS_MAX} characters")
+    return text
+
+
+class _Client(TargetClient):
+    def __init__(self, target: Target, destination: Destination) -> None:
+        super().__init__(target, destination)
+        self._timeout_s, self._attempts = SILENCE_S, 1
+        self.abandoned = threading.Event()
+
+    def call(self, method: str, path: str, **options: Any) -> Response:
+        response = super().call(method, path, **options)
+        response.body_bytes_max = RESPONSE_BYTES_MAX
+        checked_id(response.headers.get("x-amz-version-id", "null"))
+        return response
+
+    def sign(self, method: str, target: str, headers: dict[str, str]) -> dict[str, str]:
+        if self.abandoned.is_set():  # `interrupt` cannot stop a client that is still connecting
+            raise Unavailable("Interrupted", "the request was cancelled")
+        return super().sign(method, target, headers)
+
+
+class _Pipe:
+    """The body of a request: a task writes it, and the client's thread reads it. The task has yet to write
+    `left_bytes`."""
+
+    def __init__(self, size: int) -> None:
+        self.left_bytes = size
+        self.writer, self._reader = trio.open_memory_channel[bytes](1)
+        self.error: TrilithError = Unavailable("Interrupted", "the request was cancelled")
+
+    def read(self, _size: int, /) -> bytes:
+        try:
+            return trio.from_thread.run(self._reader.receive)
+        except (trio.EndOfChannel, trio.Cancelled, trio.RunFinishedError):
+            raise self.error from None
+
+
+@dataclass(slots=True)
+class Trial:
+    """The result of a trial of `api.steward.replication.abilities`, which is valid `until` a time."""
+
+    lock: trio.Lock = field(default_factory=trio.Lock)
+    lack: str = ""
+    until: float = -math.inf
+
+
+class Remote:
+    """One target. Its methods raise the errors of `S3Client`.
+
+    `is_trilith` and `why_no_originals` are known after `probe`.
+
+    `lacks` has the optional features of S3 that the target has refused, and
+    `confirmed` the descriptions of objects that it was seen to keep. `has_litter` tells that a trial could not clean
+    up.
+
+    If the target throttles a request and names a time by Retry-After, all later requests wait for that time.
+
+    All stewards share the bandwidth through `pace`, and this steward sends a `fraction` of all keys.
+    """
+
+    def __init__(
+        self, target: Target, destination: Destination, pace: Pace | None = None, fraction: float = 1.0
+    ) -> None:
+        self.target = target
+        self.window = trio.Semaphore(WINDOW)
+        self.slots = trio.Semaphore(PARALLEL)
+        self.express_slots = trio.Semaphore(PARALLEL)  # for new writes during a first copy
+        self.is_trilith = False
+        self.why_no_originals = lack_in(None)
+        self.part_slots = trio.Semaphore(PARTS_PARALLEL)
+        self.lacks: set[Hashable] = set()
+        self.confirmed: set[Hashable] = set()
+        self.trials: defaultdict[Hashable, Trial] = defaultdict(Trial)
+        self.has_litter = False
+        self.new_keys = 0  # how many keys in a row the target did not have
+        self.guards_new_keys: bool | None = None  # whether it enforces If-None-Match; None until that is tried
+        self._is_reached = False
+        self._resume_at = -math.inf
+        self._destination = destination
+        self._idle: list[tuple[float, _Client]] = []
+        self._threads = trio.CapacityLimiter(math.inf)  # `slots` limits them, for each target alone
+        self._pace, self._fraction = pace or Pace(), fraction
+        self._in_flight: dict[trio.Event, _Pipe | None] = {}
+
+    def stop(self) -> None:
+        """Begin no more requests, and complete no more bodies. Their tasks wait until they are cancelled."""
+        self._resume_at = math.inf
+
+    async def wait_responses(self) -> None:
+        """After `stop`, wait for the requests that the target may still carry out. An incomplete body has no effect."""
+        for ended, pipe in list(self._in_flight.items()):
+            if pipe is None or pipe.left_bytes <= 0:
+                await ended.wait()
+
+    def close(self) -> None:
+        """Close the idle connections."""
+        while self._idle:
+            self._idle.pop()[1].close()
+
+    async def probe(self) -> None:
+        """Check that the bucket can be reached with the key."""
+        if self._is_reached and trio.current_time() < self._resume_at:  # it has responded, and wants no request
+            return
+        self._is_reached = False
+        try:
+            response = await self.request("HEAD", path_of(self.target.bucket), None, {KEEPS_ORIGINALS: "?"})
+        except Refused as error:
+            reason = _REASONS.get(status_of(error), error.message)
+            if region := (error.detail or {}).get("region") if status_of(error) in ("301", "400") else None:
+                reason = f"it is in the region {region}"
+            message = f"the bucket {self.target.bucket!r} at {self.target.url} cannot be used: {reason}"
+            raise Refused("BadTarget", message) from error
+        self._is_reached, self.is_trilith = True, ACCEPTS_REPLICAS in response
+        self.why_no_originals = lack_in(response.get(KEEPS_ORIGINALS))
+
+    @property
+    def keeps_originals(self) -> bool:
+        """Whether replicas keep the ids, dates and ETags of their versions."""
+        return self.is_trilith and not self.why_no_originals
+
+    def version_query(self, which: str) -> dict[str, str]:
+        """The query for the replica with an id, or for the current object if the id is empty. Unless the target keeps
+        originals, `null` means that it has no versions, and so has only the current object."""
+        return {"versionId": which} if which and (which != NULL or self.keeps_originals) else {}
+
+    async def request(
+        self,
+        method: str,
+        path: str,
+        query: dict[str, str] | None = None,
+        headers: dict[str, str] | None = None,
+        body: Body | None = None,
+        size: int | None = None,
+    ) -> Message:
+        """Send one request, with a `body` of `size` bytes within the bandwidth limit. Returns the headers of the
+        response. Also raises the errors of the body."""
+        options = {"query": query, "headers": headers, "size": size}
+        if body is None:
+            return await self.run(lambda client: client.headers(method, path, **options))
+        await self._wait_while_throttled()  # before the body takes memory
+        if size is not None and size <= _WHOLE_BYTES_MAX and not self.target.bytes_per_s:
+            async with body as pieces:
+                whole = b"".join([bytes(piece) async for piece in pieces])
+            return await self.run(lambda one: one.headers(method, path, body=lambda: io.BytesIO(whole), **options))
+        pipe = _Pipe(size or 0)
+        async with open_tasks() as nursery:
+            nursery.start_soon(self._fill, pipe, body)
+            received = await self.run(lambda client: client.headers(method, path, body=lambda: pipe, **options), pipe)
+            nursery.cancel_scope.cancel()
+        return received
+
+    async def run[T](self, call: Callable[[S3Client], T], pipe: _Pipe | None = None) -> T:
+        """Call a function with a client, in a thread. The function may send a body from `pipe`."""
+        await self._wait_while_throttled()
+        if self._idle and self._idle[-1][0] < trio.current_time() - _IDLE_S:
+            self.close()
+        client = self._idle.pop()[1] if self._idle else _Client(self.target, self._destination)
+
+        def in_thread() -> T:
+            try:
+                return call(client)
+            except TrilithError:
+                raise
+            except Exception as error:  # no response may end the steward
+                raise Unavailable("BadAnswer", f"the exchange with the target has failed: {error!r}") from error
+            finally:
+                if client.abandoned.is_set():
+                    client.close()
+
+        self._in_flight[ended := trio.Event()] = pipe
+        try:
+            result = await trio.to_thread.run_sync(in_thread, abandon_on_cancel=True, limiter=self._threads)
+        except Refused:  # such as the 404 for each new key
+            self._idle.append((trio.current_time(), client))
+            raise
+        except BaseException as error:
+            if isinstance(error, Unavailable) and (status_of(error) == "429" or error.code.startswith(_THROTTLED)):
+                pause_s = min(error.retry_after_s or 0, RETRY_AFTER_S_MAX) if status_of(error) else 0
+                self._resume_at = max(self._resume_at, trio.current_time() + pause_s)
+            client.abandoned.set()
+            client.interrupt()
+            with suppress(Exception):  # the thread may be closing it too
+                client.close()
+            raise
+        finally:
+            del self._in_flight[ended]
+            ended.set()
+        self._idle.append((trio.current_time(), client))
+        return result
+
+    async def _wait_while_throttled(self) -> None:
+        while trio.current_time() < self._resume_at:  # noqa: ASYNC110 - the time may move
+            await trio.sleep_until(self._resume_at)
+
+    async def _fill(self, pipe: _Pipe, body: Body) -> None:
+        rate = self.target.bytes_per_s or math.inf
+        # Each connection sends about once a second.
+        step = int(min(PIECE_BYTES, max(KIB, rate * self._fraction / PARALLEL)))
+        with pipe.writer:
+            try:
+                async with body as pieces:
+                    async for piece in pieces:
+                        whole = bytes(piece)  # the reader takes back a piece that is held for long
+                        for start in range(0, len(whole), step):
+                            some = whole[start : start + step]
+                            if self.target.bytes_per_s:
+                                await self._pace.wait(len(some), rate)
+                                await trio.sleep(len(some) / rate)
+                            if self._resume_at == math.inf:
+                                await trio.sleep_forever()
+                            pipe.left_bytes -= len(some)
+                            await pipe.writer.send(some)
+            except TrilithError as error:
+                pipe.error = error

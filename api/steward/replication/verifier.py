@@ -1,0 +1,257 @@
+"""Compares a bucket with its target: first each version with its replica, then the target's keys with the bucket.
+
+Each step handles one page, and commits its findings with the next position. A version that changes during its
+comparison is no finding, because that change is in the backlog.
+"""
+
+import hashlib
+import re
+from collections.abc import Awaitable, Callable
+from email.message import Message
+from typing import NamedTuple
+from urllib.parse import unquote_plus
+
+import trio
+
+from api.client.s3 import S3Client, path_of
+from api.core.operations.replication.configuration import decode, encode
+from api.runtime.http.content_check import CHECK_CONTENT, UNREADABLE
+from api.runtime.http.ranges import Span
+from api.runtime.http.version_ids import id_of
+from api.runtime.workers.throttle import Pace
+from api.steward.replication.abilities import check_key
+from api.steward.replication.comparison import differences
+from api.steward.replication.replica import Replica, id_in
+from api.steward.replication.source import Cluster
+from api.steward.replication.target import Remote
+from cluster.errors import Refused, TrilithError, Unavailable
+from cluster.limits import GIB, KEY_BYTES_MAX, KIB
+from cluster.tasks import open_tasks
+from metaraft.protocol.commands.replication import NoteVerified, ReplicaRepair
+from metaraft.protocol.model import Which
+from metaraft.protocol.queries.objects import ListedVersion, ListVersions
+from metaraft.protocol.queries.replication import GetReplication, ListBacklog
+from metaraft.protocol.replication import Difference, DifferenceKind, Link, Position, Route, Verification, route_of
+
+PAGE = 100
+"""Versions or keys in one step (chosen)."""
+
+READ_BYTES_MAX = GIB
+"""A step that reads ends with the version that exceeds this, so that a new steward repeats little (chosen)."""
+
+PARALLEL = 8
+"""Versions that are compared at once. The target's other connections stay free for the backlog."""
+
+_ATTEMPTS = 3
+_DETAIL_CHARACTERS_MAX = 300
+_TOKEN_CHARACTERS_MAX = 8 * KIB
+_MD5 = re.compile(r"[0-9a-f]{32}")
+
+
+class _Finding(NamedTuple):
+    """`replica_id` is set if that replica only needs other tags or another lock."""
+
+    kind: DifferenceKind
+    detail: str = ""
+    replica_id: str = ""
+
+
+class Verifier:
+    """Runs the verification of a link. `probe` tells whether the target can be used."""
+
+    def __init__(self, cluster: Cluster, remote: Remote, link: Link, probe: Callable[[], Awaitable[bool]]) -> None:
+        self._cluster, self._remote, self._link, self._probe = cluster, remote, link, probe
+        self._routes: tuple[Route, ...] = ()
+        self._asked_routes: tuple[Route, ...] = ()  # as the rules ask, whoever has set them
+        self._limiter, self._pace = trio.Semaphore(PARALLEL), Pace()
+
+    async def run(self) -> None:
+        """Take steps until the verification has ended or must wait. Raises the errors of metadata and target."""
+        while True:
+            found = await self._cluster.meta.read(GetReplication(self._link.bucket))
+            link, since_ms = next((one for one in found.links if one[0].link_id == self._link.link_id), (None, None))
+            if link is None or found.rules is None or (job := link.verification) is None or job.position is None:
+                return
+            has_older = since_ms is not None and since_ms <= job.date_ms and not link.failed
+            if link.scan is not None or (has_older and job.position == Position()):
+                return
+            self._link, self._routes, self._asked_routes = link, found.rules.routes, encode(decode(found.rules)).routes
+            step = await (self._versions if job.position.side == "source" else self._keys)(job, job.position)
+            if step.differences and not await self._probe():  # a missing bucket looks like missing keys
+                return
+            await self._cluster.meta.commit(step)
+
+    # ---- the versions of the source
+
+    async def _versions(self, job: Verification, position: Position) -> NoteVerified:
+        query = ListVersions(self._link.bucket, after_key=position.after, after_revision=position.revision, limit=PAGE)
+        page = await self._cluster.meta.read(query)
+        following = Position("target") if page.next_after is None else Position("source", *page.next_after)
+        results: list[tuple[ListedVersion, _Finding | None]] = []
+        size = 0
+        async with open_tasks() as nursery:
+            for one in page.versions:
+                nursery.start_soon(self._check, job, one, results)
+                if job.reads and (size := size + one.size) > READ_BYTES_MAX:
+                    following = Position("source", one.key, one.revision)
+                    break
+        results.sort(key=lambda result: (result[0].key, result[0].revision))
+        found = [(one, finding) for one, finding in results if finding is not None]
+        repairable = (
+            ("missing", "differs", "not_deleted", *(("newer",) if job.overwrites else ())) if job.repairs else ()
+        )
+        return NoteVerified(
+            self._link.link_id,
+            job.turn,
+            following,
+            checked=len(results),
+            checked_bytes=sum(one.size for one, _ in results),
+            differences=tuple(
+                Difference(kind, one.key, id_of(one), detail[:_DETAIL_CHARACTERS_MAX])
+                for one, (kind, detail, _) in found
+            ),
+            repairs=tuple(
+                ReplicaRepair(one.key, one.revision, replica_id)
+                for one, (kind, _, replica_id) in found
+                if kind in repairable
+            ),
+            unsendable=self._link.unsendable,
+            epoch=self._cluster.epoch,
+        )
+
+    async def _check(
+        self, job: Verification, one: ListedVersion, results: list[tuple[ListedVersion, _Finding | None]]
+    ) -> None:
+        """Add the result for a version, if the target should have it."""
+        async with self._limiter, self._remote.slots:
+            found = await self._cluster.find(self._link.bucket, one.key, Which(None if one.null else one.revision))
+            if found is None:
+                return
+            replica = Replica(self._cluster, self._remote, self._link.link_id, one.key, found)
+            if self._is_meant(replica):
+                finding = await self._unsent(replica) or await self._compare_with_retries(replica, reads=job.reads)
+                results.append((one, finding if finding is not None and await replica.is_unchanged() else None))
+
+    def _is_meant(self, replica: Replica) -> bool:
+        version = replica.found.version
+        route = route_of(self._asked_routes, self._link.target, replica.key, version.tags)
+        if route is None or (version.encryption_mode == "kms" and not route.kms):
+            return False
+        if version.delivery(self._link.link_id) is not None:
+            return True
+        return route.existing and (not replica.is_marker or (route.markers and bool(version.origin.source)))
+
+    async def _unsent(self, replica: Replica) -> _Finding | None:
+        """The finding for a version that is left out, or whose key is in the backlog."""
+        version, link = replica.found.version, self._link
+        route = route_of(self._routes, link.target, replica.key, version.tags)
+        if version.encryption_mode == "customer":
+            return _Finding("left_out", "SSE-C")
+        if version.encryption_mode == "kms" and route is not None and not route.kms and not replica.delivery.version_id:
+            return _Finding("left_out", "SSE-KMS")
+        if replica.delivery.state in ("pending", "failed"):
+            page = (await self._cluster.meta.read(ListBacklog(link.link_id, replica.key, 1, epoch=0))).waiting
+            if page and page[0].key == replica.key and version.delivery(link.link_id) is not None:
+                is_held = page[0].error.partition(":")[0] == "NewerReplica"  # the text begins with the error's code
+                return _Finding("newer") if is_held else _Finding("waiting", page[0].error)
+        return None
+
+    async def _compare_with_retries(self, replica: Replica, *, reads: bool) -> _Finding | None:
+        attempts = 0
+        while True:
+            try:
+                return await self._compare(replica, reads=reads)
+            except TrilithError as error:
+                if isinstance(error, Refused) or (attempts := attempts + 1) == _ATTEMPTS:
+                    return _Finding("unreadable", f"{error.code}: {error.message}")
+                if not await self._probe():
+                    raise Refused("LinkChanged", "the target cannot be used") from error
+            await trio.sleep(attempts * self._cluster.timings.reconnect_s)
+
+    async def _compare(self, replica: Replica, *, reads: bool) -> _Finding | None:
+        await check_key(self._remote, replica.key)
+        finding = await (self._compare_current if replica.found.current else self._compare_older)(replica, reads)
+        if finding is not None and not finding.replica_id and await replica.is_ahead(await replica.head()):
+            return _Finding("newer")  # a repair would hide or destroy the target's object
+        return finding
+
+    async def _compare_current(self, replica: Replica, reads: bool) -> _Finding | None:
+        shown = await replica.head(headers=CHECK_CONTENT)
+        if replica.is_marker:
+            return None if shown is None else _Finding("not_deleted")
+        if shown is None:
+            return _Finding("missing")
+        if not replica.is_in(shown):
+            return _Finding("differs", "another object is current")
+        return await self._compare_with(replica, shown, reads)
+
+    async def _compare_older(self, replica: Replica, reads: bool) -> _Finding | None:
+        if replica.is_marker:  # it hides nothing
+            return None
+        if (shown := await replica.find(CHECK_CONTENT)) is not None:
+            return await self._compare_with(replica, shown, reads)
+        if not await replica.is_kept():
+            return None
+        if not replica.delivery.version_id and (shown := await replica.search(CHECK_CONTENT)) is not None:
+            return await self._compare_with(replica, shown, reads)
+        return _Finding("missing")
+
+    async def _compare_with(self, replica: Replica, shown: Message, reads: bool) -> _Finding | None:
+        version, which = replica.found.version, id_in(shown)
+        names: list[str] = [*await differences(self._remote, replica.key, version, which, shown)]
+        etag = shown.get("etag", "").strip('"')
+        is_plain = version.encryption is None and "x-amz-server-side-encryption" not in shown
+        is_comparable = is_plain and not version.has_given_etag
+        has_other_md5 = is_comparable and etag != version.etag and all(map(_MD5.fullmatch, (etag, version.etag)))
+        if has_other_md5 or UNREADABLE in shown or (reads and not await self._has_content(replica, which)):
+            names.append("content")
+        return _Finding("differs", ", ".join(names), which if {*names} <= {"tags", "lock"} else "") if names else None
+
+    async def _has_content(self, replica: Replica, which: str) -> bool:
+        def digest_there(client: S3Client) -> bytes:
+            digest = hashlib.sha256()
+            for piece in client.call("GET", replica.path, query=self._remote.version_query(which)).pieces():
+                digest.update(piece)
+            return digest.digest()
+
+        reads, new_call, size = self._cluster.reads, self._cluster.new_call, replica.found.version.size
+        if rate := self._remote.target.bytes_per_s:
+            await self._pace.wait(size, rate)
+        unlocked = await reads.unlock(replica.found, replica.key, None, new_call())
+        here = await reads.digest(unlocked.found, Span(0, size), ("SHA256",), new_call(), unlocked.key)
+        return here.values["SHA256"] == await self._remote.run(digest_there)
+
+    # ---- the keys of the target
+
+    async def _keys(self, job: Verification, position: Position) -> NoteVerified:
+        link = self._link
+        try:
+            keys, token = await self._remote.run(
+                lambda client: _list(client, self._remote.target.bucket, position.after)
+            )
+        except TrilithError as error:
+            if not isinstance(error, Refused) and error.code != "BadAnswer":
+                raise
+            failure = Difference("unreadable", "", "", f"the listing: {error.message}"[:_DETAIL_CHARACTERS_MAX])
+            return NoteVerified(link.link_id, job.turn, None, differences=(failure,), epoch=self._cluster.epoch)
+        prefixes = tuple(route.prefix for route in self._routes if route.target == link.target)
+        extra = [
+            Difference("extra", key)
+            for key in keys
+            if key.startswith(prefixes) and await self._cluster.find(link.bucket, key) is None
+        ]
+        following = Position("target", token) if token else None
+        return NoteVerified(link.link_id, job.turn, following, differences=tuple(extra), epoch=self._cluster.epoch)
+
+
+def _list(client: S3Client, bucket: str, token: str) -> tuple[list[str], str]:
+    """A page of keys, and the token of the next page if there is one."""
+    query = {"list-type": "2", "max-keys": str(PAGE), "encoding-type": "url"}
+    page = client.document(path_of(bucket), query | ({"continuation-token": token} if token else {}))
+    keys = [node.text for one in page.all("Contents") if (node := one.find("Key")) is not None]
+    if page.value("EncodingType") == "url":
+        keys = [*map(unquote_plus, keys)]
+    is_last, following = page.value("IsTruncated") != "true", page.value("NextContinuationToken") or ""
+    if len(keys) > PAGE or not (is_last or (following != token and 0 < len(following) <= _TOKEN_CHARACTERS_MAX)):
+        raise Unavailable("BadAnswer", "a page is too long, or names no next one")
+    return [key[:KEY_BYTES_MAX] for key in keys], "" if is_last else following

@@ -1,0 +1,168 @@
+"""Replicates buckets: runs a sender for each link, and the searches for existing versions.
+
+Each link has tasks of its own, so a target that is down or slow delays no other. Each steward sends the keys of its
+slices. It hands slices over only when the target has responded to its requests, so that no request overtakes another.
+"""
+
+from collections.abc import Collection
+from functools import partial
+from typing import TYPE_CHECKING
+
+import trio
+
+from api.core.events.registry import read_targets
+from api.core.events.targets import destination_of
+from api.core.operations.object_reads import Reads
+from api.core.operations.replication.states import read_links
+from api.runtime.workers.throttle import SharedPace, throttled
+from api.runtime.workers.worker import Worker, note_error, note_round
+from api.steward.replication.source import Cluster
+from cluster import import_lazily
+from cluster.config import Config
+from cluster.errors import TrilithError, Unavailable
+from cluster.idle import doze, note_activity
+from cluster.log import get_logger
+from cluster.sealing import Sealer
+from cluster.tasks import open_tasks
+from metaraft.protocol.calls import MetaCalls
+from metaraft.protocol.client import Metadata
+from metaraft.protocol.commands.replication import AdvanceLink
+from metaraft.protocol.replication import Link
+from metaraft.protocol.slices import Share
+from metaraft.protocol.targets import Target
+
+if TYPE_CHECKING:
+    from api.steward.replication import link as senders
+    from api.steward.replication import target as remotes
+else:  # the S3 client takes megabytes, and most clusters replicate nothing
+    senders = import_lazily("api.steward.replication.link")
+    remotes = import_lazily("api.steward.replication.target")
+
+POLL_S = 0.25
+"""How often the steward reads the links (chosen). It bounds the delay of a version in an idle link."""
+
+IDLE_POLL_S = 0.5
+"""The same while the cluster has no links. It bounds the delay of the first link."""
+
+QUIET_S = 10.0
+"""After this time without a backlog or a change of any link, all stewards together poll as often as one (chosen)."""
+
+RETRY_S = 2.0
+"""The pause after an error (chosen)."""
+
+SLEEP_PER_STEP = 1.0
+"""The search for existing versions works half of the time (chosen)."""
+
+_log = get_logger("steward")
+
+
+def replication_worker(config: Config, meta: Metadata, reads: Reads, sealer: Sealer, share: Share) -> Worker:
+    cluster = Cluster(config.cluster_id, MetaCalls(meta, config.timings), reads, config.timings, share)
+    links = _Links(cluster, sealer)
+    return Worker("replication", links.run, RETRY_S, finish=links.finish)
+
+
+class _Links:
+    """The tasks of all links."""
+
+    def __init__(self, cluster: Cluster, sealer: Sealer) -> None:
+        self._cluster = cluster
+        self._sealer = sealer
+        self._links: dict[int, Link] = {}
+        self._polled = trio.Event()
+        self._tasks: dict[int, tuple[Target, trio.CancelScope]] = {}
+        self._remotes: dict[Target, remotes.Remote] = {}
+        self._changed_at = trio.current_time()
+        self._is_finishing = False
+
+    async def run(self) -> float:
+        """Work until the metadata fails. All transfers stop then, because another steward may take over."""
+        try:
+            async with open_tasks() as nursery:
+                nursery.start_soon(self._advance)
+                while True:
+                    await self._poll(nursery)
+                    note_round()
+                    is_quiet = trio.current_time() > self._changed_at + QUIET_S
+                    pause_s = POLL_S if self._links else IDLE_POLL_S
+                    await doze(pause_s / self._cluster.share.fraction if is_quiet else pause_s)
+        finally:
+            self._tasks.clear()
+            self._close_remotes(())
+
+    async def finish(self) -> None:
+        """Send nothing more, and wait for the outstanding responses, but no longer than a target may be silent."""
+        self._is_finishing, began = True, trio.current_time()
+        for remote in self._remotes.values():
+            remote.stop()
+        for remote in list(self._remotes.values()):
+            with trio.move_on_at(began + remotes.SILENCE_S):
+                await remote.wait_responses()
+
+    async def _poll(self, nursery: trio.Nursery) -> None:
+        """Start the senders of new links, and stop those whose link or target has changed."""
+        cluster = self._cluster
+        # Slow syncs extend the deadline of a read, but they do not extend the share.
+        with trio.move_on_at(cluster.meta.deadline() + POLL_S) as reading:
+            links = {link.link_id: link for link, _ in (await read_links(cluster.meta)).links}
+            targets = {one.name: one for one in await read_targets(cluster.meta)} if links else {}
+        if reading.cancelled_caught:
+            raise Unavailable("DeadlineExceeded", "the metadata responds too slowly for replication")
+        wanted = {
+            one.link_id: targets[one.target] for one in links.values() if not one.removed and one.target in targets
+        }
+        if links != self._links or any(link.waiting for link in links.values()):
+            self._links, self._changed_at = links, trio.current_time()
+            note_activity()
+        for link_id, (target, scope) in list(self._tasks.items()):
+            if wanted.get(link_id) != target:
+                scope.cancel()
+        for link_id in wanted.keys() - self._tasks.keys():
+            self._tasks[link_id] = wanted[link_id], trio.CancelScope()
+            nursery.start_soon(self._send, links[link_id])
+        self._close_remotes({target for target, _ in self._tasks.values()})
+        self._polled.set()
+        self._polled = trio.Event()
+
+    async def _send(self, link: Link) -> None:
+        target, scope = self._tasks[link.link_id]
+        with scope:
+            sender = senders.LinkSender(self._cluster, link, partial(self._remote, target))
+            await sender.run(partial(self._next_poll, link.link_id))
+        del self._tasks[link.link_id]
+
+    async def _next_poll(self, link_id: int) -> Link:
+        while True:
+            await self._polled.wait()
+            if (link := self._links.get(link_id)) is not None:
+                return link
+
+    def _remote(self, target: Target) -> "remotes.Remote":
+        """The links to one target share its connections and its bandwidth. Raises Refused (NoClusterKey)."""
+        if target not in self._remotes:
+            share = self._cluster.share
+            pace = SharedPace(self._cluster.meta, share, f"target {target.name} {target.bytes_per_s}")
+            self._remotes[target] = remotes.Remote(target, destination_of(target, self._sealer), pace, share.fraction)
+            if self._is_finishing:
+                self._remotes[target].stop()
+        return self._remotes[target]
+
+    def _close_remotes(self, but: Collection[Target]) -> None:
+        for target in self._remotes.keys() - but:
+            self._remotes.pop(target).close()
+
+    async def _advance(self) -> None:
+        """Search for existing versions, and delete the backlogs of removed links."""
+        while True:
+            tended = filter(self._cluster.tends, self._links.values())
+            due = [link for link in tended if link.removed or link.scan is not None]
+            for link in due:
+                try:
+                    async with throttled(SLEEP_PER_STEP):
+                        await self._cluster.meta.commit(AdvanceLink(link.link_id, self._cluster.epoch))
+                except TrilithError as error:
+                    _log.warning("replication_interrupted", code=error.code, reason=error.message)
+                    note_error(error, f"bucket {link.bucket}")
+                    await trio.sleep(RETRY_S)
+            if not due:
+                await self._polled.wait()

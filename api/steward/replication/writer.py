@@ -1,0 +1,304 @@
+"""Writes one replica, in the form that the target accepts.
+
+The target verifies each request by its Content-MD5. A multipart upload is recorded before its first part, so that the
+next attempt, also of another steward, continues it.
+
+Another store may refuse conditions, a kind of checksum, a class or unequal parts. The content is then sent once more
+without these, and `Remote.lacks` spares later versions the refusal.
+"""
+
+import time
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from email.message import Message
+from functools import partial
+
+import trio
+from msgspec.structs import replace
+
+from api.client.http import status_of
+from api.client.parts import PART_BYTES_MIN
+from api.client.s3 import path_of
+from api.client.s3_writes import begin_upload, complete_upload, lasting_lock, md5_header, part_element, stored_parts
+from api.core.access.call import Call
+from api.core.encryption.cipher import ObjectKey
+from api.core.operations.object_reads import Reads, opened
+from api.protocols.s3.formats.headers import REDIRECT
+from api.protocols.s3.formats.originals import ORIGINAL, original_header
+from api.protocols.s3.formats.replication import REPLICA, origin_text
+from api.protocols.s3.protocol.checksums import elements_of, headers_of
+from api.runtime.http.digests import Digester
+from api.runtime.http.storage_classes import class_headers
+from api.runtime.http.version_ids import NULL, id_of
+from api.steward.replication import abilities
+from api.steward.replication.abilities import is_unsupported, keeps
+from api.steward.replication.description import (
+    ORIGIN,
+    Piece,
+    algorithm_of,
+    equal_pieces,
+    has_room_for_origin,
+    object_description,
+    pieces_of,
+)
+from api.steward.replication.replica import Replica, stated_revision
+from api.steward.replication.target import Remote, checked_id
+from cluster.errors import Refused, TrilithError, suppress_refused
+from cluster.limits import UPLOAD_PARTS_MAX
+from metaraft.protocol.encryption import EncryptionMode
+from metaraft.protocol.locks import Lock
+from metaraft.protocol.model import Checksum, ChecksumAlgorithm, DeleteMarker, Version
+from metaraft.protocol.originals import Original
+from metaraft.protocol.queries.objects import ObjectFound
+from metaraft.protocol.replication import Route
+
+_SIMPLE = "simple:"
+"""Precedes the recorded id of an upload that has `equal_pieces` and no checksum."""
+
+_CLASS = "x-amz-storage-class"
+
+
+@dataclass(slots=True)
+class Writer:
+    """Writes the version `found` of `key`. `new_call` gives the context of a read.
+
+    `upload_id` names an upload that is in progress, and `note_upload` records a new one. `has_written` tells whether a
+    request was sent that may have changed the key's current version. `has_lost_parts` tells that the target has
+    discarded the upload of an earlier attempt, and `aborted` counts those that this attempt has given up.
+    """
+
+    remote: Remote
+    reads: Reads
+    new_call: Callable[[], Call]
+    note_upload: Callable[[str], Awaitable[None]]
+    key: str
+    found: ObjectFound
+    route: Route
+    upload_id: str
+    has_written: bool = False
+    has_lost_parts: bool = False
+    aborted: int = 0
+    revision: int = 0
+    """The `stated_revision` of the replica that it has written."""
+    _object_key: ObjectKey | None = None
+
+    async def write(self, replica: Replica, current: Message | None) -> str | None:
+        """Replace the object whose headers are `current`. Returns the replica's version id, or None if the caller must
+        look at the replica. Raises Refused (TargetLacks), and the errors of the target and of reading the version."""
+        remote, version, origin = self.remote, self.found.version, replica.origin
+        if remote.is_trilith:
+            guard = marks = {REPLICA: origin_text(origin)}
+            if remote.keeps_originals:
+                is_sent_anew = replica.delivery.origin is not None
+                guard = marks | original_header(
+                    Original(id_of(version), version.created_ms, version.etag, is_sent_anew)
+                )
+        else:
+            guard = {"if-none-match": "*"} if current is None else {"if-match": current.get("etag", "*")}
+            marks = {ORIGIN: origin_text(origin)} if has_room_for_origin(version) else {}
+        if isinstance(version.body, DeleteMarker):
+            response = await self._guarded("DELETE", partial(remote.request, "DELETE", self._path, None), guard)
+            return response.get("x-amz-version-id", NULL)
+        headers = object_description(await self._kept(), self.route, time.time() * 1000, raw=remote.is_trilith) | marks
+        pieces = await self._read_pieces(keeps_small_parts=ORIGINAL in guard)
+        send = self._upload if pieces[0].number else self._put_whole
+        own_class = dict(class_headers(version)).get(_CLASS)
+        if own_class and _CLASS not in headers and (_CLASS, own_class) not in remote.lacks:
+            with suppress_refused("InvalidStorageClass"):
+                return await send(pieces, headers | {_CLASS: own_class}, guard)
+            if not remote.is_trilith:  # a Trilith can get further classes, and refuses before the content
+                remote.lacks.add((_CLASS, own_class))
+        return await send(pieces, headers, guard)
+
+    async def abort(self) -> None:
+        """Abort the upload, if there is one."""
+        if self.upload_id:
+            self.aborted += 1
+            try:
+                await self.remote.request("DELETE", self._path, {"uploadId": self.upload_id.removeprefix(_SIMPLE)})
+            except Refused as error:
+                if status_of(error) != "404":
+                    raise
+            self.upload_id = ""
+
+    @property
+    def _path(self) -> str:
+        return path_of(self.remote.target.bucket, self.key)
+
+    async def _kept(self) -> Version:
+        """The version without what the target lacks and the operator has given up."""
+        remote, key, version = self.remote, self.key, self.found.version
+
+        async def encrypts(mode: EncryptionMode) -> bool:
+            kms_key = self.route.kms_key if mode == "kms" else ""
+            return await keeps("encryption", abilities.lack_of_encryption, remote, key, mode, kms_key)
+
+        own = version.encryption
+        if own is not None and not await encrypts(own.mode):
+            weaker = replace(own, mode="s3", context={})
+            version = replace(version, encryption=weaker if await encrypts("s3") else None)
+        if version.tags and not await keeps("tags", abilities.lack_of_tags, remote, key):
+            version = replace(version, tags={})
+        is_locked = version.lock is not None and lasting_lock(version.lock, time.time() * 1000) != Lock()
+        if is_locked and not await keeps("lock", abilities.lack_of_lock, remote, key):
+            version = replace(version, lock=None)
+        if REDIRECT in version.headers and not await keeps("headers", abilities.lack_of_redirect, remote, key):
+            version = replace(version, headers={name: one for name, one in version.headers.items() if name != REDIRECT})
+        return version
+
+    async def _read_pieces(self, *, keeps_small_parts: bool) -> list[Piece]:
+        unlocked = await self.reads.unlock(self.found, self.key, None, self.new_call())
+        self.found, self._object_key = unlocked.found, unlocked.key
+        heads, _ = await self.reads.part_heads(self.found, 0, UPLOAD_PARTS_MAX, self.new_call(), self._object_key)
+        if any(head.size < PART_BYTES_MIN for head in heads[:-1]) and self.remote.is_trilith:
+            await self.abort()  # an earlier attempt may have cut the content in the other way
+        return pieces_of(self.found.version, heads, 0 if keeps_small_parts else PART_BYTES_MIN)
+
+    def _may_simplify(self, error: Refused) -> bool:
+        return not self.remote.is_trilith and is_unsupported(error) and error.code != "InvalidStorageClass"
+
+    async def _guarded[T](
+        self, method: str, send: Callable[[dict[str, str]], Awaitable[T]], guard: dict[str, str]
+    ) -> T:
+        """Send a request that has no content with the headers `guard`, or without them if the store refuses them."""
+        feature, self.has_written = f"a condition on {method}", True
+        if feature not in self.remote.lacks:
+            try:
+                return await send(guard)
+            except Refused as error:
+                if not self._may_simplify(error):
+                    raise
+        result = await send({})
+        self.remote.lacks.add(feature)
+        return result
+
+    # ---- in one request
+
+    async def _put_whole(self, pieces: list[Piece], headers: dict[str, str], guard: dict[str, str]) -> str:
+        lacks, algorithm = self.remote.lacks, algorithm_of(self.found.version, pieces)
+        while True:
+            sent, self.has_written = {*guard, algorithm} - lacks, True
+            guarded = headers | {name: value for name, value in guard.items() if name in sent}
+            try:
+                response = await self._put(pieces[0], algorithm if algorithm in sent else None, {}, guarded)
+            except Refused as error:
+                if self._may_simplify(error):
+                    await self._find_lacks(algorithm)
+                if not sent & lacks:
+                    raise
+            else:
+                self.revision = stated_revision(response)
+                return response.get("x-amz-version-id", NULL)
+
+    async def _find_lacks(self, algorithm: ChecksumAlgorithm | None) -> None:
+        """Try the optional headers with one byte, so that a refusal for another reason costs no further upload."""
+        trials = [(name, (name, value)) for name, value in (("if-none-match", "*"), ("if-match", '"0"'))]
+        if algorithm is not None:
+            digester = Digester([algorithm])
+            digester.update(abilities.BYTE)
+            checksums = {algorithm: Checksum(digester.digests().values[algorithm])}
+            trials += [(algorithm, header) for header in headers_of(checksums, with_type=False)]
+        for feature, header in trials:
+            if await abilities.remembered(abilities.lack_of_header, self.remote, self.key, *header):
+                self.remote.lacks.add(feature)
+
+    async def _put(
+        self, piece: Piece, algorithm: ChecksumAlgorithm | None, query: dict[str, str], headers: dict[str, str]
+    ) -> Message:
+        span, key = piece.span, self._object_key
+        md5 = piece.md5 or (await self.reads.digest(self.found, span, ("MD5",), self.new_call(), key)).values["MD5"]
+        headers = headers | md5_header(md5)
+        if algorithm is not None:
+            headers.update(headers_of({algorithm: piece.checksums[algorithm]}, with_type=False))
+        body = opened(self.reads.content(self.found, span, self.new_call(), key))
+        return await self.remote.request("PUT", self._path, query, headers, body, span.stop - span.start)
+
+    # ---- in parts
+
+    async def _upload(self, pieces: list[Piece], headers: dict[str, str], guard: dict[str, str]) -> str | None:
+        algorithm, equal = algorithm_of(self.found.version, pieces), equal_pieces(pieces)
+        form = ("parts", algorithm, equal is pieces)
+        is_simple = self.upload_id.startswith(_SIMPLE) if self.upload_id else form in self.remote.lacks
+        if not is_simple:
+            try:
+                return await self._upload_as("", pieces, algorithm, headers, guard)
+            except Refused as error:
+                if not self._may_simplify(error) or (algorithm is None and equal is pieces):
+                    raise
+            await self.abort()
+        written = await self._upload_as(_SIMPLE, equal, None, headers, guard)
+        if not is_simple:
+            self.remote.lacks.add(form)
+        return written
+
+    async def _upload_as(
+        self,
+        mark: str,
+        pieces: list[Piece],
+        algorithm: ChecksumAlgorithm | None,
+        headers: dict[str, str],
+        guard: dict[str, str],
+    ) -> str | None:
+        if algorithm is not None:
+            kind = self.found.version.checksums[algorithm].type
+            headers = headers | {"x-amz-checksum-algorithm": algorithm, "x-amz-checksum-type": kind}
+        stored = await self._stored_parts()
+        if stored is None:
+            begun = await self.remote.run(partial(begin_upload, path=self._path, headers=headers))
+            self.upload_id = mark + checked_id(begun)
+            await self.note_upload(self.upload_id)
+        upload, etags, parts = self.upload_id.removeprefix(_SIMPLE), dict(stored or {}), []
+        etags |= await self._put_parts([one for one in pieces if not etags.get(one.number)], algorithm, upload)
+        for piece in pieces:
+            checksum = elements_of({algorithm: piece.checksums[algorithm]}, with_type=False) if algorithm else ""
+            parts.append(part_element(piece.number, etags[piece.number], checksum))
+
+        async def complete(sent: dict[str, str]) -> Message:
+            return await self.remote.run(lambda one: complete_upload(one, self._path, upload, parts, sent)[0].headers)
+
+        response, self.upload_id = await self._guarded("POST", complete, guard), ""
+        self.revision = stated_revision(response)
+        # A continued upload has the tags and the lock of its beginning, and a slow completion names no version.
+        return response.get("x-amz-version-id") if stored is None else None
+
+    async def _stored_parts(self) -> dict[int, str] | None:
+        """The ETags of the parts of an earlier attempt by their numbers, or None if it has left no upload."""
+        if not (upload := self.upload_id.removeprefix(_SIMPLE)):
+            return None
+        try:
+            parts = await self.remote.run(lambda client: list(stored_parts(client, self._path, upload)))
+        except Refused as error:
+            if status_of(error) != "404":
+                raise
+            self.has_lost_parts = True
+            return None
+        return {number: etag for number, etag, _ in parts}
+
+    async def _put_parts(self, pieces: list[Piece], algorithm: ChecksumAlgorithm | None, upload: str) -> dict[int, str]:
+        """Send parts in parallel, and return their ETags. After an error, those in progress still finish."""
+        left, etags, errors = pieces[::-1], dict[int, str](), list[TrilithError]()
+
+        async def send() -> None:
+            while left and not errors:
+                piece = left.pop()
+                query = {"partNumber": str(piece.number), "uploadId": upload}
+                if left and self.remote.part_slots.value:
+                    self.remote.part_slots.acquire_nowait()
+                    nursery.start_soon(send_in_slot)
+                try:
+                    etags[piece.number] = (await self._put(piece, algorithm, query, {})).get("etag", "").strip('"')
+                except TrilithError as error:
+                    errors.append(error)
+
+        async def send_in_slot() -> None:
+            try:
+                await send()
+            finally:
+                self.remote.part_slots.release()
+
+        async with trio.open_nursery() as nursery:
+            await send()
+        if errors:
+            self.has_written |= isinstance(errors[0], Refused)  # so that the link spaces out its attempts
+            raise errors[0]
+        return etags

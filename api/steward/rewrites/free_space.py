@@ -1,0 +1,53 @@
+"""Decides whether and how fast the disks take the new files of rewrites. Clients and repair come first.
+
+The old files of a version stay until garbage collection deletes them, so a rewrite takes space before it frees any.
+"""
+
+from api.core.data.layout import capacity_of
+from api.core.data.nodes import Nodes
+from api.runtime.workers.throttle import Pace
+from cluster.config import Config
+from cluster.errors import Refused, Unavailable
+from cluster.text import plural
+from metaraft.protocol.classes import taking_disks
+from metaraft.protocol.model import Coded, Scheme
+from metaraft.protocol.rewrites import file_bytes
+from metaraft.protocol.zones import Zones
+
+FREE_SHARE = 0.5
+"""The share of the free space that the new files of one version may take (chosen)."""
+
+GARBAGE_SHARE = 0.25
+"""The share of the free space that rewrites may write while old files wait for their deletion (chosen)."""
+
+
+class Room:
+    """The disks, as the rewrites of one steward see them. All stewards share the rate through `pace`."""
+
+    def __init__(self, nodes: Nodes, config: Config, pace: Pace) -> None:
+        self._nodes = nodes
+        self._config = config
+        self._pace = pace
+
+    async def check(self, scheme: Scheme, content_bytes: int) -> None:
+        """Raises Unavailable (DisksDown) if new files would lack redundancy because disks are down, and Refused
+        (NoRoom) if they would take too much of the free space."""
+        disks = (await self._nodes.space.read()).disks
+        taking = {disk.disk_id for disk in taking_disks(disks, scheme.pool)}
+        up = taking & {node.disk_id for node in self._nodes.responding()}
+        suffice = Zones.of(disks).carries(scheme, up) if isinstance(scheme, Coded) else len(up) >= scheme.disks
+        if up != taking and not suffice:
+            down = plural(len(taking - up), "disk")
+            raise Unavailable("DisksDown", f"with {down} down, new files would lack redundancy")
+        needed, capacity = file_bytes(scheme, content_bytes), capacity_of(self._nodes, taking)
+        if capacity.bytes_total and needed > FREE_SHARE * capacity.bytes_free:
+            raise Refused("NoRoom", f"its new files need {needed} bytes, which is over half of the free space")
+
+    async def wait(self, scheme: Scheme, content_bytes: int) -> None:
+        """Wait until this content may be stored. Near the end of the free space, the rate falls with that space."""
+        pool = Zones.of((await self._nodes.space.read()).disks).pool(scheme.pool)
+        bytes_per_s = float(self._config.limits.rewrite_bytes_per_s(len(pool)))
+        if any(node.nearly_full for node in self._nodes.status() if node.disk_id in pool):
+            share = GARBAGE_SHARE * capacity_of(self._nodes, pool).bytes_free
+            bytes_per_s = min(bytes_per_s, max(share, content_bytes) / self._config.timings.horizon_full_s)
+        await self._pace.wait(file_bytes(scheme, content_bytes), bytes_per_s)

@@ -1,0 +1,90 @@
+"""Keeps the file `short` on a disk while its daemon has reports of chunks with too few replicas, or has lost some.
+
+Reports are in memory only. A daemon that finds a file which it has not written itself counts them as lost, so the
+status is degraded until the steward has counted all chunks. That file is from before the daemon's start, or from a
+writer that has stopped while the daemon did not respond (`cluster.lost_reports`).
+"""
+
+from contextlib import suppress
+from pathlib import Path
+
+import trio
+
+from chunkd.store.health import Health
+from chunkd.store.layout import Layout, replace_file
+from chunkd.store.under_replicated import ShortChunks
+from chunkd.threads import Threads
+from cluster.disk import Disk
+from cluster.lost_reports import SHORT_NAME
+
+
+class ShortFlag:
+    """Writes in the background, so that a daemon whose drive hangs or is full still takes reports."""
+
+    def __init__(self, short: ShortChunks, directory: Path, health: Health, threads: Threads) -> None:
+        self._short = short
+        self._layout = Layout(directory)
+        self._file = directory / SHORT_NAME
+        self._health = health
+        self._threads = threads
+        self._changed = trio.Event()
+        self._saving = trio.Lock()
+        self._folder_ns = 0
+        self._may_be_foreign = False
+        self._known = self._version()
+        short.add((), dropped=self._known is not None)
+
+    def note_change(self, *, of_folder: bool = False) -> None:
+        """The reports have changed, or the disk's folder has."""
+        self._may_be_foreign |= of_folder
+        self._changed.set()
+
+    def has_folder_changed(self) -> bool:
+        """Whether a file was made in the disk's folder since the last call. This blocks, but wakes no drive."""
+        before = self._folder_ns
+        with suppress(OSError):
+            self._folder_ns = self._layout.root.stat().st_mtime_ns
+        return before != self._folder_ns
+
+    async def run(self) -> None:
+        """Save after each change, until cancelled."""
+        while True:
+            await self._changed.wait()
+            self._changed = trio.Event()
+            await self.save()
+
+    async def save(self) -> None:
+        """Create or remove the file, if that is due and the disk takes writes."""
+        async with self._saving:
+            if self._may_be_foreign or self._is_due:
+                self._may_be_foreign = False
+                found = await self._threads.read(self._version)
+                self._short.add((), dropped=found not in (None, self._known))
+                self._known = found
+            if self._is_due:
+                await self._threads.write(self._write, self._known is None)
+
+    @property
+    def _is_due(self) -> bool:
+        is_wanted = len(self._short) > 0 or self._short.awaits_count
+        return is_wanted != (self._known is not None) and self._health.state == "ok"
+
+    def _version(self) -> tuple[int, int] | None:
+        with suppress(OSError):
+            found = self._file.lstat()
+            return found.st_ino, found.st_mtime_ns
+        return None
+
+    def _write(self, is_wanted: bool) -> None:
+        disk = Disk()
+        try:
+            if is_wanted:
+                replace_file(disk, self._layout, self._file, ())
+                disk.sync_directory(self._layout.root)
+                self._known = self._version()
+            elif self._version() in (None, self._known):
+                with suppress(FileNotFoundError):
+                    disk.unlink(self._file)  # no sync: if the file returns, it only costs a count
+                self._known = None
+        except OSError as error:
+            self._health.classify_error(error, f"writing {self._file}")

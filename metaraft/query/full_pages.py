@@ -1,0 +1,45 @@
+"""Fills a page of a listing by several scans of one read transaction. A member does that in a thread."""
+
+import time
+from collections.abc import Callable
+
+import msgspec
+
+from cluster.limits import LIST_LIMIT_MAX
+from metaraft.protocol.queries.full_pages import (
+    FILL_S_MAX,
+    FillPage,
+    Listing,
+    Page,
+    entries_field,
+    following,
+    page_size,
+)
+from metaraft.protocol.results import Failed
+from metaraft.query.key_ranges import PAGE_BYTES_MAX
+from metaraft.rows.cold_pages import MayBlock
+from metaraft.rows.schema import Reader
+from metaraft.rows.thread_reader import ThreadReader
+from metaraft.rows.verified_gaps import GapVerifyingReader
+
+_SCANS_WITHOUT_THREAD = 16
+"""Bounds the work on rows that no thread reads, such as those of a member whose drive is full (chosen)."""
+
+
+def fill_page(rows: Reader, query: FillPage, scan: Callable[[Listing], Page | Failed]) -> Page | Failed:
+    """The page from the results of `scan`. Raises MayBlock on the event loop of a member."""
+    if type(rows) is GapVerifyingReader:
+        raise MayBlock
+    until = time.monotonic() + min(query.patience_ms / 1000, FILL_S_MAX)
+    listing, left, size = query.listing, min(query.listing.limit, LIST_LIMIT_MAX), 0
+    pages: list[Page] = []
+    while not isinstance(page := scan(listing), Failed):
+        pages.append(page)
+        left, size = left - page_size(page), size + len(msgspec.msgpack.encode(page))
+        is_late = time.monotonic() > until if isinstance(rows, ThreadReader) else len(pages) == _SCANS_WITHOUT_THREAD
+        if page.next_after is None or left <= 0 or is_late or size > PAGE_BYTES_MAX // 2:  # a frame has twice that
+            names = {entries_field(page), "prefixes"} & {*page.__struct_fields__}
+            joined = {name: tuple(entry for one in pages for entry in getattr(one, name)) for name in names}
+            return msgspec.structs.replace(page, **joined)
+        listing = following(listing, page, left)
+    return page

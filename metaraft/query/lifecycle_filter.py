@@ -1,0 +1,114 @@
+"""Leaves out of a listing of versions the keys that meet no condition of a `Sieve`. Pure reads.
+
+Most keys have one version that is too young. Of these rows only the date is decoded, and the pages around them are not
+verified: a row that a damaged page hides expires late at worst, and the scrub finds that page. The keys that pass are
+read again with all checks, so whatever leads to a deletion is verified.
+"""
+
+from collections.abc import Iterable, Iterator, Sequence
+from math import inf
+
+import msgspec
+
+from metaraft.protocol.commands.lifecycle import is_colder
+from metaraft.protocol.queries.lifecycle_filter import Condition, Sieve
+from metaraft.query.list_objects import DELETE_MARKER, Head, decode_head
+from metaraft.rows.schema import VERSION_HEAD_BYTES, VERSION_TAIL_BYTES, Reader, versions_stop
+from metaraft.rows.verified_gaps import GapVerifyingReader
+
+_REVISION_BYTES = VERSION_TAIL_BYTES - 1
+_MARKER = bytes(DELETE_MARKER)
+
+
+class _Dated(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The first fields of a stored `Version`."""
+
+    revision: int
+    created_ms: int
+
+
+_decode_date = msgspec.msgpack.Decoder(_Dated).decode
+_decode_tags = msgspec.msgpack.Decoder(dict[str, str]).decode
+
+
+class SievedRows:
+    """The version rows for one page of `limit` entries.
+
+    `skipped` counts the rows that `scan` has left out so far. If they have used up the page, `scan` has ended after the
+    key `ended_after`.
+    """
+
+    def __init__(self, rows: Reader, sieve: Sieve, limit: int, rows_max: int) -> None:
+        self._rows = rows
+        self._conditions = sieve.conditions
+        self._limit = limit
+        self._skipped_max = max(1, min(sieve.skipped_max, rows_max))
+        self.skipped = 0
+        self.ended_after: str | None = None
+
+    def scan(self, start: bytes, stop: bytes) -> Iterator[tuple[bytes, bytes]]:
+        """All rows of the keys that pass. A key passes unexamined if a part of its rows is on another page."""
+        rows, conditions, limit = self._rows, self._conditions, self._limit
+        young_ms = max((one.before_ms for one in conditions if one.of == "current"), default=-inf)
+        last = b""
+        skimmed = rows.skim(start, stop) if isinstance(rows, GapVerifyingReader) else rows.scan(start, stop)
+        for versions, values in _by_key(skimmed, limit):
+            if self.skipped >= self._skipped_max:
+                self.ended_after = _key_of(last)
+                return
+            last = versions
+            is_young = len(values) == 1 and _decode_date(values[0]).created_ms >= young_ms and _MARKER not in values[0]
+            if versions < start or len(values) > limit or (not is_young and _passes(conditions, versions, values)):
+                yield from rows.scan(max(versions, start), versions_stop(versions))
+            else:
+                self.skipped += len(values)
+
+
+def _by_key(rows: Iterable[tuple[bytes, bytes]], most: int) -> Iterator[tuple[bytes, list[bytes]]]:
+    """The `versions_key` and the values of each key. A key with over `most` rows is cut short, and is the last."""
+    versions, values = b"", list[bytes]()
+    for row_key, value in rows:
+        if (head := row_key[:-_REVISION_BYTES]) != versions:
+            if values:
+                yield versions, values
+            versions, values = head, [value]
+        else:
+            values.append(value)
+            if len(values) > most:
+                break
+    if values:
+        yield versions, values
+
+
+def _key_of(versions: bytes) -> str:
+    return versions[VERSION_HEAD_BYTES:-1].decode()
+
+
+def _passes(conditions: Sequence[Condition], versions: bytes, values: Sequence[bytes]) -> bool:
+    key, heads = _key_of(versions), [*map(decode_head, values)]
+    for condition in conditions:  # noqa: SIM110 - a generator would add a fifth to the time
+        if key.startswith(condition.prefix) and _meets(condition, heads):
+            return True
+    return False
+
+
+def _meets(condition: Condition, heads: Sequence[Head]) -> bool:
+    before_ms, newest = condition.before_ms, heads[0]
+    if condition.of == "current":
+        return newest.created_ms < before_ms and not newest.delete_marker and _fits(condition, newest)
+    if condition.of == "marker":
+        return len(heads) == 1 and newest.created_ms < before_ms and newest.delete_marker
+    for successor in heads[:-1]:
+        if successor.created_ms < before_ms or 0 < successor.arrived_ms < before_ms:
+            return any(_fits(condition, head) for head in heads[1 + condition.newer :])
+    return False
+
+
+def _fits(condition: Condition, head: Head) -> bool:
+    if head.delete_marker:
+        return not condition.storage_class
+    if head.size <= condition.above or (condition.below is not None and head.size >= condition.below):
+        return False
+    if condition.storage_class and not is_colder(condition.storage_class, head.class_name):
+        return False
+    return condition.tag is None or condition.tag in _decode_tags(head.tags).items()

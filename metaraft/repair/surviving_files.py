@@ -1,0 +1,161 @@
+"""The databases and logs that the members of a host have left, and the states that they reach. Blocking."""
+
+import errno
+import shutil
+from collections.abc import Sequence
+from contextlib import closing, suppress
+from dataclasses import dataclass, field
+from functools import partial
+from pathlib import Path
+from typing import NamedTuple
+
+import msgspec
+
+from cluster.config import ChunkdConfig, Config
+from cluster.disk import FULL
+from cluster.errors import Corrupt, Refused, TrilithError
+from cluster.local.hosts import local_nodes_only
+from metaraft.backup.backup_file import read_manifest
+from metaraft.mirror.drive import HANG_S, reason_of
+from metaraft.mirror.reader import Mirror
+from metaraft.raft.history import outvoted
+from metaraft.raft.membership import Membership
+from metaraft.rebuild.isolation import isolated
+from metaraft.rebuild.logs import EntrySpan, Log, LogPosition, SegmentFile, Trace
+from metaraft.rebuild.routes import Route, apply_all, copy_rows, furthest
+from metaraft.repair.diagnosis import NO_DAMAGE, landmarks_in, mirrors_on
+from metaraft.storage.database import Store
+from metaraft.storage.member_folder import initial_membership
+
+UNWRITABLE = (*FULL, errno.EROFS)
+
+
+class Database(NamedTuple):
+    """A file with the rows at `start`, which `source` names for the operator. Without a file, the first rows."""
+
+    source: str
+    start: LogPosition
+    file: Path | None = None
+    is_mirror: bool = False
+
+
+class Candidate(NamedTuple):
+    """A database, and the entries that lead furthest from it."""
+
+    database: Database
+    route: Route
+
+    @property
+    def sources(self) -> tuple[str, ...]:
+        logs = (one.span.source for one in self.route.pieces)
+        return (*filter(None, dict.fromkeys([self.database.source, *logs])),)
+
+
+class Built(msgspec.Struct, frozen=True):
+    """Facts about the new database."""
+
+    membership: Membership
+    state_time_ms: int
+
+
+@dataclass
+class Remains:
+    """What a host has left. `committed` has positions that the cluster is known to have reached. `faults` says why
+    sources are useless."""
+
+    config: Config
+    databases: list[Database] = field(default_factory=list)
+    journals: dict[int, Log] = field(default_factory=dict)
+    mirrors: list[Log] = field(default_factory=list)
+    committed: list[LogPosition] = field(default_factory=list)
+    faults: list[str] = field(default_factory=list)
+
+    @property
+    def spans(self) -> list[EntrySpan]:
+        return [one for log in (*self.journals.values(), *self.mirrors) for one in log.spans]
+
+    @property
+    def term(self) -> int:
+        """The highest term that any file names."""
+        return max([0, *(one.term for one in self.committed), *(log.term for log in self.journals.values())])
+
+    def add_mirrors(self, members: Sequence[Trace]) -> None:
+        """Add the mirrors on the drives that respond, unless they are of another history than the members or than most
+        other mirrors. Raises Corrupt (NotMended) if no history has the most."""
+        found: list[tuple[Mirror, Trace]] = []
+        for disk in local_nodes_only(self.config).chunkd:
+            with suppress(TrilithError):
+                if isolated(partial(self._count_mirrors, disk), int, HANG_S):
+                    found += [
+                        (one, trace) for one in mirrors_on(self.config, disk) if (trace := self._read(one, members))
+                    ]
+        forks, is_decided = outvoted(found, lambda one, other: one[1].differs(other[1]))
+        if not is_decided:
+            raise undecided([trace for _, trace in forks])
+        for mirror, trace in found:
+            if (mirror, trace) not in forks:
+                self._add_mirror(mirror, trace.log)
+
+    def _count_mirrors(self, disk: ChunkdConfig) -> int:
+        return len(mirrors_on(self.config, disk))
+
+    def _read(self, mirror: Mirror, members: Sequence[Trace]) -> Trace | None:
+        log = Log(f"the mirror in {mirror.folder.parents[1].resolve()}", mirror.cluster_id)
+        try:
+            log.read(SegmentFile(*mirror.log_place()))
+            landmarks = log.landmarks()
+            with suppress(TrilithError, OSError):  # the entries are of use without the base
+                landmarks += landmarks_in(mirror.base, mirror.cluster_id)
+            if any(map((trace := Trace(landmarks, log)).differs, members)):
+                raise Corrupt("MirrorDamaged", "it has another history than the journal")
+        except (TrilithError, OSError) as error:
+            self.faults.append(f"{log.source}: {reason_of(error)}")
+            return None
+        return trace
+
+    def _add_mirror(self, mirror: Mirror, log: Log) -> None:
+        self.mirrors.append(log)
+        self.committed += [one.end for one in log.spans]
+        try:
+            base = read_manifest(mirror.base)
+            self.committed.append(start := LogPosition(base.term, base.index))
+            self.databases.append(Database(log.source, start, mirror.base, is_mirror=True))
+        except (TrilithError, OSError) as error:
+            self.faults.append(f"{log.source}: {reason_of(error)}")
+
+    def candidates(self) -> list[Candidate]:
+        """One for each database; the best first."""
+        found = (Candidate(one, furthest(self.spans, one.start)) for one in self.databases)
+        return sorted(found, key=lambda one: one.route.rank, reverse=True)
+
+    def build(self, candidate: Candidate, store: Path) -> Built | None:
+        """Create a database in a new folder, durably. None if the candidate proves damaged. Raises OSError if the drive
+        takes no database; Unavailable, UnknownMeaning."""
+        shutil.rmtree(store, ignore_errors=True)
+        try:
+            return isolated(partial(_build, self.config, candidate, store), Built)
+        except (Corrupt, Refused, OSError) as error:
+            if isinstance(error, OSError) and error.errno in (*UNWRITABLE, *NO_DAMAGE):
+                raise
+            self.faults.append(f"{candidate.database.source or 'the log'}: {reason_of(error)}")
+            return None
+
+
+def undecided(traces: Sequence[Trace]) -> Corrupt:
+    """The error for sources of several histories, none of which has the most."""
+    names = " and ".join(one.log.source for one in traces)
+    return Corrupt("NotMended", f"{names} have different histories, because a copy of the cluster has run on its own")
+
+
+def _build(config: Config, candidate: Candidate, folder: Path) -> Built:
+    cluster_id, limits, members = config.cluster_id, config.limits, initial_membership(config)
+    if candidate.database.file is None:
+        level = config.founding_level
+        Store.create(folder, cluster_id=cluster_id, limits=limits, initial_membership=members, founding_level=level)
+    else:
+        copy_rows(candidate.database.file, folder, limits.map_bytes)
+    with closing(Store.open(folder, cluster_id=cluster_id, limits=limits, initial_membership=members)) as store:
+        store.verify_rows()
+        apply_all(store, candidate.route.entries())
+        store.sync()
+        return Built(store.membership, store.state_time_ms)

@@ -1,0 +1,185 @@
+"""Chunks in the page cache of this host are read without their daemon, and are verified all the same."""
+
+import errno
+import os
+from contextlib import asynccontextmanager
+from pathlib import Path
+from unittest.mock import Mock
+
+import pytest
+
+from api.core.data.buffers import Buffer
+from api.runtime.http.ranges import Span
+from chunkd.protocol import cached_files
+from chunkd.protocol.cached_files import CachedFiles, offered_folder
+from chunkd.protocol.hash_lists import HashLists
+from chunkd.store.packs import PACKS_LEVEL
+from chunkd.transfers import Transfers
+from cluster.disk import Disk
+from cluster.errors import Corrupt
+from cluster.limits import BLOCK_BYTES, CHUNK_BYTES, MIB
+from tests.api.chunk_daemons import all_returned, running_daemons
+from tests.api.core.data.striped import coded_operations, file_of, put_whole
+from tests.descriptors import watch_descriptors
+from tests.polling import until
+from tests.seeded import random_bytes
+
+SIZE = 2 * MIB + 1234
+
+
+@pytest.fixture
+def asked(monkeypatch):
+    """The offsets of all gets that reach a daemon. Every file counts as cached, because tmpfs cannot tell."""
+    offsets, original = [], Transfers._open
+
+    def note(self, request, body):
+        offsets.append(body.offset)
+        return original(self, request, body)
+
+    monkeypatch.setattr(Transfers, "_open", note)
+    monkeypatch.setattr("chunkd.store.store.offered_folder", bytes)
+    monkeypatch.setattr(Disk, "open_nowait", lambda _, path: os.open(path, os.O_RDONLY))
+    monkeypatch.setattr(Disk, "read_nowait", Disk.read_into)
+    return offsets
+
+
+@asynccontextmanager
+async def stored(root, size=SIZE):
+    async with running_daemons(root, slow_replica_s=600) as w:
+        await until(lambda: all(one.cached_files for one in w.clients))
+        for store in w.stores.values():
+            store.packs.note_level(PACKS_LEVEL)
+        w.nodes.for_get = lambda holders, _cached_at=None: [one for one in w.clients if one.disk_id in holders]
+        found = await w.store(data := random_bytes(size))
+        await all_returned(w)
+        yield w, w.found_now(found), data
+        await all_returned(w)
+
+
+async def test_no_range_needs_a_daemon_and_no_file_stays_open(tmp_path, asked, monkeypatch):
+    async with stored(tmp_path, CHUNK_BYTES + 300_000) as (w, found, data):
+        monkeypatch.setattr(w.reader.notes, "is_due", lambda _: False)  # a verification would open files too
+        opened = watch_descriptors()
+        for start, stop in ((0, len(data)), (7, 8), (BLOCK_BYTES - 1, MIB + 1), (CHUNK_BYTES - 5, len(data) - 5)):
+            assert await w.fetch(found, start, stop) == data[start:stop]
+        assert (asked, opened()) == ([], [])
+
+
+@pytest.mark.parametrize("was_read", [False, True])
+async def test_a_corrupt_block_comes_from_another_replica_or_not_at_all(tmp_path, asked, was_read):
+    async with stored(tmp_path) as (w, found, data):
+        assert not was_read or await w.fetch(found) == data
+        w.flip(0, *found.holders, MIB + 5)
+        assert await w.fetch(found) == data
+        assert asked == [MIB]
+        for number in (1, 2):
+            w.flip(number, *found.holders, MIB + 5)
+        with pytest.raises(Corrupt, match="no replica"):
+            await w.fetch(found, MIB, MIB + 1)
+
+
+async def test_the_daemon_sends_what_the_page_cache_lacks(tmp_path, asked, monkeypatch):
+    async with stored(tmp_path) as (w, found, data):
+        monkeypatch.setattr(Disk, "read_nowait", lambda disk, fd, view, at: at < MIB and disk.read_into(fd, view, at))
+        assert await w.fetch(found) == data
+        assert set(asked) == {MIB}
+
+
+@pytest.mark.usefixtures("asked")
+async def test_a_download_gives_up_its_buffer_for_a_stall_and_for_others(tmp_path, monkeypatch):
+    async with stored(tmp_path) as (w, found, data):
+        async with w.reader.open(found, 9, SIZE, trace_id="") as pieces:
+            read = bytes(await anext(pieces)) + bytes(await anext(pieces))[:-100]
+            pieces.take_back(100)
+            assert not w.budget.lent_bytes
+            assert read + b"".join([bytes(piece) async for piece in pieces]) == data[9:]
+        monkeypatch.setattr("api.core.data.direct_download.HELD_S", 0)
+        monkeypatch.setattr(Buffer, "is_wanted", True)
+        async with w.reader.open(found, 0, SIZE, trace_id="") as pieces:
+            assert b"".join([bytes(piece) async for piece in pieces]) == data
+            assert pieces._rest is not None
+
+
+@pytest.mark.usefixtures("asked")
+async def test_only_the_right_file_yields_bytes_and_encrypted_blocks_are_always_hashed(tmp_path, monkeypatch):
+    async with stored(tmp_path) as (w, found, data):
+        (chunk_id,), buffer = found.holders, memoryview(bytearray(BLOCK_BYTES))
+        files = CachedFiles(folder := w.clients[0].cached_files._folder, HashLists())
+        monkeypatch.setattr(cached_files, "first_wrong", hashed := Mock(wraps=cached_files.first_wrong))
+        for is_encrypted, count in ((False, 1), (False, 1), (True, 2)):
+            assert files.read(1, chunk_id, 5, MIB, buffer, is_encrypted=is_encrypted) == data[5:BLOCK_BYTES]
+            assert hashed.call_count == count
+        assert files.read(1, chunk_id, SIZE - 1, 2, buffer, is_encrypted=False) is None
+        other, parent = chunk_id[:1] + bytes(31), Path(folder.decode(), "space-1", chunk_id[:1].hex())
+        os.link(parent / chunk_id.hex(), parent / other.hex())
+        assert files.read(1, other, 0, 1, buffer, is_encrypted=False) is None
+        await w.stop(0)
+        await until(lambda: w.clients[0].cached_files is None)
+
+
+async def test_fragments_need_no_daemon_either(tmp_path, asked):
+    async with coded_operations(tmp_path, slow_replica_s=600) as o:
+        await until(lambda: all(one.cached_files for one in o.disks.clients))
+        found, [stripe] = await put_whole(o, "k", data := random_bytes(SIZE))
+        assert await o.content(found) == data
+        async with o.do.objects.content(found, Span(5, SIZE - 5), o.call())() as pieces:
+            assert b"".join([bytes(piece) async for piece in pieces]) == data[5:-5]
+            assert pieces._rest is None  # no task has taken over
+        assert not asked
+        file_of(o, stripe.fragments[1]).flip(BLOCK_BYTES)
+        assert await o.content(found) == data
+
+
+def test_a_folder_is_offered_only_if_its_files_open_without_a_wait(tmp_path, monkeypatch):
+    assert offered_folder(Path("/proc")) == b""
+    monkeypatch.setattr(cached_files, "has_local_cache", lambda _: True)
+    if folder := offered_folder(tmp_path):  # unless the kernel is old
+        with pytest.raises(BlockingIOError):
+            Disk().open_nowait(folder + b"/never-looked-up")
+    for number in (errno.ENOSYS, errno.EPERM, errno.EINVAL):  # two sandboxes, and a kernel before 5.12
+        monkeypatch.setattr(Disk, "open_nowait", Mock(side_effect=OSError(number, "refused")))
+        assert offered_folder(tmp_path) == b""
+
+
+async def test_the_daemon_sends_all_if_a_sandbox_refuses_the_call_to_the_reader_alone(tmp_path, asked, monkeypatch):
+    async with stored(tmp_path) as (w, found, data):
+        monkeypatch.setattr(Disk, "open_nowait", Mock(side_effect=OSError(errno.ENOSYS, "refused")))
+        assert await w.fetch(found) == data
+        assert asked == [0]
+
+
+@pytest.fixture
+def asked_small(asked, monkeypatch):
+    """As `asked`, with the gets of packed chunks."""
+    original = Transfers.get_small_nowait
+
+    def note(self, request, reply):
+        asked.append("packed")
+        original(self, request, reply)
+
+    monkeypatch.setattr(Transfers, "get_small_nowait", note)
+    return asked
+
+
+async def test_a_packed_chunk_needs_its_daemon_only_for_the_first_read(tmp_path, asked_small, monkeypatch):
+    async with stored(tmp_path, 200_000) as (w, found, data):
+        monkeypatch.setattr(w.reader.notes, "is_due", lambda _: False)
+        opened = watch_descriptors()
+        for start, stop in ((7, 8), (0, len(data)), (BLOCK_BYTES - 1, BLOCK_BYTES + 1), (len(data) - 5, len(data))):
+            assert await w.fetch(found, start, stop) == data[start:stop]
+        assert (asked_small, opened()) == (["packed"], [])
+
+
+@pytest.mark.parametrize("change", ["flipped", "cut", "deleted"])
+async def test_a_remembered_place_yields_no_wrong_bytes(tmp_path, asked_small, change):
+    async with stored(tmp_path, 100_000) as (w, found, data):
+        assert await w.fetch(found) == data
+        (pack,) = w.config.path(w.config.chunkd[0].directory).glob("packs/*.pack")
+        if change == "flipped":
+            w.flip(0, *found.holders, 99_999)
+        elif change == "cut":
+            os.truncate(pack, 90_000)
+        else:
+            pack.unlink()
+        assert await w.fetch(found) == data
+        assert len(asked_small) > 1

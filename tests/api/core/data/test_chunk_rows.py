@@ -1,0 +1,34 @@
+"""Chunks are found by their own ids, and by those of their fragments."""
+
+import trio
+
+from api.core.data.chunk_rows import read_named
+from cluster.errors import Refused
+from metaraft.protocol.calls import MetaCalls
+from metaraft.protocol.queries.chunks import FindChunks
+from metaraft.query import chunks
+from tests.api.steward.local_stripes import coded
+from tests.polling import PATIENCE_S
+
+
+async def test_ids_name_their_chunks_over_several_pages_and_with_a_leader_of_an_earlier_release(tmp_path, monkeypatch):
+    async with coded(tmp_path) as c:
+        first, second = await c.put("a"), await c.put("b")
+        await c.o.put("small", bytes(10_000))
+        [small] = (await c.o.find("small")).holders
+        ids = [first.fragments[5].chunk_id, bytes(32), b"x", first.chunk_id, second.chunk_id, small]
+
+        async def found():
+            return [
+                chunk.chunk_id
+                for chunk in await read_named(MetaCalls(c.o.meta, until=trio.current_time() + PATIENCE_S), ids)
+            ]
+
+        async def refuse(query):
+            if isinstance(query, FindChunks):
+                raise Refused("BadQuery", "the query is unknown")
+
+        monkeypatch.setattr(chunks, "CHUNKS_MAX", 2)
+        assert await found() == [first.chunk_id, second.chunk_id, small]
+        c.o.meta.before = refuse
+        assert await found() == [small]

@@ -1,0 +1,87 @@
+"""A read has all holders verify their replicas, whichever replica and whichever way its bytes took."""
+
+import time
+from pathlib import Path
+
+import pytest
+import trio
+from msgspec.structs import replace
+
+from api.core.data import read_notices
+from api.steward.repair.reconciler import Reconciler
+from chunkd.protocol.messages import IDS_MAX
+from cluster.errors import Refused
+from cluster.limits import KIB, MIB
+from tests.api.local_operations import running_operations
+from tests.api.steward.local_steward import settled
+from tests.polling import until
+from tests.seeded import random_bytes
+
+
+@pytest.fixture(autouse=True)
+def _short_interval(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(read_notices, "INTERVAL_S", 0.01)
+
+
+@pytest.mark.exhaustive
+async def test_all_damaged_files_of_a_disk_are_mended_after_their_objects_were_read(tmp_path: Path) -> None:
+    sizes = [5 * KIB] * 22 + [200 * KIB, 300 * KIB, MIB] * 2  # in a call, in a transfer, as a passed file
+    async with running_operations(tmp_path, verify_after_read_age_s=0) as o:
+        o.disks.nursery.start_soon(o.disks.reader.notes.run)
+        contents = {f"k{number}": random_bytes(size) for number, size in enumerate(sizes)}
+        for key, data in contents.items():
+            await o.put(key, data)
+        await settled(o)
+        ids = [chunk_id for key in contents for chunk_id in (await o.find(key)).holders]
+        valid = {chunk_id: o.disks.chunk_file(1, chunk_id).read_bytes() for chunk_id in ids}
+        for chunk_id in ids:
+            o.disks.flip(1, chunk_id, 0)
+        for key, data in contents.items():
+            assert await o.get(key) == data
+
+        def statuses() -> list:
+            return [state.status for state in o.disks.nodes.status() if state.status]
+
+        await until(lambda: [status.verifier.after_read for status in statuses()] == [28] * 3)
+        await until(lambda: [status.bad_count for status in statuses()] == [0, 28, 0])
+        assert await Reconciler(o.meta, o.disks.nodes, o.disks.config.timings).repair_reported() == 28
+        assert {chunk_id: o.disks.chunk_file(1, chunk_id).read_bytes() for chunk_id in ids} == valid
+
+
+async def test_notes_are_bounded_and_a_daemon_of_an_earlier_release_disturbs_no_other(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with running_operations(tmp_path) as o:
+        old, new, _ = o.disks.clients
+        sent: list[int] = []
+
+        async def refuse(*_: object, **__: object) -> None:
+            raise Refused("NoSuchMethod", "")
+
+        async def count(ids: list[bytes], **_: object) -> None:
+            sent.append(len(ids))
+            await trio.lowlevel.checkpoint()
+
+        monkeypatch.setattr(old, "note_read", refuse)
+        monkeypatch.setattr(new, "note_read", count)
+        notes = o.disks.reader.notes
+        o.disks.nursery.start_soon(notes.run)
+        for calls in (1, 2):
+            for number in range(IDS_MAX + 10):
+                notes.add(1, number.to_bytes(32), (old.disk_id, new.disk_id))
+            await until(lambda calls=calls: len(sent) == calls)
+        assert sent == [IDS_MAX] * 2
+
+
+@pytest.mark.parametrize("size", [5 * KIB, 300 * KIB])
+async def test_a_version_that_was_just_written_is_not_verified_again(tmp_path, monkeypatch, size):
+    async with running_operations(tmp_path) as o:
+        noted = []
+        monkeypatch.setattr(o.disks.reader.notes, "add", lambda _space, chunk_id, _holders: noted.append(chunk_id))
+        await o.put("k", random_bytes(size))
+        found = await o.find("k")
+        for age_s, is_noted in ((0, False), (400, False), (601, True), (-3600, True)):
+            noted.clear()
+            version = replace(found.version, created_ms=int((time.time() - age_s) * 1000))
+            await o.content(replace(found, version=version))
+            assert noted == [*found.holders] * is_noted

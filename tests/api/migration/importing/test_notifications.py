@@ -1,0 +1,18 @@
+"""What an import leaves out of notification rules, and names."""
+
+from api.migration.importing.notifications import copyable
+from tests.api.core.events.notifications.site import configuration, rule
+
+MINIO = "arn:minio:sqs::PRIMARY:webhook"
+
+
+def test_only_events_that_are_not_sent_here_are_left_out():
+    reads = rule(MINIO, "s3:ObjectAccessed:*", prefix="b")
+    mixed = rule(MINIO, "s3:ObjectCreated:* s3:ObjectAccessed:*", name="", prefix="a&amp;")
+    document, lines = copyable(configuration(mixed, reads, "<EventBridgeConfiguration/>").encode())
+    assert document.decode().endswith(f'">{rule(MINIO, name="", prefix="a&amp;")}</NotificationConfiguration>')
+    assert lines == [
+        "notifications: the events s3:ObjectAccessed:*, which this cluster does not send",
+        "notifications: the delivery to EventBridge",
+    ]
+    assert copyable(configuration(reads).encode())[0] == b""

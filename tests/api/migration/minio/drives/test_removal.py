@@ -1,0 +1,73 @@
+"""A move removes exactly the files of its keys, also after a kill between two drives."""
+
+import msgspec
+import pytest
+
+from api.migration.minio.drives.removal import Journal, close_drives, finish_removal, open_drives, remove_batch
+from api.migration.minio.drives.survey import fingerprint, survey
+from api.migration.minio.drives.volume import Volume
+from cluster.local.takeover import JOURNAL_FILE
+from tests.minio_volumes.plain_files import write_plain_files
+from tests.minio_volumes.volumes import VARIABLES, unpack
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture(params=["four-drives", "plain files"])
+def drives(request, tmp_path, monkeypatch):
+    monkeypatch.setattr("api.migration.minio.drives.removal._NOTICED_S", 0)
+    if request.param == "four-drives":
+        return unpack(request.param, tmp_path)
+    drive = write_plain_files(tmp_path)
+    (drive / "plain/empty/folder").mkdir(parents=True)
+    return [drive]
+
+
+def names(drives):
+    return {key.name for key in Volume(drives, VARIABLES).drives.keys("plain")}
+
+
+def journal_for(drives, name, versions):
+    reader = Volume(drives, VARIABLES).drives
+    return Journal(*reader.paths("plain", reader.key("plain", name)), versions)
+
+
+def test_each_key_goes_alone_and_nothing_is_left(drives):
+    left = names(drives)
+    for number, name in enumerate(sorted(left), 1):
+        remove_batch(drives, journal_for(drives, name, number))
+        left.remove(name)
+        assert names(drives) == left
+    assert not [one for drive in drives for one in (drive / "plain").iterdir()]
+
+
+def test_a_key_that_a_kill_has_left_on_some_drives_is_no_loss(drives):
+    before = names(drives)
+    assert finish_removal(drives) is None
+    first, second = journal_for(drives, "parts", 1), journal_for(drives, "a", 2)
+    close_drives(drives)
+    for drive in drives[1:]:
+        (drive / JOURNAL_FILE).write_bytes(msgspec.json.encode(first))
+    (drives[0] / JOURNAL_FILE).write_bytes(msgspec.json.encode(second if drives[1:] else first))
+    assert finish_removal(drives).versions == (2 if drives[1:] else 1)
+    assert before - names(drives) == ({"a", "parts"} if drives[1:] else {"parts"})
+    assert not survey(Volume(drives, VARIABLES)).losses.count
+
+
+def test_nothing_is_removed_again_that_minio_may_have_written_since(drives):
+    before, journal = names(drives), journal_for(drives, "a", 1)
+    (drives[0] / JOURNAL_FILE).write_bytes(msgspec.json.encode(journal))
+    assert (finish_removal(drives), names(drives)) == (journal, before)
+    close_drives(drives)
+    remove_batch(drives, journal)
+    assert finish_removal(drives) == Journal(versions=1)
+
+
+def test_closed_drives_can_be_read_and_opened_again(drives):
+    before, format_file = fingerprint(Volume(drives, VARIABLES)), drives[0] / ".minio.sys/format.json"
+    content = format_file.read_bytes()
+    close_drives(drives[:1])
+    close_drives(drives)
+    assert (format_file.read_bytes() != content, fingerprint(Volume(drives, VARIABLES))) == (True, before)
+    open_drives(drives)
+    assert format_file.read_bytes() == content

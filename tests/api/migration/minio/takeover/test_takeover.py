@@ -1,0 +1,117 @@
+"""The decisions of a takeover, without its processes and its copy."""
+
+import os
+import re
+import shutil
+from contextlib import nullcontext
+
+import pytest
+from click.testing import CliRunner
+
+from api.cli.main import main
+from api.migration.minio import run_server as command
+from api.migration.minio.drives.volume_import import Outcome
+from api.migration.minio.takeover import steps
+from cluster.config import FILE_NAME, load
+from cluster.errors import Unavailable
+from cluster.local import create
+from cluster.local.setup import pack_setup, unpack_setup
+from cluster.local.takeover import COPYING_VARIABLE, cluster_folder
+from tests.minio_volumes.volumes import VARIABLES, unpack
+
+
+class Volume:
+    """One drive of MinIO. `meanwhile` runs in place of the copy."""
+
+    def __init__(self, folder):
+        (self.drive,) = unpack("one-drive", folder)
+        self.inner, self.copies, self.meanwhile = self.drive / ".trilith", 0, lambda: None
+
+    def start(self, code=0, **variables):
+        done = CliRunner().invoke(
+            main, ["server", str(self.drive)], env=VARIABLES | {COPYING_VARIABLE: None} | variables
+        )
+        assert done.exit_code == code, (done.output, done.exception)
+        return done.output
+
+    def run_minio(self, *, deletes=""):
+        os.utime(used := self.drive / ".minio.sys/tmp", (0, used.stat().st_mtime + 1))
+        if deletes:
+            shutil.rmtree(self.drive / deletes)
+
+
+@pytest.fixture
+def volume(monkeypatch, tmp_path):
+    made = Volume(tmp_path)
+
+    def copy(takeover, _folders):
+        made.copies += 1
+        made.meanwhile()
+        return Outcome(takeover._survey.losses, [], 0, {})
+
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.setattr(create, "_prepare_all", lambda *_, **__: None)
+    monkeypatch.setattr(create, "prepare_forks", lambda: False)
+    monkeypatch.setattr(command, "_exit_at_sigterm", lambda: None)
+    monkeypatch.setattr(command, "run", lambda *_: None)
+    monkeypatch.setattr(command, "_take_over", lambda *arguments: steps.Takeover(*arguments).run())
+    monkeypatch.setattr(steps, "closed_ports", lambda *_: nullcontext())
+    monkeypatch.setattr(steps.Takeover, "_run_privately", copy)
+    return made
+
+
+def test_a_bucket_is_not_taken_for_a_cluster_and_a_cluster_stays_where_it_is(tmp_path):
+    for name in (".minio.sys", "cluster.toml", "format"):
+        (tmp_path / name).mkdir()
+    assert cluster_folder(tmp_path) == tmp_path / ".trilith"
+    (tmp_path / "cluster.copy").touch()
+    assert cluster_folder(tmp_path) == tmp_path
+
+
+@pytest.mark.parametrize(("status", "attempts"), [("503", 6), ("507", 1)])
+def test_the_copy_is_repeated_unless_the_drives_are_full(monkeypatch, status, attempts):
+    def fail(*_):
+        errors.append(Unavailable("Failed", "", detail={"status": status}))
+        raise errors[-1]
+
+    errors = []
+    monkeypatch.setattr(steps, "_RETRY_S", 0)
+    monkeypatch.setattr(steps.Takeover, "_copy_once", fail)
+    with pytest.raises(Unavailable):
+        steps.Takeover(None, [], {}, None, None)._copy(None, None)
+    assert len(errors) == attempts
+
+
+def test_a_refused_plan_writes_nothing(volume, monkeypatch):
+    said = volume.start(1, MINIO_KMS_SECRET_KEY=None, TRILITH_ACCEPT_LOSSES="1")
+    assert re.search(r"secret/kms: .*WouldLoseData", said, re.DOTALL)
+    assert "key of-root: it belongs to old-root; if that is" in volume.start(1, MINIO_ROOT_USER="mistyped")
+    usage = shutil.disk_usage("/")._replace(total=2**30, free=270 * 2**20)
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: usage)
+    assert re.search(r"NoRoom: .* MiB are missing", volume.start(1))
+    assert not volume.inner.exists()
+
+
+def test_the_end_survives_damage_and_nothing_is_copied_again(volume):
+    volume.start()
+    config = load(file := volume.inner / FILE_NAME)
+    assert unpack_setup(pack_setup(config)).config.takeover.finished
+    file.unlink()
+    volume.run_minio()
+    assert "checking" in volume.start()
+    assert "checking" not in volume.start()
+    volume.run_minio(deletes="locked/free")
+    value = re.search(r"changes-\w+", volume.start(1))[0]
+    volume.start(TRILITH_ACCEPT_LOSSES=value)
+    volume.run_minio(deletes="locked/held")
+    assert "two states" in volume.start(1, TRILITH_ACCEPT_LOSSES=value)
+    assert volume.copies == 1
+
+
+@pytest.mark.parametrize(("deletes", "reason", "code"), [("", "still runs", 0), ("locked/free", "has changed", 1)])
+def test_a_running_minio_prevents_the_end(volume, deletes, reason, code):
+    volume.meanwhile = lambda: volume.run_minio(deletes=deletes)
+    assert reason in volume.start(1)
+    assert load(volume.inner / FILE_NAME).is_taking_over
+    volume.meanwhile = lambda: None
+    volume.start(code)

@@ -1,0 +1,1 @@
+from tests.api.migration.importing.conftest import cluster, target  # noqa: F401

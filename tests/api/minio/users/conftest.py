@@ -1,1 +1,0 @@
-from tests.api.importing.conftest import cluster, target  # noqa: F401

@@ -1,0 +1,53 @@
+"""How many API processes a server runs, and how they divide the connections."""
+
+from math import inf
+
+import pytest
+
+from api.operator.extras.sizing import CALM_ROUNDS, PROCESS_BYTES, Demand, budget_of_each, processes_max, surpluses
+from cluster import machine
+from cluster.limits import GIB, MIB, Limits
+
+
+@pytest.mark.parametrize(
+    ("cores", "memory", "budget", "limits", "most"),
+    [
+        (64, 256 * GIB, inf, {}, 16),
+        (2, 8 * GIB, inf, {}, 2),
+        (1.5, 8 * GIB, inf, {}, 1),
+        (0.5, 8 * GIB, inf, {}, 1),
+        (8, 3 * GIB, inf, {}, 3),
+        (8, GIB, 511 * MIB, {}, 1),
+        (8, 2 * GIB, 1218 * MIB, {}, 2),
+        (8, 4 * GIB, 1500 * MIB, {}, 2),
+        (8, 8 * GIB, inf, {"transfer_memory_bytes_max": GIB}, 3),
+        (8, 8 * GIB, inf, {"rpc_connections_max": 128}, 2),
+    ],
+)
+def test_the_processes_stay_within_the_limits(monkeypatch, cores, memory, budget, limits, most):
+    monkeypatch.setattr(machine, "cores", lambda: cores)
+    monkeypatch.setattr(machine, "memory_bytes", lambda: memory)
+    assert processes_max(Limits(**limits), budget) == most
+    assert most * budget_of_each(budget, most) + (most - 1) * PROCESS_BYTES <= budget
+
+
+@pytest.mark.parametrize(
+    ("serving", "cores", "active", "wanted"),
+    [(1, 0.6, 50, 1), (1, 1.1, 50, 2), (1, 1.0, 1, 1), (4, 4.0, 50, 8), (4, 4.0, 5, 5), (4, 2.4, 50, 4)],
+)
+def test_processes_start_only_if_the_present_ones_are_busy_with_more_connections(serving, cores, active, wanted):
+    assert Demand().wanted(serving, cores, active) == wanted
+
+
+def test_processes_outlast_a_pause_of_the_load():
+    demand = Demand()
+    assert demand.wanted(2, 2.0, 50) == 4
+    assert [demand.wanted(4, 0.1, 50) for _ in range(CALM_ROUNDS)] == [4] * (CALM_ROUNDS - 1) + [1]
+
+
+@pytest.mark.parametrize(
+    ("active", "shed"),
+    [([9], [0]), ([16, 0], [8, 0]), ([2, 0], [1, 0]), ([1, 0], [0, 0]), ([2, 1], [0, 0]), ([140, 116], [0, 0])],
+)
+def test_only_a_clear_surplus_of_connections_is_shed(active, shed):
+    assert surpluses(active) == shed

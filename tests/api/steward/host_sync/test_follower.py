@@ -1,0 +1,226 @@
+"""Three hosts in one process, with real TLS. The first runs the member and the disk, and each has an API's keys."""
+
+import msgspec
+import pytest
+import trio
+from msgspec.structs import replace
+
+from api.host import sharing
+from api.host.joining.invitation import certificate_for
+from api.steward.host_sync.follower import HostSync
+from api.steward.host_sync.items import CERTIFICATE_USE, SETTING, read_item
+from api.steward.host_sync.registration import own_gate, read_sync_state, register_keys, withdraw_host
+from api.steward.host_sync.sharing import APPLIED_FILE, own_recipient
+from cluster.config import FILE_NAME, dump, load
+from cluster.errors import Refused, Unavailable
+from cluster.host_files import CERTIFICATE, CLUSTER_KEY, ROOT_KEY
+from cluster.identity import Credentials, load_identity, make_cluster_key, make_node_certificate, write_credentials
+from cluster.local import public
+from cluster.node_keys.registry import Registry
+from metaraft.backup.restore import reset
+from metaraft.protocol.client import MetaClient
+from metaraft.protocol.commands.node_keys import SetRegistry, SetSharedFiles
+from metaraft.protocol.commands.steward import RaiseLevel
+from metaraft.rows.memory import MemoryRows
+from metaraft.rows.node_keys import TRUST
+from tests.api.steward.host_sync.hosts import NODES, SECRET, settle, three_hosts
+from tests.polling import until
+
+
+async def test_a_registry_that_begins_before_the_disks_are_in_the_log_has_their_keys(tmp_path):
+    async with three_hosts(tmp_path, has_disk=False) as (_, second, third):
+        await settle(second, third)
+        registry = own_gate(third.config).current()
+        assert registry.enforced
+        assert {entry.key.name for entry in registry.active} >= set(NODES)
+
+
+@pytest.mark.exhaustive
+async def test_the_registry_starts_at_level_3_and_waits_for_a_host_that_is_down(tmp_path):
+    async with three_hosts(tmp_path, level=2) as (first, second, third):
+        await settle(first, second)
+        assert "below feature level 3" in (await first.notes())[0]
+        operator = MetaClient(first.config, load_identity(first.config, "m1"))
+        await first.nursery.start(operator.run)
+        await operator.commit(RaiseLevel(3), deadline=trio.current_time() + first.config.timings.metadata_deadline_s)
+
+        await settle(first, second)
+        [note] = await first.notes()
+        assert "not locked out until the keys of api-3 are registered" in note
+        await settle(third, first, second)
+        assert await first.notes() == []
+        assert own_gate(third.config).current().enforced
+        assert (third.folder / "tls/ca.key").read_bytes() == (first.folder / "tls/ca.key").read_bytes()
+
+        make_node_certificate(third.folder / "tls", "n2", "chunkd")
+        await register_keys(third.config, third.meta, "h4", [(third.folder / "tls/n2.pem").read_bytes()])
+        assert "h4" in {entry.host for entry in (await read_sync_state(first.config, first.meta)).registry.active}
+        await third.follow()
+        assert (await first.notes())[0].startswith("api-3 has the private keys of n2")
+
+
+@pytest.mark.exhaustive
+async def test_s32_a_change_reaches_a_returning_host_but_no_withdrawn_one_and_no_file_in_clear(tmp_path):
+    async with three_hosts(tmp_path) as (first, second, third):
+        await settle(first, second, third)
+        before = (await read_sync_state(first.config, first.meta)).files
+        assert await withdraw_host(second.config, second.meta, ["api-3"], [])
+        with pytest.raises(Refused, match="have just been changed"):  # still sealed for the third host
+            await second.meta.commit(
+                SetSharedFiles(replace(before, revision=before.revision + 1)),
+                deadline=trio.current_time() + first.config.timings.metadata_deadline_s,
+            )
+
+        files = await second.replace_root()
+        await second.follow()
+        assert await second.notes() == ["127.0.0.1 has not received the present root key; it gets that when it runs"]
+        await first.follow()
+        assert (first.secret, await second.notes()) == (SECRET, [])
+
+        await until(lambda: "api-3 was withdrawn" in (third.meta.channel(1).failure or ""))
+        assert own_recipient(third.config).open(files) is None
+        authority = (first.folder / "tls/ca.key").read_bytes().splitlines()[1]
+        for file in filter(lambda file: file.is_file(), (first.folder / "m1").rglob("*")):
+            with file.open("rb") as opened:
+                content = opened.read(1 << 22)
+            assert SECRET.encode() not in content
+            assert authority not in content
+
+        registry = own_gate(second.config).current()
+        await own_gate(second.config).adopt(replace(registry, revision=1000, signature=b"forged"))
+        await second.follow()
+        assert own_gate(second.config).current() == registry
+        revived = tuple(replace(entry, withdrawn=False) for entry in registry.entries)
+        for change in ({"entries": revived}, {"enforced": False}):
+            with pytest.raises(Refused) as refused:
+                await second.meta.commit(
+                    SetRegistry(replace(registry, revision=registry.revision + 1, **change)),
+                    deadline=trio.current_time() + first.config.timings.metadata_deadline_s,
+                )
+            assert refused.value.code == "InvalidArgument"
+        with pytest.raises(Refused, match="have just been changed"):
+            await second.meta.commit(
+                SetRegistry(Registry(revision=registry.revision)),
+                deadline=trio.current_time() + first.config.timings.metadata_deadline_s,
+            )
+
+        restored = MemoryRows()
+        with first.store.reader() as rows:
+            for key, value in rows.scan(TRUST, b"\x61"):
+                restored.put(key, bytes(value))
+        assert list(restored.scan(TRUST, b"\x61"))
+        reset(restored)
+        assert list(restored.scan(TRUST, b"\x61")) == []
+
+
+@pytest.mark.exhaustive
+async def test_an_edit_on_one_host_stays_and_is_reported_and_concurrent_changes_are_refused(tmp_path):
+    async with three_hosts(tmp_path) as (first, second, third):
+        await settle(first, second, third)
+        files = await first.share({SETTING + "s3.region": msgspec.json.encode("eu-1")})
+        with pytest.raises(Unavailable, match=r"another host has just changed the setting s3\.region"):
+            await second.share({SETTING + "s3.region": b'"eu-2"'}, {})
+        await second.share({SETTING + "copies": b"2"}, files.versions)
+        await settle(first, second, third)
+        file = third.folder / FILE_NAME
+        assert (load(file).s3.region, load(file).copies) == ("eu-1", 2)
+
+        file.write_text(file.read_text().replace("eu-1", "us-1"))
+        await third.follow()
+        assert load(file).s3.region == "us-1"
+        assert any(
+            "api-3 differs from the other hosts in the setting s3.region" in note for note in await first.notes()
+        )
+        (third.folder / APPLIED_FILE).unlink()
+        await third.follow()
+        assert load(file).s3.region == "eu-1"
+
+        await first.share({SETTING + "s3.of_a_later_release": b"1"})
+        await third.follow()
+        assert any(note.startswith("api-3 cannot apply the setting s3.of_a_later") for note in await first.notes())
+
+        own = third.folder / "cluster.key"
+        own.unlink()
+        make_cluster_key(own)
+        unknown = own.read_bytes()
+        await first.share({CLUSTER_KEY: read_item(first.config, CLUSTER_KEY)})
+        await third.follow()
+        assert own.read_bytes() == (first.folder / "cluster.key").read_bytes()
+        assert [copy.read_bytes() for copy in third.folder.glob("cluster.key.*")] == [unknown]
+
+
+@pytest.mark.parametrize(("was_shared", "ahead"), [(True, 0), (True, 5), (False, 1), (False, 9)])
+async def test_a_host_from_a_fork_takes_the_keys_of_the_others_and_keeps_its_own(tmp_path, was_shared, ahead):
+    async with three_hosts(tmp_path) as (first, second, third):
+        await settle(first, second, third)
+        await first.share({CLUSTER_KEY: read_item(first.config, CLUSTER_KEY)} if was_shared else {})
+        await third.follow()
+        (own := third.folder / "cluster.key").unlink()
+        make_cluster_key(own)
+        of_fork, record = own.read_bytes(), msgspec.json.decode((third.folder / APPLIED_FILE).read_bytes())
+        record["versions"][CLUSTER_KEY] = record["versions"].get(CLUSTER_KEY, 0) + ahead
+        record["digests"][CLUSTER_KEY] = "of the fork's key"
+        (third.folder / APPLIED_FILE).write_bytes(msgspec.json.encode(record))
+        await settle(third, first)
+        assert own.read_bytes() == (first.folder / "cluster.key").read_bytes()
+        assert {copy.read_bytes() for copy in third.folder.glob("cluster.key.*")} == {of_fork}
+
+
+@pytest.mark.exhaustive
+async def test_a_joining_host_neither_brings_an_earlier_certificate_back_nor_replaces_that_of_an_operator(tmp_path):
+    async with three_hosts(tmp_path) as (first, second, third):
+        await settle(first, second, third)
+        public.issue(first.folder / "tls", ["s3.example"])
+        await first.share({CERTIFICATE: read_item(first.config, CERTIFICATE)})
+        await second.follow()
+        public.renew(first.folder / "tls", ["s3.example"])
+        await first.share({CERTIFICATE: read_item(first.config, CERTIFICATE)})
+        authority, file = (first.folder / "tls/public-ca.pem").read_bytes(), third.folder / FILE_NAME
+        own = [replace(api, tls_cert="/etc/own.pem", tls_key="/etc/own.key") for api in third.config.api]
+        file.write_text(dump(replace(third.config, api=tuple(own))))
+
+        assert (await certificate_for(second.config, second.meta, ["10.0.0.4"]))["public-ca.pem"] == authority
+        await third.follow()
+        assert public.names_of(third.folder / "tls") == ["s3.example", "10.0.0.4"]
+        assert load(file).api[2].tls_cert == "/etc/own.pem"
+        await first.share({CERTIFICATE_USE: b""})
+        await third.follow()
+        assert load(file).api[2].tls_cert == "tls/public.pem"
+
+
+@pytest.mark.exhaustive
+async def test_a_host_that_is_up_to_date_reads_nothing_more_until_something_changes(tmp_path, monkeypatch):
+    monkeypatch.setattr("api.steward.host_sync.follower.COMPARE_S", float("inf"))
+    async with three_hosts(tmp_path) as (first, second, third):
+        await settle(first, second, third)
+        await settle(first, second, third)
+        synced = await read_sync_state(second.config, second.meta)
+        assert await read_sync_state(second.config, second.meta, synced) is synced
+        follower = HostSync(second.config, second.meta, second.me)
+        await follower.round(skips_settled=True)
+        with monkeypatch.context() as patched:
+            patched.delattr("api.steward.host_sync.follower.apply_shared")
+            await follower.round(skips_settled=True)
+        await first.replace_root()
+        await follower.round(skips_settled=True)
+        assert second.secret == SECRET
+
+
+async def test_a_change_without_a_leader_reaches_all_hosts_later(tmp_path, monkeypatch):
+    def no_leader(*_):
+        raise Unavailable("NoLeader", "there is no leader")
+
+    monkeypatch.setattr(sharing, "operate", no_leader)
+    async with three_hosts(tmp_path) as hosts:
+        _, second, third = hosts
+        await settle(*hosts)
+        write_credentials(third.folder / "credentials.json", Credentials("ROOT", SECRET))
+        sharing.Sharing(third.config).spread(ROOT_KEY)
+        for host, region in ((third, b'"late"'), (second, b'"early"')):
+            sharing.Sharing(host.config).publish({f"{SETTING}s3.region": region})
+        assert load(third.folder / FILE_NAME).s3.region == "late"
+        with pytest.raises(Unavailable):  # the steps of a new cluster key must keep their order on all hosts
+            sharing.Sharing(third.config, needs_all=True)
+        await settle(*hosts)
+        assert {(host.secret, load(host.folder / FILE_NAME).s3.region) for host in hosts} == {(SECRET, "early")}
+        assert all("needs a restart" in note for note in await second.notes())
