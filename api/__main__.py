@@ -52,7 +52,7 @@ from cluster.outside_proxy import set_proxy
 from cluster.process import allow_open_files, start_role
 
 FILES_KEPT = 256
-"""File descriptors for everything but clients and transfers: members, the log, certificates, Python (chosen)."""
+"""File descriptors for everything but clients and transfers: members, the log, certificates, Python."""
 
 
 def main() -> RoleExit:

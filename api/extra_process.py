@@ -39,10 +39,10 @@ from cluster.rpc.streams import Connection
 from cluster.tasks import move_on_after_running
 
 _START_S = 30.0
-"""A process that has not reached the metadata by then ends (chosen)."""
+"""A process that has not reached the metadata by then ends."""
 
 _DISKS_S = 3.0
-"""How long a start waits for chunk daemons that do not respond (chosen)."""
+"""How long a start waits for chunk daemons that do not respond."""
 
 _log = get_logger("api")
 

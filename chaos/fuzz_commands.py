@@ -24,7 +24,7 @@ from chaos.harness.processes import Roles
 from cluster.local.create import Shape
 
 CONNECTIONS = 8
-"""Enough to keep the servers busy while some wait for the disk (chosen)."""
+"""Enough to keep the servers busy while some wait for the disk."""
 
 DELAY_S = 0.001
 """Of a failed authentication: with the usual delay the connections would mostly wait."""

@@ -31,7 +31,7 @@ from cluster.rpc.catch_up import catch_up
 from cluster.tasks import leaves
 
 LISTED_S = 0.05
-"""A start waits this long for the list of the chunks, so that a small disk reports their number at once (chosen)."""
+"""A start waits this long for the list of the chunks, so that a small disk reports their number at once."""
 
 _log = get_logger("chunkd")
 

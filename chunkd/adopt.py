@@ -26,7 +26,7 @@ from cluster.errors import Refused
 
 
 class Adopted(msgspec.Struct, frozen=True):
-    """A disk, its former cluster, the number of its replicas, and how many of them came from its trash."""
+    """A disk, its previous cluster, the number of its replicas, and how many of them came from its trash."""
 
     disk_id: str
     cluster_id: str

@@ -28,7 +28,7 @@ from cluster.identity import NodeIdentity
 from cluster.rpc.server import Request, TransferStream
 
 READS_PER_TURN = 32
-"""Chunks of a batch that are read in one turn (chosen: 0.2 s on a spinning disk)."""
+"""Chunks of a batch that are read in one turn (0.2 s on a spinning disk)."""
 
 FILES_PER_TURN = 8
 """The same for writing, on a disk without packs."""

@@ -26,17 +26,17 @@ from cluster.memory import memory_budget
 SHARE = 0.25
 
 AVERAGED_S = 1.0
-"""The time over which the waits of clients are averaged (chosen)."""
+"""The time over which the waits of clients are averaged."""
 
 TRANSFERS_MAX = 8
-"""Background transfers in each direction (chosen). Each holds up to 8 MiB. The directions have separate limits, because
+"""Background transfers in each direction. Each holds up to 8 MiB. The directions have separate limits, because
 a transfer into this disk waits for a transfer out of another disk."""
 
 WAITING_MAX = 256
-"""Transfers in each direction that wait to begin (chosen)."""
+"""Transfers in each direction that wait to begin."""
 
 STALLED_S = 20.0
-"""A turn that takes this long shows a fault of the disk (chosen)."""
+"""A turn that takes this long shows a fault of the disk."""
 
 
 class Budget:

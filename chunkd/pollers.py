@@ -16,7 +16,7 @@ from cluster.local.listed_hosts import LISTED_VARIABLE
 from cluster.rpc.server import Peer
 
 LAST_REPORT_S = 60.0
-"""How long the last report of a process that has gone is passed on (chosen). It may have the alerts just sent."""
+"""How long the last report of a process that has gone is passed on. It may have the alerts just sent."""
 
 
 class Pollers:

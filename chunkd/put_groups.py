@@ -25,13 +25,13 @@ from cluster.log import get_logger
 
 PUTS_MAX = 4
 WAIT_S = 0.01
-"""The wait ends with this number of puts, or after this time (chosen)."""
+"""The wait ends with this number of puts, or after this time."""
 
 BYTES_MAX = 4 * MIB
-"""A group with this many bytes takes no further put, because its writes take longer than its syncs (chosen)."""
+"""A group with this many bytes takes no additional put, because its writes take longer than its syncs."""
 
 REMEMBERED_S = 0.05
-"""The uploads of an API process count for this time after its last put (chosen)."""
+"""The uploads of an API process count for this time after its last put."""
 
 _log = get_logger("chunkd")
 

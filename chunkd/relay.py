@@ -11,7 +11,7 @@ from chunkd.protocol.messages import RELAY_KEPT_S, Relayed, RelayPage, RelayRequ
 from cluster.limits import MIB
 
 BYTES_MAX = 16 * MIB
-"""All messages together (chosen: about a second of a trace of 50,000 requests a second)."""
+"""All messages together (about a second of a trace of 50,000 requests a second)."""
 
 PAGE_BYTES = 2 * MIB
 """A page ends with the message that exceeds this size."""

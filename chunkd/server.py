@@ -40,7 +40,7 @@ WATCH_S = 1.0
 """Interval of the check that the disk is still mounted, and takes writes."""
 
 PROBE_S = 30.0
-"""Interval of the read from a drive that does not spin (chosen)."""
+"""Interval of the read from a drive that does not spin."""
 
 QUARANTINED_SHOWN_MAX = 1000
 

@@ -1,6 +1,6 @@
 """Transfers chunks between clients and a daemon's store. `chunkd.background` has the transfers of repair.
 
-At most `limits.transfers_max` transfers run at once, and further transfers are refused. Gets have half that number
+At most `limits.transfers_max` transfers run at once, and additional transfers are refused. Gets have half that number
 in any case, because puts never end on a frozen file system. A thread hashes and writes the bytes of a put, from a
 buffer or from the client's shared memory. Chunks that arrive whole are stored in groups (`chunkd.put_groups`). A
 cancelled request leaves no temporary file behind.

@@ -13,10 +13,10 @@ UPKEEP_S = 60.0
 """Interval of emptying the trash and of the look at packs and folders."""
 
 GATHER_S = 0.2
-"""Compaction waits this long after a deletion, so that it does not copy what the next call deletes (chosen)."""
+"""Compaction waits this long after a deletion, so that it does not copy what the next call deletes."""
 
 GRACE_S = 600.0
-"""After a start, a disk with a trash and with room erases nothing for this time (chosen). It may be an old copy whose
+"""After a start, a disk with a trash and with room erases nothing for this time. It may be an old copy whose
 metadata still needs deleted chunks (`chunkd.store.undelete`)."""
 
 _log = get_logger("chunkd")

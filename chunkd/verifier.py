@@ -5,7 +5,7 @@ Rules:
 * After a start, the headers of chunk files are compared with the files' sizes, which finds those that are cut short.
 * A corrupt replica goes to quarantine, where the steward finds it and has it replaced.
 * Reads cause one verification of a replica in `REMEMBERED_S`, and `limits.verified_after_read_max` verifications in
-  all. Further replicas are left to the scrub. A restart forgets which replicas were verified.
+  all. Additional replicas are left to the scrub. A restart forgets which replicas were verified.
 """
 
 import random
@@ -28,7 +28,7 @@ from cluster.log import get_logger
 from cluster.memory import memory_budget
 
 REST_AFTER_READ = 9.0
-"""The rest after a turn for replicas that were read, in multiples of its duration (chosen). The budget does not see
+"""The rest after a turn for replicas that were read, in multiples of its duration. The budget does not see
 clients that read from the page cache."""
 
 REMEMBERED_S = 86_400.0
@@ -38,7 +38,7 @@ BATCH = 1000
 """The most replicas in a turn after reads."""
 
 MEASURED_S = 10.0
-"""The time of all turns that look for cut files after a start (chosen). The scrub finds those among the other files."""
+"""The time of all turns that look for cut files after a start. The scrub finds those among the other files."""
 
 _log = get_logger("chunkd")
 

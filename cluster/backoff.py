@@ -5,7 +5,7 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class Backoff:
-    """A pause that starts at `first_s` and doubles with each further failure, up to `longest_s`."""
+    """A pause that starts at `first_s` and doubles with each additional failure, up to `longest_s`."""
 
     first_s: float
     longest_s: float

@@ -535,7 +535,7 @@ def _is_http_url(text: str) -> bool:
 
 
 def _use_present_names(raw: dict[str, Any]) -> str | None:
-    """Replace former names of keys. Returns the error if a key is there under both names."""
+    """Replace previous names of keys. Returns the error if a key is there under both names."""
     for section, names in RENAMED.items():
         given = raw.get(section)
         if not isinstance(given, dict):

@@ -30,7 +30,7 @@ _NO_LOCKS = (errno.EBADF, errno.ENOLCK, errno.EOPNOTSUPP)
 """Error codes of file systems that cannot lock, or lock only files open for writing (flock(2), 'NFS details')."""
 
 _INODES_MIN = 1000
-"""Inodes that are left free for uploads in progress and for other users of the disk (chosen)."""
+"""Inodes that are left free for uploads in progress and for other users of the disk."""
 
 _SYNC_FILE_RANGE_WRITE = 2  # linux/fs.h
 _RWF_NOWAIT = 8
@@ -201,7 +201,7 @@ class Disk:
     # Hints to the kernel
 
     def bypass_cache(self, fd: int, bypass: bool) -> None:
-        """Let further writes go straight to the disk, or through the page cache again: open(2), O_DIRECT.
+        """Let additional writes go straight to the disk, or through the page cache again: open(2), O_DIRECT.
 
         Fails with EINVAL if the file system does not support direct writes. A direct write fails with EINVAL too if its
         memory, offset or length is not aligned. Direct writes still need `fdatasync`.

@@ -14,7 +14,7 @@ from math import inf
 import trio
 
 HELD_PER_FREE = 8
-"""A caller that is alone gets eight ninths of a resource (chosen)."""
+"""A caller that is alone gets eight ninths of a resource."""
 
 ADVANCING_S = 40.0
 """How long a task waits in a queue that advances. Clients give up after 60 s."""
@@ -87,7 +87,7 @@ class FairSlots:
     async def take(self, caller: str, deadline: float, *, follows_queue: bool = False) -> bool:
         """Wait for a slot; False if the deadline comes first. After a cancellation no slot is taken.
 
-        With `follows_queue` the wait begins anew whenever another task is served, for `ADVANCING_S` at most.
+        With `follows_queue` the wait begins again whenever another task is served, for `ADVANCING_S` at most.
         """
         granted, began = trio.Event(), trio.current_time()
         wait_s = deadline - began

@@ -43,7 +43,7 @@ else:  # nodes on Unix sockets have no certificates
     ec = import_lazily("cryptography.hazmat.primitives.asymmetric.ec")
 
 _VALID = timedelta(days=20 * 365)
-"""Lifetime of certificates (chosen: nodes run for years, and nobody remembers to renew certificates)."""
+"""Lifetime of certificates (nodes run for years, and nobody remembers to renew certificates)."""
 
 AUTHORITY_NAME = "Trilith cluster"
 """Begins the name of a cluster's CA, which ends with the id of the cluster."""
@@ -472,7 +472,7 @@ def sign_certificate(
     is_ca: bool = False,
     valid: timedelta = _VALID,
 ) -> x509.Certificate:
-    """A certificate for `key` with these further extensions, which passes the strict checks of RFC 5280."""
+    """A certificate for `key` with these additional extensions, which passes the strict checks of RFC 5280."""
     now = datetime.now(UTC)
     unused = dict.fromkeys(
         (

@@ -26,22 +26,22 @@ from cluster.config import FILE_NAME, Config
 from cluster.process import keep_mapped_pages, release_memory
 
 TICK_S = 2
-"""How often an idle process wakes (chosen: a silent chunk daemon is suspect after 3 s)."""
+"""How often an idle process wakes (a silent chunk daemon is suspect after 3 s)."""
 
 QUIET_S = 3.5
 """Longer than a tick, so that other processes notice the activity of a member."""
 
 DOZE_S = 30
-"""How often an idle process looks for work that has become due by time alone (chosen)."""
+"""How often an idle process looks for work that has become due by time alone."""
 
 AWAKE_S = 65.0
 """Chosen: each task with a period of a minute gets a turn while the drives still spin."""
 
 NIGHT_S = 600.0
-"""How long processes are awake after midnight (chosen: several turns of the rarest task, the sweep for orphans)."""
+"""How long processes are awake after midnight (several turns of the rarest task, the sweep for orphans)."""
 
 DRIFT_SHARE_MAX = 0.2
-"""A pause becomes longer or shorter by this share at most (chosen: a poll meets the others within three rounds)."""
+"""A pause becomes longer or shorter by this share at most (a poll meets the others within three rounds)."""
 
 
 @dataclass(slots=True)

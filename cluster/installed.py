@@ -1,6 +1,6 @@
 """Keeps the modules of a newly installed version out of a running process.
 
-A process imports some modules at their first use, perhaps weeks after its start. If its packages were installed anew
+A process imports some modules at their first use, perhaps weeks after its start. If its packages were installed again
 meanwhile, the process restarts in place of that import, and so runs one version as a whole. An installation shows in
 the time of a package's `__init__.py`. Only an import looks at that file, so this costs nothing at rest.
 """
@@ -15,7 +15,7 @@ from typing import NoReturn
 REPLACED = "another version was installed, so this process restarts"
 
 _OWN = "cluster"  # our five packages are installed together
-_INSTALL_S = 120  # how long a restart waits for an installation to end (chosen)
+_INSTALL_S = 120  # how long a restart waits for an installation to end
 
 
 class ProgramReplaced(Exception):

@@ -40,7 +40,7 @@ BROKER_WAIT_S = 10.0
 """How long Kafka, NATS or an AMQP broker may take to accept a connection or a message, before it is tried again."""
 
 HOST_APIS_MAX = 64
-"""API processes of one host (chosen)."""
+"""API processes of one host."""
 
 HOST_DISKS_MAX = 64
 """Disks with which a host joins. Its ports then leave room for five members and an invitation."""
@@ -49,7 +49,7 @@ NODE_KEYS_MAX = 2000
 """Keys in the registry: one for each process and each host. The registry must fit into one command of 1 MiB."""
 
 SHARED_BYTES_MAX = 256 * KIB
-"""All that the hosts share through the log: keys, settings and a chain of certificates (chosen)."""
+"""All that the hosts share through the log: keys, settings and a chain of certificates."""
 
 UNIX_PATH_BYTES_MAX = 107
 """sun_path on Linux is 108 bytes with its terminating NUL (unix(7))."""
@@ -77,7 +77,7 @@ class Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     transaction_bytes_max: int = 2 * MIB  # the JSON of a transaction, with the contents in it
     connections_max: int | None = None  # per API process
     connections_per_address_max: int = 2048  # so one client cannot use all connections
-    # Per API process, not counting stalled clients; further requests get 503 SlowDown.
+    # Per API process, not counting stalled clients; additional requests get 503 SlowDown.
     requests_in_flight_max: int = 512
     watchers_max: int = 1024  # per API process: requests that wait for changes in a feed; they are not counted above
     zips_max: int | None = None  # zip files that the console of one API process checks or sends at a time
@@ -198,7 +198,7 @@ RENAMED = {
     },
     "timings": {"late_holders_s": "late_acks_s", "slow_copy_s": "slow_replica_s", "walk_every_s": "scrub_interval_s"},
 }
-"""Former names of keys, which configurations may still use."""
+"""Previous names of keys, which configurations may still use."""
 
 
 def invalid_timings(timings: Timings) -> str | None:

@@ -26,12 +26,12 @@ _COMMAND_BYTES = 40 * MIB
 """For a command, a health check or a child of a role, and for the cached code of the programs (measured)."""
 
 _KERNEL_BYTES = 12 * MIB
-"""For page tables, and for the code that is running (chosen)."""
+"""For page tables, and for the code that is running."""
 
 
 class _Role(NamedTuple):
     rest_bytes: int  # after some use (measured)
-    weight: int  # chosen
+    weight: int
 
 
 _ROLES = {
@@ -43,7 +43,7 @@ _ROLES = {
 }
 
 _BYTES_PER_WEIGHT_MIN = 2 * MIB
-"""With a smaller budget, the buffers that cannot shrink any further exceed it."""
+"""With a smaller budget, the buffers that cannot shrink any additional exceed it."""
 
 
 def rest_bytes(roles: Iterable[str]) -> int:

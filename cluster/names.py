@@ -10,10 +10,10 @@ import threading
 import time
 
 SLOW_S = 0.5
-"""A lookup that takes this long is slow (chosen: a quarter of the timeout of a connection)."""
+"""A lookup that takes this long is slow (a quarter of the timeout of a connection)."""
 
 AGAIN_S = 1.0
-"""Shortest time between two lookups of a name in the background (chosen)."""
+"""Shortest time between two lookups of a name in the background."""
 
 _answers: dict[str, tuple[float, list[str] | None]] = {}  # when the lookup began, and its answer if it was slow
 _repeated_at: dict[str, float] = {}

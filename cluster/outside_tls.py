@@ -12,7 +12,7 @@ import sys
 from cluster.outside_proxy import further_authorities
 
 _BUNDLE_VARIABLES = ("CURL_CA_BUNDLE", "REQUESTS_CA_BUNDLE")
-"""Variables that name further authorities. OpenSSL itself reads SSL_CERT_FILE and SSL_CERT_DIR."""
+"""Variables that name additional authorities. OpenSSL itself reads SSL_CERT_FILE and SSL_CERT_DIR."""
 
 _SYSTEM_BUNDLES = (
     "/etc/ssl/certs/ca-certificates.crt",  # Debian, Ubuntu, Alpine, Arch

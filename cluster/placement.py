@@ -21,7 +21,7 @@ from typing import Protocol
 from cluster.limits import MIB
 
 ONE_CACHE_BYTES_MIN = MIB
-"""Smaller chunks are cached by all their holders (chosen)."""
+"""Smaller chunks are cached by all their holders."""
 
 _PERSON = b"trilith place v1"
 _SCALE = 2.0**53
@@ -78,7 +78,7 @@ class Placement[D: Disk]:
 
     def order(self, chunk_id: bytes, among: Container[bytes] | None = None, per_drive: int = 1) -> list[D]:
         """These disks, best first; each zone's first disk comes before any second one. The first `per_drive` disks of
-        each drive come before its further disks."""
+        each drive come before its additional disks."""
         rounds = defaultdict[int, list[D]](list)
         seen: dict[str, int] = {}
         for _, disk in self.scores(chunk_id, among):

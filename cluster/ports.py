@@ -220,7 +220,7 @@ def _hold(listen: str, stack: contextlib.ExitStack, *, is_own: bool) -> str:
         held.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
         try:
             held.bind(address)
-        except OSError:  # the closed connections of a former listener keep the port for a minute
+        except OSError:  # the closed connections of a previous listener keep the port for a minute
             held.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             held.bind(address)
     except OSError as error:

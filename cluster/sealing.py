@@ -56,7 +56,7 @@ class ClusterKeys:
 
     KEY                                     encrypts
     KEY next                                will replace it, once all API processes have it
-    KEY former 2026-12-20T16:40:00+00:00    encrypts nothing since then
+    KEY previous 2026-12-20T16:40:00+00:00    encrypts nothing since then
     """
 
     current: bytes = field(repr=False)

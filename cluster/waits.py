@@ -17,10 +17,10 @@ from cluster.linux import resource
 from cluster.machine import is_memory_used_up
 
 WINDOW_S = 15.0
-"""The shortest time that a `Pressure` covers (chosen)."""
+"""The shortest time that a `Pressure` covers."""
 
 FAULTS_PER_S_MIN = 5
-"""Fewer pages than these are read in any process that runs code for the first time (chosen)."""
+"""Fewer pages than these are read in any process that runs code for the first time."""
 
 _SYNCS = 64
 _EXAMINED_S = 0.01  # reading the kernel's counters would slow a quicker sync
@@ -37,7 +37,7 @@ class Pressure(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def lacks_processor(self) -> bool:
-        """The processes of a host wake each other, so some waiting is normal (chosen)."""
+        """The processes of a host wake each other, so some waiting is normal."""
         return self.waiting > max(0.2, self.running)
 
 

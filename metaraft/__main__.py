@@ -1,7 +1,7 @@
 """`python -P -m metaraft --config FILE --node NAME [--prepare [--snapshot FILE] | --check]`: one metadata member.
 
 Exit codes: 0 ended by SIGTERM or SIGINT (or the member is prepared), 70 internal failure, 74 the journal or database
-failed, is corrupt or differs from the other members', 75 the next start installs a snapshot or mends damage, or the
+failed, is corrupt or differs from the other members', 75 the next start installs a snapshot or repairs damage, or the
 drive is back, 78 wrong configuration or folder (also: a folder without a journal).
 The last log line says what the operator must do.
 """
@@ -47,7 +47,7 @@ from metaraft.storage.member_folder import initial_membership, prepare, store_di
 from metaraft.storage.quarantine import CORRUPTION_CODES, quarantine
 
 DRAIN_S = 2.0
-"""How long commands in progress may take after SIGTERM (chosen, not measured)."""
+"""How long commands in progress may take after SIGTERM (not measured)."""
 
 LOST = frozenset({"NoJournal", "NoStore"})
 """Refusals that a lost folder causes, as does one that was never prepared."""
@@ -104,7 +104,7 @@ def _serve(config: Config, node: MemberConfig) -> int:
 
 
 def _damage_in(error: Exception) -> str:
-    """What an error shows to be wrong with the content of the member's files, unless mending has just failed."""
+    """What an error shows to be wrong with the content of the member's files, unless repair has just failed."""
     for failure in leaves(error):
         match failure.__cause__ if isinstance(failure, DiskFailed) else None:
             case Corrupt(code=code) if code != "NotMended":

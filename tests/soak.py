@@ -73,7 +73,7 @@ class Soak:
                 return
 
     def _run_round(self, seed, options):
-        """Returns whether a further round makes sense."""
+        """Returns whether an additional round makes sense."""
         repeat = f"{SIM_SEED}={seed} PYTHONHASHSEED=0 .venv/bin/python -m pytest --part=soak"
         with tempfile.TemporaryDirectory() as folder:
             results = Path(folder, "results.jsonl")

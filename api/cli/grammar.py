@@ -1,4 +1,4 @@
-"""The grammar of the command line: groups of verbs, and former names that work without being listed."""
+"""The grammar of the command line: groups of verbs, and previous names that work without being listed."""
 
 import importlib
 from collections.abc import Mapping
@@ -23,8 +23,8 @@ class Verbs(click.Group):
     """A group such as `trilith user`. It lists the common verbs first, and accepts `ls` and `rm` for `list` and
     `remove`.
 
-    `sources` has further verbs, as arguments of `load`; each is imported only when it is needed. `former` maps unlisted
-    names of verbs to the listed ones. `unlisted` has commands that are listed elsewhere.
+    `sources` has additional verbs, as arguments of `load`; each is imported only when it is needed. `former` maps
+    unlisted names of verbs to the listed ones. `unlisted` has commands that are listed elsewhere.
     """
 
     def __init__(
@@ -96,7 +96,7 @@ def variant(base: click.Command, text: str, *parameters: str | click.Parameter, 
 
 
 class Renamed(click.Option):
-    """An option that also accepts its former name. Help, completion and errors show only the present name."""
+    """An option that also accepts its previous name. Help, completion and errors show only the present name."""
 
     def __init__(self, *args: Any, formerly: str, **others: Any) -> None:
         super().__init__(*args, **others)

@@ -1,7 +1,7 @@
 """Keeps the encryption of an object that a command copies, moves or stores again.
 
 The cluster encrypts a new object as its request or its bucket says, as S3 does. So the command asks for the encryption
-of the former object wherever that is stronger than the bucket's.
+of the previous object wherever that is stronger than the bucket's.
 """
 
 from collections.abc import Mapping

@@ -131,7 +131,7 @@ class _Commands(click.Group):
             raise click.exceptions.NoSuchCommand(name, possibilities=self.list_commands(ctx), ctx=ctx) from None
 
     def _runs_a_host(self, ctx: click.Context, args: list[str]) -> bool:
-        """Whether `trilith host` with these arguments means `autojoin`, whose former name was `host`.
+        """Whether `trilith host` with these arguments means `autojoin`, whose previous name was `host`.
 
         Its folder may be named like a verb. A container has TRILITH_HOSTS set for all commands, so there a verb names a
         folder only if that folder exists.

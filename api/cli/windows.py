@@ -13,7 +13,7 @@ assert sys.platform == "win32"
 _OUTPUTS, _VIRTUAL_TERMINAL = (-11, -12), 4  # winbase.h, consoleapi.h
 
 _CLEANUP_S = 3.0
-"""How long an interrupted command has to end by itself (chosen)."""
+"""How long an interrupted command has to end by itself."""
 
 
 def prepare_console() -> None:

@@ -12,8 +12,8 @@
    command then prints its folder.
 
 If the endpoint of 5 is that of the cluster of TRILITH_DIR or `./data`, the keys of the environment replace the root
-key. Whoever exported them expects to have that user's rights, as with any S3 client. If a key is exported without an
-endpoint, the command warns that it uses the root key.
+key. Whoever exported them expects to have that user's permissions, as with any S3 client. If a key is exported without
+an endpoint, the command warns that it uses the root key.
 """
 
 import os
@@ -75,7 +75,7 @@ class Access:
     storage_class: str = ""
     """The class of the objects that the client writes."""
     fallbacks: tuple[str, ...] = ()
-    """Further endpoints of the same cluster, for the time in which `endpoint` fails."""
+    """Additional endpoints of the same cluster, for the time in which `endpoint` fails."""
     is_internal: bool = False
     """Set for a host's own processes, which do not load the library that encrypts bodies."""
 

@@ -10,10 +10,10 @@ from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
 CONNECT_S = 2.0
-"""How long a server has for the connection and the TLS handshake, before the next server is tried (chosen)."""
+"""How long a server has for the connection and the TLS handshake, before the next server is tried."""
 
 LOST_S = 15
-"""A client with several servers gives up a connection after this long without a TCP acknowledgement (chosen)."""
+"""A client with several servers gives up a connection after this long without a TCP acknowledgement."""
 
 
 class Server(NamedTuple):

@@ -23,7 +23,7 @@ from cluster.errors import Corrupt, Refused
 from cluster.limits import GIB, MIB, UPLOAD_PARTS_MAX
 
 PART_BYTES = 16 * MIB
-"""Two whole chunks. After a crash at most one part per thread is sent again (chosen, not measured)."""
+"""Two whole chunks. After a crash at most one part per thread is sent again (not measured)."""
 
 PART_BYTES_MIN = 5 * MIB
 PART_BYTES_MAX = 5 * GIB

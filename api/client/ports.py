@@ -14,7 +14,7 @@ from cluster.errors import Corrupt, Refused, TrilithError, Unavailable
 from cluster.ports import join_listen
 
 _TIMEOUT_S = 20.0
-"""A firewall may drop the packets to a port (chosen)."""
+"""A firewall may drop the packets to a port."""
 
 _DOCUMENT_BYTES_MAX = 64 * 1024
 

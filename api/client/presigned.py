@@ -23,8 +23,8 @@ def presigned_link(
 ) -> str:
     """Build a link to an object, or to a `setting` (such as `cors`) of an object or a bucket.
 
-    The link points to the endpoint of `access` and is signed with its key. `now` is in Unix seconds. `more` has further
-    query parameters, such as response-content-type. Raises Refused (InvalidKey, BadEndpoint).
+    The link points to the endpoint of `access` and is signed with its key. `now` is in Unix seconds. `more` has
+    additional query parameters, such as response-content-type. Raises Refused (InvalidKey, BadEndpoint).
     """
     url = urlsplit(access.endpoint)
     host = url.netloc.lower()

@@ -22,7 +22,7 @@ SINGLE_BYTES_MAX = 5 * GIB
 LARGE_PART_BYTES = 512 * MIB
 
 _RETENTION_MS_MIN = 60_000
-"""A retention that ends sooner is not copied, because a store refuses a date that has passed by its clock (chosen)."""
+"""A retention that ends sooner is not copied, because a store refuses a date that has passed by its clock."""
 
 
 def why_no_originals(client: S3Client, bucket: str) -> str:

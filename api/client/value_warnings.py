@@ -37,7 +37,7 @@ def prefix_warning(prefix: str, bucket: str = "") -> str:
 
 
 def rights_warning(place: str) -> str:
-    """Warn if rights on `BUCKET[/PREFIX]` would cover other keys than the user seems to mean."""
+    """Warn if permissions on `BUCKET[/PREFIX]` would cover other keys than the user seems to mean."""
     prefix = place.partition("/")[2]
     wider = f"the rights on {place!r} also cover {place + '2/'!r}; end a folder with a slash"
     return prefix_warning(prefix) or (wider if prefix[-1:].isalnum() else "")

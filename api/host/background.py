@@ -36,7 +36,7 @@ from cluster.local.supervisor import LOG_FILE, PID_FILE, RUN_NAME, STOP_FORCED, 
 from cluster.process import OtherProcess, find_process, read_pid
 from cluster.work_folder import home_of, is_supervised, live_folder
 
-_STATUS_S = 10.0  # how long `down` waits for the status (chosen)
+_STATUS_S = 10.0  # how long `down` waits for the status
 _NOT_KNOWN = "it is not known whether the cluster can spare this host"
 
 

@@ -41,7 +41,7 @@ from cluster.process import release_memory
 
 READY_S = 120.0  # a start that takes longer prints a message, and continues
 _STATUS_S = 5.0  # timeout of one status request
-_PUBLISH_S = 45.0  # how long a start that has a quorum waits for the cluster to store a new address (chosen)
+_PUBLISH_S = 45.0  # how long a start that has a quorum waits for the cluster to store a new address
 _POLL_S = 0.1
 _RECHECK_S = 2.0  # while something is missing; the pace of `trilith status --watch`
 
@@ -50,7 +50,7 @@ CONTACT_S = 5.0
 so an API process reads both from the members, which takes two or three seconds."""
 
 MIRRORS_S = 30.0
-"""How long a host that is otherwise ready waits for the first mirrors of its members (chosen: for slow machines)."""
+"""How long a host that is otherwise ready waits for the first mirrors of its members (for slow machines)."""
 
 type Step = Callable[[Config, Endpoints], None]
 """Work of a start that needs the cluster, such as creating buckets. It runs in a thread as soon as the cluster takes
@@ -116,7 +116,7 @@ class _HostAddress:
 
 type Next = Literal["stop", "restart", "execute"]
 """What the host does after its roles have ended. `restart` starts them again, with another address or from a work
-folder. `execute` runs a server's command line anew, which SIGUSR2 asks for (`api.operator.minio.admin.service`)."""
+folder. `execute` runs a server's command line again, which SIGUSR2 asks for (`api.operator.minio.admin.service`)."""
 
 
 async def run(

@@ -1,7 +1,7 @@
 """`trilith up --member-dir` for a cluster that exists: moves stopped members out of the cluster's folder.
 
-A copy counts only once `cluster.toml` names it. So after an interruption the member runs from its former folder, and
-the next attempt copies it anew. A member that is in one of the given folders stays there.
+A copy counts only once `cluster.toml` names it. So after an interruption the member runs from its previous folder, and
+the next attempt copies it again. A member that is in one of the given folders stays there.
 """
 
 import shutil

@@ -14,8 +14,9 @@ from cluster.local.waiting import refuse_waiting_host
 def start_as_owner(spec: HostSpec, *, serves: bool = False) -> HostSpec:
     """Continue as the owner of the spec's folder, and give that owner the new folders for disks and members.
 
-    Returns the spec with files that the owner can read. A process that `serves` keeps none of root's rights. Raises
-    Refused: WrongOwner or BadFolder if the owner cannot use a folder, and AlreadyRunning if `autojoin` waits there.
+    Returns the spec with files that the owner can read. A process that `serves` keeps none of root's permissions.
+    Raises Refused: WrongOwner or BadFolder if the owner cannot use a folder, and AlreadyRunning if `autojoin` waits
+    there.
     """
     act_as_owner(folder := spec.folder, starts=True)
     refuse_waiting_host(folder)

@@ -21,7 +21,7 @@ _UNREGISTERED = "disks and the default bucket are not registered yet"
 JOINING = "not all hosts have joined yet; `trilith status` names them"
 _FORK = "has run on its own"
 _UNWRITABLE = ("DriveReadOnly", "DriveHangs")
-_SMALL_BYTES = 32 * MIB  # chosen: a mirror of this size takes a few seconds
+_SMALL_BYTES = 32 * MIB  # a mirror of this size takes a few seconds
 _UNUSABLE = ("failed", "read_only", "new_disk")
 
 
@@ -124,7 +124,7 @@ def _is_read(disk: Facts) -> bool:
 
 
 def _is_forming(facts: Facts) -> bool:
-    """Whether the cluster has fewer disks than replicas, as it has until further hosts join the first."""
+    """Whether the cluster has fewer disks than replicas, as it has until additional hosts join the first."""
     return facts["leader"] is not None and len(facts["chunkds"]) < (facts.get("copies") or 0)
 
 

@@ -24,7 +24,7 @@ from metaraft.protocol.addresses import dial_address, remembered
 from metaraft.protocol.client import MetaClient
 
 HOSTS_S = 20.0
-"""How long a command waits for the hosts that run. They need about three seconds (chosen)."""
+"""How long a command waits for the hosts that run. They need about three seconds."""
 
 _POLL_S = 0.2
 

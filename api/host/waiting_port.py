@@ -14,7 +14,7 @@ from cluster.containment import contain
 from cluster.limits import KIB
 
 _HEAD_BYTES_MAX = 64 * KIB
-_CONNECTIONS_MAX = 256  # further connections wait in the kernel
+_CONNECTIONS_MAX = 256  # additional connections wait in the kernel
 _CONNECTION_S = 10.0
 
 

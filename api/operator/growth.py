@@ -21,7 +21,7 @@ from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.queries.buckets import ListBuckets
 
 SAMPLE_S = 300.0
-"""The pause between two samples (chosen)."""
+"""The pause between two samples."""
 
 KEPT_EVERY_S = 6 * 3600
 KEPT_MAX = 5
@@ -32,7 +32,7 @@ BUCKETS_MAX = 1000
 NAMED_MAX = 5
 
 MEASURED_S_MIN = 6 * 3600
-"""A shorter measurement gives no forecast, because a first upload says nothing about the next days (chosen)."""
+"""A shorter measurement gives no forecast, because a first upload says nothing about the next days."""
 
 FORECAST_S_MAX = 1000 * 86400
 """Logs alone fill any drive at some time."""
@@ -81,7 +81,7 @@ class Growth:
 
 
 def kept_after(kept: list[Sample], new: Sample) -> list[Sample]:
-    """The samples to keep. The measurement begins anew with other drives, or if the clock was set back."""
+    """The samples to keep. The measurement begins again with other drives, or if the clock was set back."""
     kept = [one for one in kept if one.at_s < new.at_s and math.isclose(one.total, new.total, rel_tol=0.01)]
     return kept if kept and new.at_s < kept[-1].at_s + KEPT_EVERY_S else [*kept, new][-KEPT_MAX:]
 

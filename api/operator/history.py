@@ -18,13 +18,13 @@ from api.runtime.openapi.operations import described
 from cluster.idle import doze, idle_since
 
 STEP_S = 5
-"""A step costs a call to each member, and one query (chosen, not measured)."""
+"""A step costs a call to each member, and one query (not measured)."""
 
 SETTLED_STEP_S = 300
-"""The step of an idle process while the status is settled (chosen). A node that fails ends the idle time."""
+"""The step of an idle process while the status is settled. A node that fails ends the idle time."""
 
 EVENTS_MAX = 100
-"""Older events are only counted (chosen: a rolling restart of ten hosts)."""
+"""Older events are only counted (a rolling restart of ten hosts)."""
 
 type Kind = Literal[
     "node_up",

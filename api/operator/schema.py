@@ -25,7 +25,7 @@ class Finding(msgspec.Struct, frozen=True):
     """Something that a `subject` of the status has found.
 
     `host` and `folder` are those of the node at fault, or else of the responding process; empty means unknown, or the
-    only host. `command` runs on that host. It mends the fault, or examines one whose cause is outside the cluster.
+    only host. `command` runs on that host. It repairs the fault, or examines one whose cause is outside the cluster.
     `since` is the start, if the cluster has stored it. The responding process has `seen` it from that time on.
     A `passing` problem is expected to end without an operator, as after the orderly stop of a host. `progress`
     marks work that the cluster does by itself, such as a repair: the state is not `ok` yet, but nothing is to be done.
@@ -368,7 +368,7 @@ class FeedFacts(msgspec.Struct):
 
 
 class RewriteFacts(msgspec.Struct):
-    """A bucket whose versions are being stored anew. The other fields are those of `RewriteProgress`."""
+    """A bucket whose versions are being stored again. The other fields are those of `RewriteProgress`."""
 
     bucket: str
     left: int
@@ -429,9 +429,9 @@ class NotificationFacts(msgspec.Struct):
 
 
 class PastFacts(msgspec.Struct):
-    """The `buckets` that keep snapshots or a history, and the former versions that they preserve; the bucket `largest`
-    has most. In `freeing` buckets some of them are no longer needed. `late_s` is the longest time for which a scheduled
-    snapshot has been due, and `late_bucket` is its bucket."""
+    """The `buckets` that keep snapshots or a history, and the previous versions that they preserve; the bucket
+    `largest` has most. In `freeing` buckets some of them are no longer needed. `late_s` is the longest time for which a
+    scheduled snapshot has been due, and `late_bucket` is its bucket."""
 
     buckets: int
     snapshots: int
@@ -598,8 +598,8 @@ class KeyBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=T
 
 
 class UserBody(KeyBody, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """The body of a request that adds a user. A user without rights gets an account of its own, or with `own_account`
-    false belongs to the root key's account and may do nothing."""
+    """The body of a request that adds a user. A user without permissions gets an account of its own, or with
+    `own_account` false belongs to the root key's account and may do nothing."""
 
     name: str
     id: str | None = None
@@ -609,8 +609,8 @@ class UserBody(KeyBody, frozen=True, forbid_unknown_fields=True, kw_only=True):
 
 
 class UserChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The body of a request that changes the rights of a user. `own_account` false alone moves a user from an account
-    of its own into that of the root key."""
+    """The body of a request that changes the permissions of a user. `own_account` false alone moves a user from an
+    account of its own into that of the root key."""
 
     buckets: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET
     rights: tuple[Right, ...] | msgspec.UnsetType = msgspec.UNSET
@@ -635,7 +635,7 @@ class KeyChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 class KeyAdded(msgspec.Struct, omit_defaults=True, kw_only=True):
     """The response to a request that adds a user (with the fields from `name` to `arn`) or a key (with `user`).
 
-    `secret_key` is present only if the server generated it. `warning` says why the key cannot use all its rights.
+    `secret_key` is present only if the server generated it. `warning` says why the key cannot use all its permissions.
     """
 
     name: str | None = None
@@ -655,7 +655,7 @@ class KeyAdded(msgspec.Struct, omit_defaults=True, kw_only=True):
 
 
 class KeyDetails(msgspec.Struct):
-    """An access key. `rights` restrict it to a part of its user's rights; None means that it has all of them."""
+    """An access key. `rights` restrict it to a part of its user's permissions; None means that it has all of them."""
 
     access_key: str
     active: bool
@@ -680,7 +680,7 @@ class UserEntry(msgspec.Struct):
 
 class DetailedUserEntry(UserEntry):
     """A user in a listing with `details=true`. `rights` is None for an IAM user without keys, who can do nothing.
-    `grants` is the part of the rights that `PUT /users/{name}` replaces."""
+    `grants` is the part of the permissions that `PUT /users/{name}` replaces."""
 
     rights: tuple[str, ...] | None = None
     keys: tuple[KeyDetails, ...] = ()

@@ -1,20 +1,21 @@
 """Users and access keys on the operator port, as JSON.
 
-    GET /users?after=&limit=&details=  pages by name, with access keys; details=true: with rights, expiry and last use
-    POST /users                        {name, id?, display_name?, email?, own_account?, and the fields of a key}: 201
-    PUT /users/{name}                  {buckets, rights}: 204; replaces its rights. Or {own_account: false}
-    DELETE /users/{name}               204; also deletes its keys, but not its buckets
-    POST /users/{name}/keys            {access_key?, secret_key?, expires?, description?, buckets?, rights?, policy?}:
+    GET /users?after=&limit=&details=  pages by name, with access keys; details=true: with permissions, expiry and last
+    use POST /users                        {name, id?, display_name?, email?, own_account?, and the fields of a key}:
+    201 PUT /users/{name}                  {buckets, permissions}: 204; replaces its permissions. Or {own_account:
+    false} DELETE /users/{name}               204; also deletes its keys, but not its buckets POST /users/{name}/keys
+    {access_key?, secret_key?, expires?, description?, buckets?, permissions?, policy?}:
                                        201
     PUT /keys/{access_key}             {active?, expires?}: 204; expires null: never
     DELETE /keys/{access_key}          204
 
 Keys and ids that are not given are generated. Only the response to that request has the generated secret. A user with
-`buckets` and `rights` has those rights and no others. A key with `buckets` and `rights`, or with the policy document
-`policy`, is restricted to that part of its user's rights. `grants`, a list of `{buckets, rights}`, gives different
-rights on different buckets. After a change of rights, the header `x-warning` names the policies that stay in force.
+`buckets` and `rights` has those permissions and no others. A key with `buckets` and `rights`, or with the policy
+document `policy`, is restricted to that part of its user's permissions. `grants`, a list of `{buckets, rights}`, gives
+different permissions on different buckets. After a change of permissions, the header `x-warning` names the policies
+that stay in force.
 
-`read_details` describes the rights of users in a few words, and their access keys with expiry and last use.
+`read_details` describes the permissions of users in a few words, and their access keys with expiry and last use.
 """
 
 import time
@@ -58,7 +59,7 @@ from metaraft.protocol.iam.queries import AppliedPolicy, GetIdentity
 from metaraft.protocol.queries.users import GetAccessKey
 
 KEYS_MAX = 200
-"""The most keys in one page of users (chosen), because each key costs a read. A page of a single user may have more."""
+"""The most keys in one page of users, because each key costs a read. A page of a single user may have more."""
 
 
 def users_blueprint(users: Users, meta: AccessMetadata, limits: Limits) -> Blueprint:
@@ -87,7 +88,7 @@ def users_blueprint(users: Users, meta: AccessMetadata, limits: Limits) -> Bluep
     @blueprint.put("/users/<name:name>")
     @described(action="trilith:ManageUsers", body=UserChange)
     async def change_user(name: str) -> ResponseReturnValue:
-        """Replace the rights of a user on buckets."""
+        """Replace the permissions of a user on buckets."""
         call, body = begin("iam:PutUserPolicy"), await read_body(UserChange, limits)
         only_moves = body.own_account is False and not _grants(body)
         warning = await users.set_rights(name, None if only_moves else rights_of(*_grants(body)), call)
@@ -174,7 +175,7 @@ async def _page(users: Users, meta: AccessMetadata, query: dict[str, str], call:
 
 
 async def _warning(users: Users, name: str, access_key: str, rights: Rights, call: Call) -> str | None:
-    """Why a new key cannot use all its rights, or None if it can."""
+    """Why a new key cannot use all its permissions, or None if it can."""
     try:
         lacking = await users.lacking_rights(access_key, rights, call, request.context())
     except TrilithError as error:  # the key exists, and only this response has its secret
@@ -251,7 +252,7 @@ async def read_details(
             limit = () if found.boundary is None else (f"only within policy {found.boundary.name}",)
             rights = (*map(_in_words, found.policies), *limit)
             grants = _own_grants(found.policies)
-    if is_stand_in(user.name):  # the person has rights without a key, and gets policies that are not stored here
+    if is_stand_in(user.name):  # the person has permissions without a key, and gets policies that are not stored here
         source = "directory" if user.path.startswith(LDAP_PATH) else "issuer"
         own = rights or (("its attached policies",) if user.attached else ())
         rights = (f"what the {source} gives {shown_in(user.path)}", *own)

@@ -1,4 +1,4 @@
-"""The access control of a steward that acts with the rights of a client."""
+"""The access control of a steward that acts with the permissions of a client."""
 
 from api.core.access.authorizer import Authorizer
 from api.core.access.keyring import Keyring

@@ -26,15 +26,15 @@ ROOT = "trilith-backup"
 """The folder of a destination that has all its files. Nothing beside it is touched."""
 
 POLL_S = 5.0
-"""How often a steward looks for runs that are due (chosen)."""
+"""How often a steward looks for runs that are due."""
 
 AFTER_FAILURE_S = 20.0
 WITHOUT_FOLDER_S = 120.0
-"""How long a host leaves a due run to the others if its own last run has failed, and if it lacks the folder (chosen).
+"""How long a host leaves a due run to the others if its own last run has failed, and if it lacks the folder.
 The host of the last good run reports a missing folder after the shorter time."""
 
 UPKEEP_S = 120.0
-"""The first wait before a failed upkeep is repeated (chosen). It grows with the age of the failure, up to an hour."""
+"""The first wait before a failed upkeep is repeated. It grows with the age of the failure, up to an hour."""
 
 _log = get_logger("steward")
 
@@ -88,7 +88,8 @@ class ScheduledBackups:
         if late_s >= delay_s(record, host_name(self._config)):
             words = (self._config.base, record.destination, str(record.schedule.keep))
             command = [sys.executable, "-P", "-m", "api.host.backup", *words]
-            subprocess.check_output(command, stderr=subprocess.STDOUT, errors="replace", preexec_fn=end_with_parent())  # noqa: S603 - ourselves
+            # ourselves.
+            subprocess.check_output(command, stderr=subprocess.STDOUT, errors="replace", preexec_fn=end_with_parent())  # noqa: S603
 
 
 def host_name(config: Config) -> str:

@@ -19,7 +19,7 @@ from metaraft.protocol.commands.bucket_snapshots import TendSnapshots
 from metaraft.protocol.queries.bucket_snapshots import ListSnapshotSummaries
 
 POLL_S = 2.0
-"""How often the steward looks for buckets with work that is due (chosen)."""
+"""How often the steward looks for buckets with work that is due."""
 
 
 class SnapshotTending:

@@ -19,7 +19,7 @@ from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.chunks import Convert
 
 POLL_S = 2.0
-"""How often the steward checks if there is something to convert (chosen)."""
+"""How often the steward checks if there is something to convert."""
 
 REFERENCES = 1000
 """References that one command moves. The metadata allows no more."""

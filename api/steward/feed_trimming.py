@@ -18,7 +18,7 @@ from metaraft.protocol.commands.feeds import TrimFeed
 from metaraft.protocol.queries.feeds import FeedState
 
 POLL_S = 2.0
-"""How often the steward looks at the feeds (chosen)."""
+"""How often the steward looks at the feeds."""
 
 
 def allowances(feeds: Sequence[FeedState], cap_bytes: int) -> list[int]:

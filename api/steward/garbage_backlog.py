@@ -17,10 +17,10 @@ from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.queries.chunks import CountGarbage
 
 RATE_S = 120.0
-"""The rate is the average over this time, or since the start of the round (chosen)."""
+"""The rate is the average over this time, or since the start of the round."""
 
 PAUSE_PER_COUNT = 10
-"""Pause after a count of several pages, in multiples of its duration (chosen)."""
+"""Pause after a count of several pages, in multiples of its duration."""
 
 TIMES_MAX = 1000
 """Remembered times at which garbage became due. Beyond it every second time is dropped."""

@@ -69,7 +69,7 @@ REFERENCES = 200
 """References that one command removes. All other commands wait meanwhile: over 100 ms for 1,000 (measured)."""
 
 MARKED = 300
-"""Chunks in one result of `MarkGarbage` (chosen). The result is stored, and takes about 100 bytes a chunk."""
+"""Chunks in one result of `MarkGarbage`. The result is stored, and takes about 100 bytes a chunk."""
 
 CHUNK_S = 0.0001
 """A member's time to remove one reference, or to mark and drop one chunk (estimated). Rests follow from this time,

@@ -27,19 +27,19 @@ from metaraft.protocol.model import Scheme
 from metaraft.protocol.results import GarbageChunk, GarbageMarked
 
 DELETED = 100
-"""Replicas in one call of a daemon (chosen: about two seconds for files on a spinning disk)."""
+"""Replicas in one call of a daemon (about two seconds for files on a spinning disk)."""
 
 QUEUED_MIN = 300
-"""A disk with fewer replicas in its queue needs more (chosen: some calls)."""
+"""A disk with fewer replicas in its queue needs more (some calls)."""
 
 QUEUED_MAX = 3000
-"""Replicas in the queue of one disk (chosen: about 1 MB)."""
+"""Replicas in the queue of one disk (about 1 MB)."""
 
 DROPPED = 300
-"""Chunks in one `DropGarbage` (chosen: as many as one `MarkGarbage` returns)."""
+"""Chunks in one `DropGarbage` (as many as one `MarkGarbage` returns)."""
 
 DROPPED_SINGLY = 50
-"""Concurrent `DropHolder` commands below level 4 (chosen)."""
+"""Concurrent `DropHolder` commands below level 4."""
 
 ALL_DISKS = b""
 """Stands for a disk id in `Skipped`, for garbage that is marked again whichever disks are up."""
@@ -59,7 +59,7 @@ class Mark(NamedTuple):
 class Skipped:
     """Where marking must begin again, for replicas that were marked and not deleted.
 
-    `failed` has the disks that get no further call in this period, and `errors` the last error code of each disk.
+    `failed` has the disks that get no additional call in this period, and `errors` the last error code of each disk.
     """
 
     def __init__(self) -> None:

@@ -16,13 +16,13 @@ from operator import itemgetter
 from cluster.limits import Timings
 
 SAMPLES = 60
-"""Rounds of garbage collection within `timings.horizon_s` (chosen)."""
+"""Rounds of garbage collection within `timings.horizon_s`."""
 
 SAMPLES_FULL = 12
-"""Rounds, and samples, within `timings.horizon_full_s` (chosen)."""
+"""Rounds, and samples, within `timings.horizon_full_s`."""
 
 PERIOD_S_MIN = 1.0
-"""Shortest time between two rounds of garbage collection, however short the horizon is (chosen)."""
+"""Shortest time between two rounds of garbage collection, however short the horizon is."""
 
 
 def full_s(timings: Timings) -> float:

@@ -1,11 +1,11 @@
-"""Makes the disks of a host one zone, after a cluster on one machine has got further hosts.
+"""Makes the disks of a host one zone, after a cluster on one machine has got additional hosts.
 
 On one machine each disk is a zone of its own, `chunk-2` in `zone-2`. Among several hosts these zones would let one host
 keep all replicas of a chunk. Zones that an operator has named stay as they are.
 
 Fewer zones can stop writes: a coding or a storage class may need more disks than the other hosts have. So the zones are
-merged only if every scheme in use can still be written, also after further hosts with one disk each have made the zones
-count (`metaraft.protocol.zones`). Until then the status says that the host must not be lost.
+merged only if every scheme in use can still be written, also after additional hosts with one disk each have made the
+zones count (`metaraft.protocol.zones`). Until then the status says that the host must not be lost.
 """
 
 from collections.abc import Collection, Iterable
@@ -28,7 +28,7 @@ from metaraft.protocol.model import Coded, Disk, Scheme
 from metaraft.protocol.zones import ZONES_MIN, Zones
 
 BLOCKED_S = 10.0
-"""Pause while a merge would stop writes. Each check lists all buckets (chosen)."""
+"""Pause while a merge would stop writes. Each check lists all buckets."""
 
 _log = get_logger("steward")
 

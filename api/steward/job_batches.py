@@ -1,4 +1,4 @@
-"""Takes the batches of restores, clones and renames, each with the rights of the job's starter.
+"""Takes the batches of restores, clones and renames, each with the permissions of the job's starter.
 
 A batch and its cursor are one command, so another steward continues where this one stopped. Jobs are not throttled,
 because a person waits for them. Other writes wait for one batch at most.
@@ -94,7 +94,8 @@ class JobTurns:
         return acting, await batches.decide(job.scope, job.base, after, acting)
 
     async def _decide_ahead(self, job: BucketJob, after: str) -> None:
-        """Decide the next batch while the members apply one. Its commit checks that rights and keys are unchanged."""
+        """Decide the next batch while the members apply one. Its commit checks that permissions and keys are
+        unchanged."""
         with suppress(TrilithError):  # the next turn meets the error itself
             self._ahead[job.job_id, after] = await self._decide(job, after)
 

@@ -14,7 +14,7 @@ from metaraft.protocol.client import AccessMetadata
 from metaraft.protocol.queries.jobs import JobsFound, ListJobs
 
 POLL_S = 1.0
-"""How often the steward looks for new jobs, and tries those that wait (chosen: a person waits for the job)."""
+"""How often the steward looks for new jobs, and tries those that wait (a person waits for the job)."""
 
 type NoteDue = Callable[[int | None], None]
 

@@ -27,15 +27,15 @@ RENEW_S = STEWARD_LEASE_MS / 1000 / 3
 """Two renewals may fail before the lease ends. A process that waits for the lease retries at the same interval."""
 
 IDLE_RENEW_S = 300.0
-"""The interval of an idle steward that rests (chosen: a third of the longest rest). The only steward of a cluster
+"""The interval of an idle steward that rests (a third of the longest rest). The only steward of a cluster
 renews just at midnight while it is idle, so a power failure loses the counted time since the last command."""
 
 REST_AFTER_S = 12.0
-"""A steward rests this long after its last activity (chosen: the other stewards are idle by then, and the share of a
+"""A steward rests this long after its last activity (the other stewards are idle by then, and the share of a
 steward that has failed has expired)."""
 
 MIDNIGHT_MARGIN_S = 1.0
-"""An idle steward also renews this long after each midnight (chosen: it only estimates the leader's time)."""
+"""An idle steward also renews this long after each midnight (it only estimates the leader's time)."""
 
 type Work = Callable[[int], Awaitable[None]]
 type ShareWorkers = Callable[[Share], Sequence[Worker]]

@@ -34,10 +34,10 @@ from metaraft.protocol.queries.lifecycle import LifecycleScan
 from metaraft.protocol.slices import Share
 
 POLL_S = 5.0
-"""How often the steward looks for scans that are due (chosen)."""
+"""How often the steward looks for scans that are due."""
 
 SHARE_POLL_S_MAX = 30.0
-"""A steward with less than a quarter of the slices looks less often for ranges, but at least this often (chosen)."""
+"""A steward with less than a quarter of the slices looks less often for ranges, but at least this often."""
 
 EXPIRIES = 100
 """Expiries in one command. Other writes wait while it is applied: 3.5 ms (measured)."""

@@ -45,21 +45,21 @@ from metaraft.protocol.commands.chunks import SurplusReplica
 from metaraft.protocol.queries.chunks import FindOrphans
 
 PAGE = 500
-"""Chunks in one step (chosen): some milliseconds of a daemon's time and of the leader's."""
+"""Chunks in one step: some milliseconds of a daemon's time and of the leader's."""
 
 HORIZONS = 4
-"""Interval between the sweeps of a disk, in multiples of `timings.horizon_s` (chosen).
+"""Interval between the sweeps of a disk, in multiples of `timings.horizon_s`.
 
 An orphan younger than the horizon is not deleted anyway. A nearly full disk is swept again after
 `timings.horizon_full_s`, because failed uploads may have filled it.
 """
 
 PART_REPLICAS_MAX = 300_000
-"""Replicas of one disk in one sweep, on average (chosen: 21 lookups a second for each disk, and 11 days for all parts
+"""Replicas of one disk in one sweep, on average (21 lookups a second for each disk, and 11 days for all parts
 of 17 million replicas)."""
 
 DROPPED_MAX = 500_000
-"""Dropped replicas that a steward remembers (chosen: about 100 MB). The sweeps find any others."""
+"""Dropped replicas that a steward remembers (about 100 MB). The sweeps find any others."""
 
 _IDS = 2**256
 

@@ -164,7 +164,7 @@ async def maintain(
     for_share: Sequence[Callable[[Share], Worker]] = (),
 ) -> None:
     """Run the workers of the steward `name` whenever it holds the lease or slices, until cancelled. `for_lease` and
-    `for_share` make further workers. The simulator has neither these nor `keys`."""
+    `for_share` make additional workers. The simulator has neither these nor `keys`."""
     timings = config.timings
     nodes.polls.is_sparing, nodes.polls.idle_ticks = True, 2  # only API processes must notice a trace at once
     horizon = Horizon(int(timings.horizon_s * 1000), int(full_s(timings) * 1000))

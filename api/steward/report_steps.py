@@ -1,7 +1,7 @@
 """Takes the steps of inventory reports: the start, one file of CSV at a time, and the manifests.
 
 A file and the cursor behind it are one command, so another steward repeats one file at most. Each file is authorized
-anew, with the rights of the caller who stored the inventory.
+again, with the permissions of the caller who stored the inventory.
 """
 
 import gzip
@@ -44,15 +44,15 @@ from metaraft.protocol.queries.inventory import GetReportFiles
 from metaraft.protocol.queries.objects import ListedObject, ListedVersion, ListObjects, ListVersions
 
 PAGE_OBJECTS = 250
-"""A page of the listing is short, because other requests wait while the leader reads it (chosen)."""
+"""A page of the listing is short, because other requests wait while the leader reads it."""
 
 FILE_BYTES = 16 * MIB
 FILE_PAGES_MAX = 2000
 """A file ends at this compressed size, which bounds the memory of a report, or after this many pages of a listing,
-which bounds the wait of other reports (chosen)."""
+which bounds the wait of other reports."""
 
 _SLEEP_PER_PAGE = 1.0
-"""The listing works half of the time (chosen: a large bucket must be done before its next report is due)."""
+"""The listing works half of the time (a large bucket must be done before its next report is due)."""
 
 _OVERTAKEN = ("ReportChanged", "ReportRunning", "NoSuchInventory")
 """Refusals which mean that a client has changed the inventory during the step."""

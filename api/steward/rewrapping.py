@@ -25,16 +25,16 @@ from metaraft.protocol.encryption import Encryption
 from metaraft.protocol.queries.named_keys import ALL_VERSIONS, FindOutdatedKeys
 
 POLL_S = 2.0
-"""How often the steward looks for rotated keys (chosen)."""
+"""How often the steward looks for rotated keys."""
 
 RETRY_S = 60.0
-"""The pause after a scan that has rewrapped nothing (chosen: a scan reads all versions)."""
+"""The pause after a scan that has rewrapped nothing (a scan reads all versions)."""
 
 RENEW_S = 60.0
-"""How often tokens of Vault are renewed, unless they live less than three times as long (chosen)."""
+"""How often tokens of Vault are renewed, unless they live less than three times as long."""
 
 PARALLEL = 8
-"""Object keys in progress, which matters for those that Vault wraps (chosen)."""
+"""Object keys in progress, which matters for those that Vault wraps."""
 
 _STEWARD = Principal("steward", "root")
 

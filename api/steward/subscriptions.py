@@ -20,10 +20,10 @@ POLL_S = 1.0
 """How often the steward looks for a first feed. A query that waits would cost the leader a read for each write."""
 
 PAUSE_S = 0.05
-"""The least time between two listings of the subscriptions (chosen)."""
+"""The least time between two listings of the subscriptions."""
 
 WATCH_S = 10.0
-"""The longest time between two listings, which show that the worker is not stuck (chosen)."""
+"""The longest time between two listings, which show that the worker is not stuck."""
 
 
 class Subscriptions:

@@ -57,10 +57,10 @@ from metaraft.server.member import Member
 from metaraft.storage.member_folder import prepare
 
 _START_S = 120
-"""A store that is not ready by then has failed (chosen)."""
+"""A store that is not ready by then has failed."""
 
 _STEWARD_AFTER_S = 0.3
-"""Most tests end before they need background work (chosen)."""
+"""Most tests end before they need background work."""
 
 
 def main(*, like_minio: bool) -> None:

@@ -36,7 +36,7 @@ def run(folder: Path, *, seconds: float, say: Callable[[str], object]) -> list[t
 def three_hosts(
     folder: Path, disks: int = 1, options: Sequence[str] = (), source: Path | None = None, on: Sequence[int] = HOSTS
 ) -> Iterator[dict[int, LocalCluster]]:
-    """A cluster that is made as the manual says, with `disks` on each host and further `options` of `trilith init`.
+    """A cluster that is made as the manual says, with `disks` on each host and additional `options` of `trilith init`.
 
     Raises RuntimeError.
     """
@@ -64,7 +64,8 @@ def three_hosts(
             line = "host", "add", "--count", str(len(others)), "--dir", str(hosts[first].folder)
             program = sys.executable, "-P", "-m", "api.cli.main"
             env = os.environ | ({} if source is None else {"PYTHONPATH": str(source)})
-            inviting = subprocess.Popen([*program, *line], stdout=PIPE, stderr=STDOUT, text=True, env=env)  # noqa: S603 - ourselves
+            # ourselves.
+            inviting = subprocess.Popen([*program, *line], stdout=PIPE, stderr=STDOUT, text=True, env=env)  # noqa: S603
         stop.enter_context(inviting)
         stop.callback(inviting.terminate)
         assert inviting.stdout is not None

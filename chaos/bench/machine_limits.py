@@ -21,7 +21,7 @@ from blake3 import blake3
 from cluster.limits import KIB, MIB
 
 SYNC_PAUSE_S = 0.01
-"""Between the writes of `slowest_sync_s` (chosen): they add little load, and miss little of a stall."""
+"""Between the writes of `slowest_sync_s`: they add little load, and miss little of a stall."""
 
 
 class Machine(msgspec.Struct, kw_only=True):

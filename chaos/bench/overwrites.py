@@ -22,10 +22,10 @@ SAMPLES = 120
 
 GROWTH_MAX = 1.01
 """A size still grows if its peak and its median in the last third of the run both exceed this multiple of their values
-in the other thirds (chosen: a process begins with much memory, so a leak adds only a small share)."""
+in the other thirds (a process begins with much memory, so a leak adds only a small share)."""
 
 PEAK_GROWTH_MAX = 1.2
-"""It also still grows if its peak alone exceeds this multiple (chosen)."""
+"""It also still grows if its peak alone exceeds this multiple."""
 
 
 class Report(msgspec.Struct):

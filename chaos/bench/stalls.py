@@ -37,7 +37,7 @@ HORIZON_S = 1.0
 """`timings.horizon_s` during garbage collection. The collector waits about as long before it deletes chunks."""
 
 WORK_S_MAX = 900.0
-"""Work that takes longer has failed (chosen)."""
+"""Work that takes longer has failed."""
 
 
 @dataclass(frozen=True)

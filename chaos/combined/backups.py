@@ -10,7 +10,7 @@ from chaos.combined.site import ClientSite
 from cluster.config import FILE_NAME
 
 PAUSE_S = 15.0
-"""The time between two runs (chosen: longer than garbage needs to be deleted)."""
+"""The time between two runs (longer than garbage needs to be deleted)."""
 
 KEEP = 3
 

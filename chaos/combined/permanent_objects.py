@@ -37,7 +37,7 @@ type Request = Callable[[Connection, str], Awaitable[bool]]
 _BUCKET = "permanent"
 _CLIENTS = 16
 _STORED_S_MAX = 600.0
-"""No fault lasts meanwhile, but the machine may be busy (chosen)."""
+"""No fault lasts meanwhile, but the machine may be busy."""
 
 _READ_S_MAX = 120.0
 _RETRY_S = 0.5

@@ -27,7 +27,7 @@ MOVED_ABOVE = 3 * CODED_BYTES_MIN // 2
 SCHEMES: tuple[Scheme, ...] = (Replicated(3), SCHEME)
 
 CHANGE_S = 15.0
-"""The time between two changes of the scheme (chosen: faults often keep a rewrite from ending in it)."""
+"""The time between two changes of the scheme (faults often keep a rewrite from ending in it)."""
 
 _RULE = {
     "Filter": {"ObjectSizeGreaterThan": MOVED_ABOVE},

@@ -49,21 +49,21 @@ KINDS: Mapping[str, tuple[Inject, float]] = {
     "wipe": (losses.wipe, 10),
     "node": (change_nodes, 5),
 }
-"""Each kind of fault, and the longest pause between two of them in seconds (chosen)."""
+"""Each kind of fault, and the longest pause between two of them in seconds."""
 
 NOTIFIED_S = 0.2
-"""The pause between two writes that cause a notification (chosen)."""
+"""The pause between two writes that cause a notification."""
 
 BANK_CLIENTS = 2
 BANK_INTERVAL_S = 0.25
-"""The clients that transfer money beside all others, and the time between two operations of each (chosen)."""
+"""The clients that transfer money beside all others, and the time between two operations of each."""
 
 FIRST_WRITES = 100
 FIRST_WRITES_S_MAX = 120.0
 """Acknowledged writes before the first fault, and how long to wait for them."""
 
 RESUMED_S_MAX = 30.0
-"""How long a kind waits for a write after its last fault: those of others may last longer (chosen)."""
+"""How long a kind waits for a write after its last fault: those of others may last longer."""
 
 FAULT_S_MAX = 2500.0
 """A fault that takes longer will never end: the longest waits for repairs, and then for a replacement."""
@@ -75,7 +75,8 @@ def unavailable(kind: str) -> str | None:
         return None
     if shutil.which("strace") is None:
         return "it needs strace: apt-get install strace"
-    done = subprocess.run(["strace", "-o", "/dev/null", "true"], capture_output=True, check=False)  # noqa: S607 - as above
+    # As above.
+    done = subprocess.run(["strace", "-o", "/dev/null", "true"], capture_output=True, check=False)  # noqa: S607
     return None if done.returncode == 0 else f"strace does not work here: {done.stderr.decode()}"
 
 

@@ -36,8 +36,7 @@ OUT_MAX = {"member": 1, "chunkd": 2, "api": 1, "steward": 1}
 """How many processes of a kind may have a fault at the same time: the others can still serve."""
 
 STEWARD_REST_S = 45.0
-"""Time between two faults of the only steward: it waits up to ten seconds for its lease, and then moves replicas
-(chosen)."""
+"""Time between two faults of the only steward: it waits up to ten seconds for its lease, and then moves replicas."""
 
 ABSENT_AFTER_S = 40.0
 """Chosen: longer than a process needs to start on a slow machine. Else each restart of a daemon costs the repair of all
@@ -67,7 +66,7 @@ WATCH_S = 0.2
 
 RETRY_S = 1.0
 RETRIES_MIN = 60
-"""The first pause after a command has failed. It doubles, until this many fit into the command's time (chosen)."""
+"""The first pause after a command has failed. It doubles, until this many fit into the command's time."""
 
 
 @dataclass(eq=False)

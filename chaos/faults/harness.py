@@ -1,9 +1,9 @@
 """The harness of all faults on real processes: a cluster under load, its faults, and the record of the run.
 
 `chaos.combined` injects these faults at the same time. Each other module of this package is a preset: it chooses a
-cluster, the targets and further checks, and `run_rounds` injects its faults one after the other. The cluster recovers
-fully between two rounds, so that each fault is measured alone. A fault that missed its target (the member that was hit
-no longer led) is counted as `missed` and repeated.
+cluster, the targets and additional checks, and `run_rounds` injects its faults one after the other. The cluster
+recovers fully between two rounds, so that each fault is measured alone. A fault that missed its target (the member that
+was hit no longer led) is counted as `missed` and repeated.
 """
 
 import random

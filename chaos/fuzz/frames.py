@@ -35,7 +35,7 @@ from metaraft.raft.membership import Change
 from metaraft.raft.messages import Message
 
 LONGEST_BYTES = 64 << 20
-"""Of a response (chosen)."""
+"""Of a response."""
 
 _REMAINING_MS = (0, 1, 10_000, 10_000, 10_000, 30_000)
 _TOKENS = (

@@ -13,10 +13,10 @@ from cluster.limits import KIB, MIB
 from cluster.text import counted
 
 WARM_SHARE = 0.25
-"""Share of the cases until caches are full: memory is measured from there (chosen)."""
+"""Share of the cases until caches are full: memory is measured from there."""
 
 DEADLINE_S = 60.0
-"""The servers' deadline for metadata, so that a busy machine causes no 503 (chosen)."""
+"""The servers' deadline for metadata, so that a busy machine causes no 503."""
 
 ANSWER_S = 2 * DEADLINE_S
 """A server that does not answer for this long hangs."""

@@ -29,7 +29,8 @@ async def unless_terminated[T](conduct: Callable[[], Awaitable[T]]) -> T:
 
 @contextmanager
 def interrupted_once() -> Iterator[None]:
-    """For blocking code: Ctrl-C or SIGTERM raises KeyboardInterrupt, and further signals cannot disturb the cleanup."""
+    """For blocking code: Ctrl-C or SIGTERM raises KeyboardInterrupt, and additional signals cannot disturb the
+    cleanup."""
 
     def interrupt(*_: object) -> None:
         for number in before:

@@ -34,7 +34,7 @@ CHUNK_BYTES = 5000
 
 SNAPSHOT_S = 1.0
 SNAPSHOTS_KEPT = 12
-"""The pause between two snapshots, and how many stay: most then outlast the horizon of the cluster (chosen)."""
+"""The pause between two snapshots, and how many stay: most then outlast the horizon of the cluster."""
 
 PATIENCE_S = 300.0
 """How long a request is repeated that must succeed at last."""

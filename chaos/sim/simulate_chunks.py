@@ -24,10 +24,10 @@ from metaraft.protocol import model
 from metaraft.protocol.model import Coded
 
 OPERATIONS = 20_000
-"""Operations of clients in one seed (chosen: some three virtual minutes)."""
+"""Operations of clients in one seed (some three virtual minutes)."""
 
 SETTLE_S = 3000.0
-"""The longest time that it may take until everything is where it belongs (chosen: a daemon that has failed often is not
+"""The longest time that it may take until everything is where it belongs (a daemon that has failed often is not
 relied on for up to ten minutes, whatever the other timings are)."""
 
 CHECK_S = 10.0

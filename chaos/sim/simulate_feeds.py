@@ -33,10 +33,10 @@ from metaraft.protocol.model import DEFAULT_SPACE
 from metaraft.protocol.queries.feeds import GetFeed
 
 OPERATIONS = 1500
-"""Operations of clients in one seed (chosen: about a simulated minute)."""
+"""Operations of clients in one seed (about a simulated minute)."""
 
 SETTLE_S = 90
-"""How long the targets may take to catch up (chosen: far more than a pause and a lease)."""
+"""How long the targets may take to catch up (far more than a pause and a lease)."""
 
 _TIMINGS = replace(TIMINGS, lifecycle_day_s=DAY_MS / 1000, feed_retention_s=5.0)
 _SUBSCRIBERS = {bucket: (Subscriber("one"), Subscriber("two", blocks=bucket == "plain")) for bucket in BUCKETS}

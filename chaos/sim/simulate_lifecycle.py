@@ -29,12 +29,12 @@ from metaraft.protocol.queries.objects import VersionsFound
 from metaraft.rows.schema import LEVEL
 
 OPERATIONS = 3000
-"""Operations of clients in one seed (chosen: some 60 simulated days)."""
+"""Operations of clients in one seed (some 60 simulated days)."""
 
 CLIENTS = 3
 
 SETTLE_DAYS = 60
-"""How long it may take until all that is due has gone (chosen: far more than a lease and all rules take)."""
+"""How long it may take until all that is due has gone (far more than a lease and all rules take)."""
 
 _DAY_S = DAY_MS / 1000
 _TIMINGS = replace(TIMINGS, lifecycle_day_s=_DAY_S)

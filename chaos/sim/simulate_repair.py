@@ -3,7 +3,7 @@
 Each seed tells the same story, with replicas for an even seed and with stripes for an odd one:
 
 1. A disk is replaced, and the stewards restore its files.
-2. A further disk is lost. During that repair a steward is killed, and then a third disk is lost.
+2. An additional disk is lost. During that repair a steward is killed, and then a third disk is lost.
 3. A file vanishes from a disk whose daemon does not say which files it has, until later.
 """
 

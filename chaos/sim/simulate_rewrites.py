@@ -44,12 +44,12 @@ from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.slices import Share
 
 OPERATIONS = 300
-"""Operations of clients in one seed (chosen: some three simulated minutes)."""
+"""Operations of clients in one seed (some three simulated minutes)."""
 
 DISKS = 9
 
 SETTLE_S = 1500
-"""How long it may take until all is rewritten and collected (chosen: far more than any backoff)."""
+"""How long it may take until all is rewritten and collected (far more than any backoff)."""
 
 _LATE_S = 10
 """After this time the leader is back, and all late commands have arrived."""

@@ -26,12 +26,12 @@ from metaraft.protocol.slices import SLICES_LEVEL
 from metaraft.protocol.targets import Target
 
 OPERATIONS = 100
-"""Steps of the workers that one seed has under faults (chosen: some four simulated minutes)."""
+"""Steps of the workers that one seed has under faults (some four simulated minutes)."""
 
 KEYS = 16
 
 SETTLE_S = 60
-"""How long it may take until the shares are fair (chosen: a pause, a lease, and several hand-overs)."""
+"""How long it may take until the shares are fair (a pause, a lease, and several hand-overs)."""
 
 _STEWARDS = (EARLIER, FAILING, "steward1", "steward2")
 

@@ -79,7 +79,7 @@ class ChangingCluster(Cluster):
             world.at(world.random.choice((0.0, 0.002, 0.1)), self._split, aside)
 
     def _choose(self, membership: Membership) -> Change:
-        """A change towards the wanted number of voters, which is drawn anew when it is reached."""
+        """A change towards the wanted number of voters, which is drawn again when it is reached."""
         draw, slots = self.world.random, membership.assignments
         free = [slot for slot in self.slots if slot not in slots and slot not in membership.removed]
         joining = sorted(slots.keys() - membership.counted)

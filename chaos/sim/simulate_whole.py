@@ -44,7 +44,7 @@ DISASTERS: dict[str, tuple[str, ...]] = {
 """Each choice, and the layouts that can have it."""
 
 GROWTH = "growth"
-"""A fault: the server starts on fewer drives, and gets the others while further faults go on."""
+"""A fault: the server starts on fewer drives, and gets the others while additional faults go on."""
 
 REST = "rest"
 """A fault after all others: the clients have left, the stewards rest on long leases, and then a host returns empty."""
@@ -162,7 +162,8 @@ def simulate(requests: Iterable[Request], jobs: int = 1) -> Iterator[tuple[Reque
 
     with ExitStack() as stack:
         for _ in range(jobs):
-            process = subprocess.Popen(command, env=environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE)  # noqa: S603 - this program
+            # This program.
+            process = subprocess.Popen(command, env=environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE)  # noqa: S603
             stack.enter_context(process)
             assert process.stdin is not None
             assert process.stdout is not None

@@ -11,10 +11,10 @@ import trio
 from cluster.errors import Unavailable
 
 BEGIN_SHARE = 0.4
-"""A transfer begins within this share of the time until its deadline (chosen)."""
+"""A transfer begins within this share of the time until its deadline."""
 
 WAIT_SHARE = 0.8
-"""A transfer ends all waits within this share, which leaves time for its last call to the disk (chosen)."""
+"""A transfer ends all waits within this share, which leaves time for its last call to the disk."""
 
 
 def part_of(deadline: float, share: float) -> float:

@@ -631,8 +631,8 @@ class ChunkClient:
         await self._send(Method.NOTE_READ, messages.VerifyRequest(tuple(ids), self.disk_id), deadline, "", space)
 
     async def note_short(self, ids: Sequence[bytes], *, dropped: bool, deadline: float) -> None:
-        """Report chunks with too few replicas, and whether further ones were `dropped`. The daemon need not have them.
-        Raises Refused (NoSuchMethod) if its program does not have this call yet."""
+        """Report chunks with too few replicas, and whether additional ones were `dropped`. The daemon need not have
+        them. Raises Refused (NoSuchMethod) if its program does not have this call yet."""
         await self._send(Method.NOTE_SHORT, messages.NoteShortRequest(tuple(ids), dropped), deadline)
 
     async def next_short(

@@ -22,7 +22,7 @@ from cluster.log import get_logger
 type Direction = Literal["in", "out"]
 
 LINK_SHARE = 2 / 3
-"""The default ceiling, as a share of the link's speed (chosen)."""
+"""The default ceiling, as a share of the link's speed."""
 
 ASSUMED_MBIT_PER_S = 10_000
 """The speed of a virtual link that reports none."""

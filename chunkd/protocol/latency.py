@@ -34,7 +34,7 @@ class LatencyEstimate:
         return self.in_flight * 4 > self._connections_max * 3
 
     def cost(self, now: float) -> float:
-        """Expected seconds until a further read gets its first byte."""
+        """Expected seconds until an additional read gets its first byte."""
         return (1 + self.in_flight) * max(self.first_byte_s(now), _LATENCY_MIN_S)
 
     def first_byte_s(self, now: float) -> float:

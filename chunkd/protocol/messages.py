@@ -34,13 +34,13 @@ EAGER_BYTES_MAX = 256 * KIB
 
 SENT_BYTES_MAX = 3 * MIB
 """A chunk up to this size is sent before the daemon asks for it. That saves a round trip and a thread call, and sends a
-duplicate in vain (chosen)."""
+duplicate in vain."""
 
 PUT_PIECE_BYTES = 4 * MIB
 """A daemon receives this much of a put before it writes, and can refuse the rest between two such pieces."""
 
 CALL_BYTES_MAX = 256 * KIB
-"""Bytes of a chunk in one call (chosen: other calls wait behind them)."""
+"""Bytes of a chunk in one call (other calls wait behind them)."""
 
 EARLIER_CALL_BYTES_MAX = 128 * KIB
 """A daemon of an earlier release refuses a call with more bytes (BadRequest)."""
@@ -50,10 +50,10 @@ IDS_MAX = 10_000
 
 BATCH_CHUNKS_MAX = 256
 BATCH_BYTES_MAX = 4 * MIB
-"""The limits of a batch that is copied with one sync (chosen)."""
+"""The limits of a batch that is copied with one sync."""
 
 RELAY_KEPT_S = 10.0
-"""How long the relay keeps a message (chosen)."""
+"""How long the relay keeps a message."""
 
 TRACE_TOPIC = "trace"
 """The topic in which the readers of traces announce themselves."""
@@ -136,7 +136,7 @@ class GetRequest(msgspec.Struct, frozen=True, array_like=True):
     length: Count | None
     with_hashes: bool
     as_file: bool = False
-    ahead: ChunkIds = ()  # earlier releases ask for further files here, and do without them
+    ahead: ChunkIds = ()  # earlier releases ask for additional files here, and do without them
     background: bool = False
 
 

@@ -14,7 +14,7 @@ import trio
 from cluster.idle import TICK_S, is_idle, note_activity, tick, tick_number
 
 POLLS_MAX = 16
-"""Polls per interval of daemons that are in order (chosen: each of 300 disks then has its turn within 20 s)."""
+"""Polls per interval of daemons that are in order (each of 300 disks then has its turn within 20 s)."""
 
 IDLE_TURN_S = 3.25 * TICK_S
 """An idle process polls a daemon at the first tick after this time, because a daemon forgets a process after 10 s."""

@@ -10,11 +10,11 @@ import math
 
 MARGIN = 4.0
 FLOOR_S = 0.25
-"""A slow put takes `MARGIN` times as long as the fastest, and `FLOOR_S` longer (chosen, not measured)."""
+"""A slow put takes `MARGIN` times as long as the fastest, and `FLOOR_S` longer (not measured)."""
 
 SLOW_PUTS = 3
 PASSED_OVER_S = 30.0
-"""Then the daemon gets puts again, and one more slow put restarts this time (chosen)."""
+"""Then the daemon gets puts again, and one more slow put restarts this time."""
 
 
 class SlowDetector:

@@ -29,18 +29,18 @@ from cluster.log import get_logger
 
 EXPIRED_SHARE = 0.5
 EXPIRED_SHARE_LOW = 0.1
-"""A pack is compacted when this share of it has expired: usually, and on a nearly full disk (chosen)."""
+"""A pack is compacted when this share of it has expired: usually, and on a nearly full disk."""
 
 OVERDUE_S = 28 * 86_400.0
 """A pack is compacted at the latest when a record has been expired for this time. The manual promises 30 days."""
 
 SMALL_BYTES = 2 * MIB
 SMALL_PACKS_MAX = 8
-"""Each start begins a new pack. Further packs below this size are merged (chosen)."""
+"""Each start begins a new pack. Additional packs below this size are merged."""
 
 STEP_BYTES = 2 * MIB
 STEP_RECORDS = 2000
-"""Puts and deletions wait while this much is copied (chosen)."""
+"""Puts and deletions wait while this much is copied."""
 
 RETRY_S = 60.0
 """The wait before a pack that could not be removed is tried again. It doubles up to a day."""

@@ -19,7 +19,7 @@ from chunkd.store.sorted_entries import ids_after, locate
 from cluster.disk import Disk
 
 SMALL_FILES_MAX = 100
-"""The kernel keeps folders of this size in its cache (chosen)."""
+"""The kernel keeps folders of this size in its cache."""
 
 RELIST_S = 86_400.0
 """Large folders are listed again at this interval, because two changes within milliseconds may have the same time."""

@@ -19,7 +19,7 @@ from cluster.disk import Disk
 from cluster.limits import MIB
 
 SCAN_BYTES = 2 * MIB
-"""A scan reads this much at once (chosen)."""
+"""A scan reads this much at once."""
 
 
 @dataclass

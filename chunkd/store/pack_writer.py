@@ -33,7 +33,7 @@ from cluster.limits import MIB
 
 PACK_BYTES_MAX = 256 * MIB
 PACK_RECORDS_MAX = 50_000
-"""A pack is closed before it would exceed either limit. The second bounds the memory for its index (chosen)."""
+"""A pack is closed before it would exceed either limit. The second bounds the memory for its index."""
 
 
 class Chunk(NamedTuple):

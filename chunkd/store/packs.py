@@ -31,11 +31,11 @@ PACKS_LEVEL = 4
 """The feature level from which daemons write packs. Below it, an operator may go back to a release without packs."""
 
 LOADING_WAIT_S = 5.0
-"""For this time after the start, calls wait for the table (chosen). A longer wait would occupy all threads."""
+"""For this time after the start, calls wait for the table. A longer wait would occupy all threads."""
 
 SAVE_CHANGES_MIN = 10_000
 SAVE_SHARE = 1 / 16
-"""The table is saved after this many changes, if they are also this share of its chunks (chosen)."""
+"""The table is saved after this many changes, if they are also this share of its chunks."""
 
 
 class Packs:

@@ -31,16 +31,16 @@ IDLE_S = 60.0
 """Longest wait between two steps: chunks may arrive meanwhile."""
 
 TURN_S = 0.05
-"""A turn of verification ends with the first replica that is finished after this time (chosen)."""
+"""A turn of verification ends with the first replica that is finished after this time."""
 
 GATHER_S = 5.0
-"""Shortest wait of a scrub that is on time, so that the disk reads neighbouring replicas together (chosen)."""
+"""Shortest wait of a scrub that is on time, so that the disk reads neighbouring replicas together."""
 
 YIELD_SHARE = 0.05
-"""The scrub pauses for a repair until it is late by this share of its interval (chosen: 17 hours of 14 days)."""
+"""The scrub pauses for a repair until it is late by this share of its interval (17 hours of 14 days)."""
 
 POSTPONED_SHARE = 1 / 12
-"""The scrub leaves a sleeping drive alone until it is late by this share of its interval (chosen: 28 hours of 14 days,
+"""The scrub leaves a sleeping drive alone until it is late by this share of its interval (28 hours of 14 days,
 so it runs each midnight)."""
 
 _log = get_logger("chunkd")

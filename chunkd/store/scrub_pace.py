@@ -5,7 +5,7 @@ when the load falls. A restart forgets them.
 """
 
 MEASURED_AFTER_S = 600.0
-"""The rate of a scrub is measured once the scrub has been late for this long (chosen)."""
+"""The rate of a scrub is measured once the scrub has been late for this long."""
 
 
 class ScrubPace:

@@ -24,7 +24,7 @@ type Name = tuple[int, bytes]
 """Space and chunk id."""
 
 SHARDS = 4096
-"""Shards of a space (chosen: the search of a full shard takes some microseconds)."""
+"""Shards of a space (the search of a full shard takes some microseconds)."""
 
 ENTRIES_MAX = 4096
 """Entries of a shard; beyond it the oldest entry is dropped. All shards then take 256 MiB, and hold an hour of more

@@ -61,10 +61,10 @@ OPENED_MAX = 4096
 
 MISSING_MAX = 1000
 MISSING_S = 3600.0
-"""Chunks that are listed as missing, and for how long (chosen); the steward also finds the others, later."""
+"""Chunks that are listed as missing, and for how long; the steward also finds the others, later."""
 
 COMPACT_FOR_PUT_S = 2.0
-"""A put that finds no room compacts packs for at most this time (chosen)."""
+"""A put that finds no room compacts packs for at most this time."""
 
 LOAD_RETRY_S = 5.0
 

@@ -18,7 +18,7 @@ from cluster.limits import CHUNK_BYTES, MIB
 
 LOGS_MAX = 2000
 LOG_BYTES_MAX = 256 * MIB
-"""One search reads the latest logs up to these limits (chosen: five million deletions, in a few seconds)."""
+"""One search reads the latest logs up to these limits (five million deletions, in a few seconds)."""
 
 
 def find_deleted(disk: Disk, layout: Layout, names: Set[Name]) -> Iterator[Chunk]:

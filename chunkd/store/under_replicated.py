@@ -8,7 +8,7 @@ from itertools import islice
 
 SHORT_MAX = 10_000
 PAGE = 1000
-"""Chunk ids that are kept, and that are returned at once (chosen)."""
+"""Chunk ids that are kept, and that are returned at once."""
 
 
 class ShortChunks:

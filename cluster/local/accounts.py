@@ -25,5 +25,5 @@ def name_of(uid: int) -> str:
 
 
 def was_root() -> bool:
-    """Whether root has typed this command, which acts as another user and can still use root's rights."""
+    """Whether root has typed this command, which acts as another user and can still use root's permissions."""
     return os.getresuid()[2] == 0 != os.geteuid()

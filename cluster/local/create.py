@@ -121,7 +121,7 @@ def create(
     directory: Path, shape: Shape, origin: Origin | None = None, *, forks: bool = False, **fields: Any
 ) -> Config:
     """Create a cluster in `directory` and return its configuration. Only one caller at a time (see `locked`). A process
-    that goes on as the supervisor saves time with `forks`. `fields` are further values of the configuration.
+    that goes on as the supervisor saves time with `forks`. `fields` are additional values of the configuration.
 
     Raises Refused (ClusterExists, BadConfig, BadFolder, FolderNotEmpty, InsecureListen, BadKeys, BadName,
     PrepareFailed; with an origin also NoKeys, NoClusterKey, KeyDiffers).

@@ -20,9 +20,9 @@ from cluster.installed import note_packages
 from cluster.process import READY_VARIABLE, end_with_parent, release_memory
 
 _SHARED_ROLES = (CHUNK_DAEMON, MEMBER, STEWARD)
-"""An API process imports its further modules itself, while the members elect their leader."""
+"""An API process imports its additional modules itself, while the members elect their leader."""
 
-_NAMES_AHEAD = 15_000  # an API process interns fewer further strings (measured)
+_NAMES_AHEAD = 15_000  # an API process interns fewer additional strings (measured)
 
 
 def prepare_forks() -> bool:

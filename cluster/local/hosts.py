@@ -55,7 +55,7 @@ class AddressChange(msgspec.Struct, frozen=True):
     is_published: bool = False
 
     def translated(self, place: str) -> str:
-        """`tcp:HOST:PORT` or `HOST:PORT` with the new address in place of a former one. Other text stays."""
+        """`tcp:HOST:PORT` or `HOST:PORT` with the new address in place of a previous one. Other text stays."""
         listen = place.removeprefix("tcp:")
         is_former = listen.rpartition(":")[0].strip("[]") in self.former
         return place.removesuffix(listen) + with_host(listen, self.address) if is_former else place

@@ -24,17 +24,17 @@ from cluster.local.supervisor import wait_until_stored
 from cluster.process import read_pid, start_time
 
 OVERLAP_S = 2 * 3600
-"""How long the former secret of the root key is accepted: temporary credentials that were made with it last an hour,
-and clients need time to change (chosen)."""
+"""How long the previous secret of the root key is accepted: temporary credentials that were made with it last an hour,
+and clients need time to change."""
 
 LOAD_S = 60.0
-"""How long a command waits for the API processes, which check the files every 2 s (chosen)."""
+"""How long a command waits for the API processes, which check the files every 2 s."""
 
 EXTRA_MARK = "+"
 """An extra process notes its keys under the name of its node, this mark, and its number."""
 
 _ACCEPTED_MAX = 16
-"""The most secrets of the root key that are accepted at the same time (chosen)."""
+"""The most secrets of the root key that are accepted at the same time."""
 
 type Versions = tuple[tuple[int, int] | None, ...]
 
@@ -133,7 +133,7 @@ def replace_root_secret(config: Config, secret: str, spread: Callable[[], None],
     """Replace the secret of the root key, so that a secret in use is never refused in between. `spread` is called after
     each change of this host's files, and returns when all API processes use them.
 
-    Returns the Unix time until which the former secret is accepted. With `revoke`, the former secret is refused at
+    Returns the Unix time until which the previous secret is accepted. With `revoke`, the previous secret is refused at
     once.
 
     Raises Refused (NoKeys, TooManySecrets), Unavailable (ConfigInUse, KeysNotLoaded).
@@ -148,7 +148,7 @@ def replace_root_secret(config: Config, secret: str, spread: Callable[[], None],
             raise Refused("TooManySecrets", message)
         write_file(accepted, msgspec.json.encode([*others.values()]), 0o600)
         spread()
-        if config.is_server:  # its variables may still have the former secret
+        if config.is_server:  # its variables may still have the previous secret
             retired = sorted({*_retired(config), _hash(present.secret_key)})
             write_file(Path(config.base, RETIRED_FILE), "\n".join(retired).encode(), 0o600)
         write_credentials(file, msgspec.structs.replace(present, secret_key=secret))

@@ -24,7 +24,7 @@ LEVELS: tuple[Level, ...] = get_args(Level.__value__)
 
 LINES_MAX = 1000
 BYTES_MAX = 2 * MIB
-"""The limits of one host's result (chosen: it fits into a frame)."""
+"""The limits of one host's result (it fits into a frame)."""
 
 _BLOCK_BYTES = 256 * KIB
 _TIME = re.compile(rb'"time": ?"([-0-9T:.Z]+)"')

@@ -58,7 +58,7 @@ LIFETIME_MAX = timedelta(days=397)
 """Apple's systems refuse a server's certificate that is valid for long, also from a private authority."""
 
 RENEWAL = timedelta(days=130)
-"""The certificate is issued again when less than this is left (chosen: a third of its life)."""
+"""The certificate is issued again when less than this is left (a third of its life)."""
 
 _DNS_NAME = re.compile(r"(\*\.)?[A-Za-z0-9_]([A-Za-z0-9_.-]{0,249}[A-Za-z0-9])?")
 
@@ -71,8 +71,8 @@ _PRIVATE_NETWORKS = (
 
 @dataclass(frozen=True)
 class PublicAccess:
-    """How clients reach a cluster: its `url`, and either the operator's `certificate` and `key`, or further `names` for
-    a certificate that the cluster issues."""
+    """How clients reach a cluster: its `url`, and either the operator's `certificate` and `key`, or additional `names`
+    for a certificate that the cluster issues."""
 
     url: str
     names: tuple[str, ...] = ()

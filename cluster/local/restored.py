@@ -61,7 +61,7 @@ class Restored(msgspec.Struct, frozen=True):
     """The run of a full backup. The cluster then has none of the old disks."""
 
     def find(self, disk_id: str) -> OldDisk | None:
-        """A disk by its id. The old cluster may have got further disks after the backup."""
+        """A disk by its id. The old cluster may have got additional disks after the backup."""
         return next((disk for disk in self.disks if disk.disk_id == disk_id), None)
 
     def disk(self, disk_id: str, config: Config) -> OldDisk:

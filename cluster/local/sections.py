@@ -84,7 +84,7 @@ def write_members(folder: str, wanted: Config) -> Config:
 def move_member(folder: str, name: str, place: TcpAddress) -> Config:
     """Set the address at which the other nodes reach a member.
 
-    `dial` and `host` are reset to their defaults, because they described the member's former host.
+    `dial` and `host` are reset to their defaults, because they described the member's previous host.
     """
     values = {"listen": str(place), "dial": "", "host": "localhost"}
 

@@ -24,7 +24,7 @@ COPIES = 3
 
 _WIDTH_MAX = 16
 _TWO_PARITIES_MAX = 8
-"""Up to this number of drives, objects survive the loss of two. A larger server survives three (chosen)."""
+"""Up to this number of drives, objects survive the loss of two. A larger server survives three."""
 
 
 class ServerLayout(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -81,7 +81,7 @@ def assumed_layout(config: Config, drives: int) -> ServerLayout:
 
 def awaits_copies(config: Config) -> bool:
     """Whether this host is a server that has chosen fewer than three copies by itself, and so is to get three when
-    further hosts have joined. Blocking."""
+    additional hosts have joined. Blocking."""
     if config.copies >= COPIES or not config.is_server:
         return False
     return not (layout := read_layout(config)).drives or layout.follows(config)

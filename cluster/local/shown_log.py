@@ -21,14 +21,14 @@ DETACHED_VARIABLE = "TRILITH_DETACHED"
 
 PERIOD_S = 60.0
 REPEATS_MAX = 3
-"""Lines of one node with the same event, in one period (chosen)."""
+"""Lines of one node with the same event, in one period."""
 TEXT_LINES_MAX = 100
 """The same for lines that are not JSON: enough for a traceback."""
 
 _LEVEL = re.compile(rb'"level": ?"(warning|error|critical)"')  # inside a value, the quotes would be escaped
 _EVENT = re.compile(rb'"event": ?"(\w*)')
 _TEXT = re.compile(rb"\n[^{\n]")
-_REFUSALS = (b"refused", b"refused_to_start", b"retired")  # the supervisor reports these itself, or mends their cause
+_REFUSALS = (b"refused", b"refused_to_start", b"retired")  # the supervisor reports these itself, or repairs their cause
 _PRIORITIES = {b"warning": "<4>", b"error": "<3>", b"critical": "<2>"}  # sd-daemon(3)
 _PENDING_BYTES_MAX = 256 * KIB
 _WRITE_S = 0.1  # a slower write continues in the background

@@ -1,8 +1,9 @@
 """Lets a command that root has typed run as the owner of a cluster, and still use the paths that root has named.
 
 The owner controls the cluster's folder with all links in it, and the paths in `cluster.toml`. So the command has only
-the owner's rights. Root remains the saved user id (setresuid(2)), which started programs do not inherit. The functions
-here use that id for single steps, and follow no link of the owner then. For any other user they change no rights.
+the owner's permissions. Root remains the saved user id (setresuid(2)), which started programs do not inherit. The
+functions here use that id for single steps, and follow no link of the owner then. For any other user they change no
+permissions.
 """
 
 import atexit
@@ -25,7 +26,7 @@ from cluster.local.accounts import account_of, chown_hint, name_of, was_root
 from cluster.volumes import is_mount_point
 from cluster.work_folder import home_of
 
-_PROGRAM = (sys.executable, os.__file__, __file__)  # the owner imports further modules, and starts processes
+_PROGRAM = (sys.executable, os.__file__, __file__)  # the owner imports additional modules, and starts processes
 _LINKS_MAX = 40  # as in the kernel
 _PR_SET_DUMPABLE, _PR_SET_KEEPCAPS, _PR_CAP_AMBIENT, _PR_CAP_AMBIENT_RAISE = 4, 8, 47, 2  # linux/prctl.h
 _CAPABILITY_VERSION_3, _CAP_NET_BIND_SERVICE = 0x20080522, 10  # linux/capability.h
@@ -57,7 +58,7 @@ def become(owner: os.stat_result, folder: Path) -> bool:
 
 
 def give_up_root() -> None:
-    """Drop root's rights for good, before this process begins to serve."""
+    """Drop root's permissions for good, before this process begins to serve."""
     if was_root():
         libc.prctl(_PR_SET_KEEPCAPS, 1, 0, 0, 0)
         os.setresgid(-1, -1, os.getegid())
@@ -80,7 +81,7 @@ def _allow_low_ports() -> None:
 
 @contextmanager
 def as_caller() -> Iterator[None]:
-    """Give all threads the rights of the user who has typed the command. Use no path that the owner controls."""
+    """Give all threads the permissions of the user who has typed the command. Use no path that the owner controls."""
     with ExitStack() as back:
         if was_root():
             back.callback(_allow_low_ports)

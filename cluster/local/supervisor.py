@@ -84,7 +84,7 @@ READY_SUFFIX = ".ready"
 STORE_SUFFIX, STORED = ".store", "stored"
 """The request of `wait_until_stored`, and its content after a success. Any other content is the cause of a failure."""
 _STABLE_S = 5.0  # after running this long, the backoff is reset, as after readiness
-_EXITS_MAX = 3  # from this many exits on, a process counts as failed whenever it is not ready (chosen)
+_EXITS_MAX = 3  # from this many exits on, a process counts as failed whenever it is not ready
 _LOCK_TRIES = 10  # `is_supervised` holds the lock for a moment
 _STORE_S = 60.0
 _KILLED_S = 2.0  # a process that waits for a drive outlasts SIGKILL
@@ -485,7 +485,7 @@ class Supervisor:
             found += Path(self._config.base, RUN_NAME).glob(f"*{suffix}")
         for request in found:
             with self._errors_reported("a request to start or end a node"), contextlib.suppress(FileNotFoundError):
-                request.unlink()  # a missing file means that the request was withdrawn
+                request.unlink()  # a missing file means that the request was revoked
                 names.append(request.name.removesuffix(suffix))
         return names
 

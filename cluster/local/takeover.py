@@ -97,7 +97,7 @@ def hidden_clusters(folder: Path) -> list[Path]:
 
 def refuse_rustfs(folders: Iterable[Path]) -> None:
     """Raises Refused (UnknownFormat) if RustFS has used one of the folders. RustFS copies MinIO's users and settings
-    once, and then changes only its own copy. MinIO's files would bring back the rights that were withdrawn since."""
+    once, and then changes only its own copy. MinIO's files would bring back the permissions that were revoked since."""
     for own in (folder / _RUSTFS_NAME for folder in folders):
         if os.path.exists(own):
             raise Refused(

@@ -7,7 +7,7 @@ connection compare their revisions (`cluster.rpc.handshake`), which is how chunk
 Rules:
 * The copy only advances to a higher revision, unless the leader shows that the log never had it.
 * A connection is closed as soon as the copy stops admitting its peer.
-* A process of this machine whose key and certificate are in the same folder counts, unless its key is withdrawn. So a
+* A process of this machine whose key and certificate are in the same folder counts, unless its key is revoked. So a
   host starts with a node that was added while the cluster was stopped, and registers its key afterwards.
 * While the file is corrupt, only such processes count.
 * After its start, a process serves another host only once a third host has compared registries with it. The exception
@@ -37,7 +37,7 @@ from cluster.node_keys.registry import NodeKey, Registry, key_in
 FILE_NAME = "register"
 
 CHECK_S = 0.5
-"""How often a process looks whether another process has replaced the file (chosen)."""
+"""How often a process looks whether another process has replaced the file."""
 
 encode_registry = msgspec.msgpack.Encoder().encode
 decode_registry = msgspec.msgpack.Decoder(Registry).decode
@@ -96,7 +96,7 @@ class PeerCheck:
                 _log.warning("register_not_stored", file=str(self._file), reason=str(error))
 
     def admit(self, link: Link, key: NodeKey) -> None:
-        """Admit a connection, until its peer's key is withdrawn. Raises Refused (LockedOut)."""
+        """Admit a connection, until its peer's key is revoked. Raises Refused (LockedOut)."""
         self.current()
         if not self._counts(link, key):
             why = "was withdrawn" if self._registry.is_withdrawn(key) else "is not registered"

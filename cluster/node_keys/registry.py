@@ -4,12 +4,12 @@ The registry in the log is the original, and each host has a copy (`cluster.node
 cluster's CA is not enough to count as a peer, because every host has the CA's key.
 
 Rules:
-* A withdrawn key never counts again.
+* A revoked key never counts again.
 * Until the registry is `enforced`, every other key counts. A cluster of an earlier release first has to collect the
   keys of all its hosts.
 * Each revision and each entry is signed by its sponsor, the node that has committed it. A host takes a revision from a
-  peer only if it trusts that sponsor. So a withdrawn host cannot pass a registry of its own on through a host that has
-  not heard of the withdrawal.
+  peer only if it trusts that sponsor. So a revoked host cannot pass a registry of its own on through a host that has
+  not heard of the revocation.
 * A host that was down follows the entries' signatures from the keys that it knows to the sponsor.
 * A chunk daemon is no sponsor.
 """
@@ -79,7 +79,7 @@ class Registry(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def active(self) -> list[KeyEntry]:
-        """The entries that are not withdrawn."""
+        """The entries that are not revoked."""
         return [entry for entry in self.entries if not entry.withdrawn]
 
     @property
@@ -93,11 +93,11 @@ class Registry(msgspec.Struct, frozen=True, array_like=True):
         return {entry.host for entry in self.entries} - {entry.host for entry in self.active}
 
     def find(self, key: NodeKey) -> KeyEntry | None:
-        """The entry of a key, which may be withdrawn."""
+        """The entry of a key, which may be revoked."""
         return next((entry for entry in self.entries if entry.key == key), None)
 
     def is_withdrawn(self, key: NodeKey) -> bool:
-        """Whether the public key was withdrawn, under this name or another."""
+        """Whether the public key was revoked, under this name or another."""
         return any(entry.withdrawn and entry.key.public == key.public for entry in self.entries)
 
     def admits(self, key: NodeKey) -> bool:
@@ -142,7 +142,7 @@ def public_bytes(key: "PublicKeyTypes") -> bytes:
 
 
 def with_keys(registry: Registry, host: str, keys: Iterable[NodeKey], sponsor: Sponsor) -> Registry:
-    """Add the keys that have no entry and are not withdrawn. Over the limit, the oldest withdrawn entries are dropped.
+    """Add the keys that have no entry and are not revoked. Over the limit, the oldest revoked entries are dropped.
     Raises Refused (TooManyNodeKeys)."""
     new = [key for key in dict.fromkeys(keys) if registry.find(key) is None and not registry.is_withdrawn(key)]
     entries = [*registry.entries, *(sponsor.entry(registry, key, host or key.name) for key in new)]
@@ -156,7 +156,7 @@ def with_keys(registry: Registry, host: str, keys: Iterable[NodeKey], sponsor: S
 
 
 def with_keys_in_use(registry: Registry, host: str, keys: Collection[NodeKey], sponsor: Sponsor) -> Registry:
-    """Record the keys that a host uses: add them, and withdraw the host's earlier keys of the same nodes.
+    """Record the keys that a host uses: add them, and revoke the host's earlier keys of the same nodes.
 
     Keys that were made for an unknown host get this host. So does the key that this host has made for a member, which
     may have run on another host at that time. If the host's address has changed, all its keys get the new one.
@@ -195,10 +195,10 @@ def with_address(registry: Registry, keys: Collection[NodeKey], former: Collecti
 
 
 def without_hosts(registry: Registry, hosts: Collection[str], chunkds: Collection[str]) -> Registry:
-    """Withdraw all keys of the hosts that have one of these addresses, or one of these chunk daemons. A node's
+    """Revoke all keys of the hosts that have one of these addresses, or one of these chunk daemons. A node's
     name serves as the address of a key whose host is not known.
 
-    Nothing changes if the keys of these daemons were withdrawn already, because a successor may have the address.
+    Nothing changes if the keys of these daemons were revoked already, because a successor may have the address.
     """
     theirs = [entry for entry in registry.entries if entry.key.name in chunkds]
     if theirs and all(entry.withdrawn for entry in theirs):

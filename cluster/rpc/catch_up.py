@@ -15,7 +15,7 @@ from cluster.node_keys.peer_check import peer_check_of
 from cluster.rpc.handshake import connect
 
 CATCH_UP_S = 2.0
-"""How long a start waits for a member that does not respond (chosen)."""
+"""How long a start waits for a member that does not respond."""
 
 
 async def catch_up(config: Config, me: NodeIdentity) -> None:

@@ -129,7 +129,8 @@ class Channel:
             await self._keep_connected()
 
     async def _pass_on_registry(self, check: PeerCheck) -> None:
-        """Follow the host's registry, and give the peer each new revision, by the handshake of a further connection."""
+        """Follow the host's registry, and give the peer each new revision, by the handshake of an additional
+        connection."""
         passed = check.current().revision
         while True:
             await check.wait_changed(passed)

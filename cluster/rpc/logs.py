@@ -10,7 +10,7 @@ from cluster.errors import UNDECODABLE, Refused, Unavailable
 from cluster.rpc.server import Request
 
 SEARCH_S = 10.0
-"""How long a search may take (chosen). The drive of the logs may hang."""
+"""How long a search may take. The drive of the logs may hang."""
 
 _threads = trio.lowlevel.RunVar[trio.CapacityLimiter]("log_threads")
 

@@ -1,6 +1,6 @@
 """The send queue of a connection: all frames that are queued between two sends leave in one.
 
-Rules: the queue is bounded in bytes; a frame can be withdrawn until a send takes it, so a caller knows for certain that
+Rules: the queue is bounded in bytes; a frame can be revoked until a send takes it, so a caller knows for certain that
 its request was not sent; if the peer accepts no bytes for `stall_s`, the connection is broken.
 """
 
@@ -9,7 +9,7 @@ import trio
 from cluster.rpc.streams import Connection
 
 _BATCH_BYTES = 1024 * 1024
-"""Most that one send joins: what it has taken can no longer be withdrawn."""
+"""Most that one send joins: what it has taken can no longer be revoked."""
 
 
 class SendQueue:

@@ -37,7 +37,7 @@ _TRANSFER_UNSENT_BYTES_MAX = 2 * 1024 * 1024
 """The same limit for a transfer. Even a slow link must carry these bytes within `timings.transfer_idle_s`."""
 
 _TRANSFERS = 16
-"""Under a memory limit, each transfer gets the buffers of the client connection with this number (chosen)."""
+"""Under a memory limit, each transfer gets the buffers of the client connection with this number."""
 
 _TCP_NOTSENT_LOWAT = 25  # from linux/tcp.h; a Python built for old systems, such as conda's, lacks the constant
 

@@ -42,7 +42,7 @@ _SCRATCH_BYTES = 256 * KIB
 _REQUEST_IDS = 2**32
 
 UNUSED_S = 30.0
-"""How long a pool keeps a connection that no transfer needs (chosen)."""
+"""How long a pool keeps a connection that no transfer needs."""
 
 type OnBytes = Callable[[int], None]
 """Is called with the number of bytes whenever some have arrived."""

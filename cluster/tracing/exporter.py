@@ -36,7 +36,7 @@ from cluster.outside_tls import outside_context
 from cluster.rpc.trace_context import SAMPLED
 
 FLUSH_S = 1.0
-"""How long the end of a process may wait for the collector (chosen)."""
+"""How long the end of a process may wait for the collector."""
 
 _PROPAGATOR = TraceContextTextMapPropagator()
 _HEADERS = (b"traceparent", b"tracestate")

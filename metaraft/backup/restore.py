@@ -50,7 +50,7 @@ from metaraft.storage.inspect import FORMAT_KEY, Format
 from metaraft.storage.member_folder import open_journal, prepare
 
 REVISIONS_AHEAD = 1 << 40
-"""How far revisions jump: at 30,000 mutations a second the old cluster would need a year to reach that (chosen)."""
+"""How far revisions jump: at 30,000 mutations a second the old cluster would need a year to reach that."""
 
 _decode_space = msgspec.msgpack.Decoder(Space).decode
 _decode_state = msgspec.msgpack.Decoder(State).decode

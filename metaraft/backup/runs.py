@@ -17,13 +17,13 @@ from metaraft.protocol.queries.backups import BackupsFound, ListBackups
 from metaraft.snapshot.snapshot_file import run_beside
 
 REPORT_S = 5.0
-"""Interval between the reports of a run (chosen)."""
+"""Interval between the reports of a run."""
 
 STALLED_S = 4 * 3600.0
-"""A full run fails after this long without a step (chosen: a slow destination may need long for one request)."""
+"""A full run fails after this long without a step (a slow destination may need long for one request)."""
 
 WAIT_S = 600.0
-"""How long a run waits for another run to the same destination (chosen)."""
+"""How long a run waits for another run to the same destination."""
 
 
 @dataclass
@@ -76,7 +76,7 @@ async def wait_for_turn(meta: MetaCalls, destination: str) -> None:
 
 async def record_damage(meta: MetaCalls, destination: str, message: str) -> bool:
     """Record damage as a failed run, and return whether the cluster knows the destination. A running backup finds the
-    verdict itself. A further failure would postpone the run that mends the damage."""
+    verdict itself. An additional failure would postpone the run that repairs the damage."""
     record = await find_record(meta, destination)
     is_known = record.failed is not None and record.failed.code == "BackupDamaged"
     if record.good is not None and record.running is None and not is_known:

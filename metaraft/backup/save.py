@@ -40,10 +40,10 @@ PARTIAL = ".partial"
 """Suffix of an incomplete file."""
 
 CATCH_UP_S = 10.0
-"""Timeout for all members together to reach the leader's index (chosen); they do within a second."""
+"""Timeout for all members together to reach the leader's index; they do within a second."""
 
 FOLLOWERS_S = 2.0
-"""How long only followers are tried, if their only problem is that they lag (chosen)."""
+"""How long only followers are tried, if their only problem is that they lag."""
 
 _RETRY_CODES = ("NotThereYet", "CopyUnderWay")
 _PAUSE_S = 0.1

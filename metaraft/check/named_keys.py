@@ -13,13 +13,13 @@ from metaraft.rows.named_keys import ENCRYPTABLE, listed_keys, object_in
 from metaraft.rows.schema import Kind, Reader, space_key
 
 KEYLESS_NAMED_MAX = 100_000
-"""The most versions and uploads that the result lists (chosen)."""
+"""The most versions and uploads that the result lists."""
 
 _COUNTS = ("versions", "uploads", "held", "retained")
 
 
 def compare_key_uses(rows: Reader, space: int) -> KeyFindings:
-    """Count all uses anew."""
+    """Count all uses again."""
     listed = list(listed_keys(rows))
     keys = {one.name: one.key for one in listed if one.key is not None}
     uses = {(one.name, use.key_id, use.version): use for one in listed for use in one.uses}

@@ -54,10 +54,10 @@ from metaraft.rows.schema import (
 )
 
 NAMED_MAX = 100_000
-"""The most wrong chunks that the result lists (chosen: some 20 MB). The result still counts all of them."""
+"""The most wrong chunks that the result lists (some 20 MB). The result still counts all of them."""
 
 _AT_ONCE_MAX = 1_000_000
-"""Chunks that are counted one by one in one pass over the rows (chosen: some 200 MB)."""
+"""Chunks that are counted one by one in one pass over the rows (some 200 MB)."""
 
 _GROUP_BYTES = SCHEME_BYTES + 2
 _WEIGHT_BYTES = 8

@@ -34,7 +34,7 @@ from metaraft.protocol.messages import Method, encode
 from metaraft.rows.cold_pages import Readers
 
 PAUSE_S = 1.0
-"""How long reads go to the leader after a round has failed (chosen)."""
+"""How long reads go to the leader after a round has failed."""
 
 _NO_DATABASE = 2**63 - 1  # an applied index that no database has, and that lacks no entry
 

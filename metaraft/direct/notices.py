@@ -35,7 +35,7 @@ NOT_OFFERED = -1
 """The value of `Notice.applied` if the member's database must not be read."""
 
 QUERIES_MAX = 128
-"""Queries in one FIND (chosen: some milliseconds of work)."""
+"""Queries in one FIND (some milliseconds of work)."""
 
 _KEY_BYTES = 1024  # a busy follower lacks some hundred writes
 

@@ -69,16 +69,16 @@ from metaraft.rows.tree import Tree
 from metaraft.rows.verified_gaps import GapVerifyingReader
 
 HEARTBEATS_MAX = 3
-"""Greatest age of a notice that still counts, in heartbeats (chosen)."""
+"""Greatest age of a notice that still counts, in heartbeats."""
 
 RETRY_S = 10.0
 """Backoff after a member has refused direct reads, or after its database could not be opened."""
 
 WAIT_S_MAX = 1.5
-"""How long a read waits for cold pages, or for another member (chosen: the leader can still answer in time)."""
+"""How long a read waits for cold pages, or for another member (the leader can still answer in time)."""
 
 SKIPPED_S = 2.0
-"""How long reads avoid a way that has just been too slow (chosen)."""
+"""How long reads avoid a way that has just been too slow."""
 
 LISTINGS = frozenset({ListObjects, ListVersions, FindObjects, ListUploads, ListParts})
 

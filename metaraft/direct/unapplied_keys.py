@@ -14,7 +14,7 @@ from metaraft.direct.notices import ALL_KEYS, key_bit
 from metaraft.protocol.envelope import DecodedBatch
 
 KEPT_MAX = 256
-"""Applied entries whose keys are kept (chosen: a follower's database lags by some 0.1 s)."""
+"""Applied entries whose keys are kept (a follower's database lags by some 0.1 s)."""
 
 
 class UnappliedKeys:

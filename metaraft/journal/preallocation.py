@@ -4,7 +4,7 @@ Rules:
 * Journal and database each preallocate a piece of `piece` bytes, and the next one once less than half of it is left.
   They do so also while the disk is short of space, but only if two pieces are free. So as much is left for other files
   on the disk (logs, notes, a snapshot) as is allocated, and the last bytes are never taken.
-* When less than a quarter of a piece is left (`used_up`), the member gets no further commands, not even deletes
+* When less than a quarter of a piece is left (`used_up`), the member gets no additional commands, not even deletes
   (`metaraft.server.health_reports`). That quarter is for entries already on their way: two at the leader, and at a
   follower those that arrive until its next report, a second later. What does not fit is not appended to the log. A
   follower drops the message, as a network might, and receives it again; a leader refuses the waiting commands.

@@ -23,11 +23,11 @@ CHANGE_S = 5.0
 """Timeout of a change, which takes one commit."""
 
 LEADER_S = 10.0
-"""How long there may be no leader before the command fails (chosen; an election takes a second or two)."""
+"""How long there may be no leader before the command fails (an election takes a second or two)."""
 
 COPYING_LEADER_S = 300.0
 """The same while a member copies the metadata. That may take an hour and loads the disks, and during a replacement one
-stalled voter leaves three members without a leader (chosen)."""
+stalled voter leaves three members without a leader."""
 
 PAUSE_S = 0.1
 

@@ -17,10 +17,10 @@ from metaraft.protocol.messages import MembersResponse
 from metaraft.raft.membership import LAG_MAX, AddLearner, Change, ChangeAddress, Membership, RemoveSlot, next_promotion
 
 RETRIED_S = 15.0
-"""How long a change is retried: it may wait for another change, and for an election (chosen)."""
+"""How long a change is retried: it may wait for another change, and for an election."""
 
 SILENT_S = 60.0
-"""How long a new member may be silent: its host has to notice it, create its folder and start it (chosen)."""
+"""How long a new member may be silent: its host has to notice it, create its folder and start it."""
 
 
 def next_name(config: Config, membership: Membership, reserved: Collection[str] = ()) -> str:

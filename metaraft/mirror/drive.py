@@ -18,15 +18,15 @@ from cluster.mirror_folders import MirrorFolder, mirror_folders, own_disk_id
 from cluster.volumes import volume_of
 
 HANG_S = 30.0
-"""A drive that needs longer for one access hangs (chosen: a sleeping drive must have time to start)."""
+"""A drive that needs longer for one access hangs (a sleeping drive must have time to start)."""
 
 REMOVAL_S = 300.0
-"""Freeing the blocks of a large mirror may take this much longer than other accesses (chosen)."""
+"""Freeing the blocks of a large mirror may take this much longer than other accesses."""
 
 BACKOFF = Backoff(5.0, 600.0)
 
 FULL_RETRY_S = 20.0
-"""A full drive may get room at any time. It waits no longer than this, or ten times its failed attempt (chosen)."""
+"""A full drive may get room at any time. It waits no longer than this, or ten times its failed attempt."""
 
 
 class DriveFacts(NamedTuple):

@@ -57,18 +57,18 @@ RESOLVE_S = 60.0
 """Interval in which the nodes of this host are determined again: a name may not resolve at the start."""
 
 ENTRIES_BYTES_MIN = 64 * MIB
-"""Fewer entries are no reason for a new base, however small that is (chosen)."""
+"""Fewer entries are no reason for a new base, however small that is."""
 
 ERASED_S_MIN, ERASED_S_MAX = 900.0, 12 * 3600.0
 ERASED_COPIES = 100
-"""After an erasure a new base waits as long as this many copies take, within these bounds, for further ones (chosen).
+"""After an erasure a new base waits as long as this many copies take, within these bounds, for additional ones.
 The rows keep the results of commands, which may name what was erased, for less than the minimum."""
 
 USUAL_BYTES_PER_S = 64 * MIB
-"""The speed of a copy that this wait assumes, unless `limits.snapshot_bytes_per_s` is set (chosen)."""
+"""The speed of a copy that this wait assumes, unless `limits.snapshot_bytes_per_s` is set."""
 
 CONTINUE_FAILURES_MAX = 3
-"""After this many failures of a drive, a new base does not wait for another attempt to continue its mirror (chosen)."""
+"""After this many failures of a drive, a new base does not wait for another attempt to continue its mirror."""
 
 SPARE_SEGMENTS, SPARE_SHARE = 4, 16
 """On the member's own drive, where a new base competes with requests, a small base waits for as many entries as this

@@ -25,7 +25,7 @@ from cluster.errors import UNDECODABLE
 FILE = "drives.json"
 
 AWAITED_S = 86_400.0
-"""Time for an operator to mount a drive (chosen). What is freed later stays in the trash for another day."""
+"""Time for an operator to mount a drive. What is freed later stays in the trash for another day."""
 
 _SAVE_S = 1.0  # the member's own drive may hang
 

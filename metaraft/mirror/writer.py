@@ -30,7 +30,7 @@ from metaraft.storage.applier import failing_disk
 NOTES = "notes"
 
 WRITE_BYTES = 8 * MIB
-"""Entries that are written without further delay, which bounds the memory (chosen)."""
+"""Entries that are written without additional delay, which bounds the memory."""
 
 OWN_DRIVE_ROUTINE_BYTES = 16 * KIB
 """As `WRITE_BYTES`, for routine entries on the member's own drive, which the journal keeps awake anyway."""

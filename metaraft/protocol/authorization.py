@@ -20,7 +20,7 @@ from metaraft.protocol.addresses import added_slot
 
 
 class PeerAuthorizer:
-    """Checks the rights of peers against the node names in the configuration of one cluster."""
+    """Checks the permissions of peers against the node names in the configuration of one cluster."""
 
     def __init__(self, config: Config) -> None:
         self._slots = {member.name: member.slot for member in config.member}

@@ -15,13 +15,13 @@ import msgspec
 from metaraft.protocol.model import Bucket, Usage
 
 SNAPSHOTS_MAX = 1000
-"""Snapshots of one bucket, with those that its schedules may keep. One query lists them all (chosen)."""
+"""Snapshots of one bucket, with those that its schedules may keep. One query lists them all."""
 
 SCHEDULES_MAX = 8
-"""Schedules of one bucket (chosen)."""
+"""Schedules of one bucket."""
 
 HISTORY_MS_MAX = 3650 * 86_400_000
-"""The longest history, and the longest period of a schedule: ten years (chosen)."""
+"""The longest history, and the longest period of a schedule: ten years."""
 
 LABEL = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
 """A label has no colon, so no time of day is a label."""

@@ -52,7 +52,7 @@ STATUS_TIMEOUT_S = 1.0
 
 LEADER_SILENT_S = 0.25
 """A leader with pending calls may be down if it has sent nothing for this long. The client then asks the other members
-which leader they follow (chosen: shorter than the shortest election)."""
+which leader they follow (shorter than the shortest election)."""
 
 LEADER_CHECK_S = 0.1
 """How often the client checks a leader with pending calls. Also the timeout for the status of the other members."""

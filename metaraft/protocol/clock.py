@@ -18,7 +18,7 @@ of all members, and is the difference that S3 accepts between the clocks of clie
 
 
 PAUSE_MS_MAX = 10 * 86_400_000
-"""The longest pause that counts for expiry without an operator (chosen: a week with both weekends)."""
+"""The longest pause that counts for expiry without an operator (a week with both weekends)."""
 
 
 class Reading(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -46,7 +46,7 @@ class Origin(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The request that caused a change; empty for the cluster's own work.
 
     `principal` is the caller's name, and `address` the IP address of the client. `post` marks an upload by a browser
-    form, and `copy` a copy that stores its bytes anew. The changes of a `quiet` request send no notifications.
+    form, and `copy` a copy that stores its bytes again. The changes of a `quiet` request send no notifications.
     """
 
     principal: str = ""

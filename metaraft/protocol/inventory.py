@@ -11,7 +11,7 @@ INVENTORIES_MAX = 100
 """Inventories of one bucket. S3 lists as many on one page."""
 
 FILES_MAX = 10_000
-"""Files of one report. One query returns their rows, and one command deletes them (chosen)."""
+"""Files of one report. One query returns their rows, and one command deletes them."""
 
 NAME = re.compile(r"[A-Za-z0-9._-]{1,64}")
 """S3's rule for the id of an inventory."""
@@ -24,8 +24,8 @@ type Position = tuple[str, int | None]
 
 
 class Definition(msgspec.Struct, frozen=True, array_like=True):
-    """The `configuration` as the API encodes it, and the caller with whose rights reports are made. `every_days` is 1
-    or 7, or 0 if reports are only made on request."""
+    """The `configuration` as the API encodes it, and the caller with whose permissions reports are made. `every_days`
+    is 1 or 7, or 0 if reports are only made on request."""
 
     configuration: bytes
     starter: Starter

@@ -16,13 +16,13 @@ type Reserved = dict[QuotaKind, Usage]
 """What the keys up to some key will add to the quotas of a job's target."""
 
 RUNNING_MAX = 64
-"""Jobs that run at once in a cluster (chosen). They take turns, so more would not finish sooner."""
+"""Jobs that run at once in a cluster. They take turns, so more would not finish sooner."""
 
 RUNNING_PER_BUCKET_MAX = 8
-"""Running jobs with the same source (chosen)."""
+"""Running jobs with the same source."""
 
 ENDED_MAX = 100
-"""Ended jobs that a cluster remembers (chosen)."""
+"""Ended jobs that a cluster remembers."""
 
 SKIPPED_NAMED_MAX = 20
 """Skipped keys that a job names. It counts all of them by their reason."""
@@ -140,7 +140,7 @@ class Skip(msgspec.Struct, frozen=True):
 
 class Starter(msgspec.Struct, frozen=True, array_like=True):
     """Who started a job: a `name` for people, and an `identity` that no other caller has. The API encodes `actor`, by
-    which the steward finds that caller's rights; it has no secret, and an ended job drops it."""
+    which the steward finds that caller's permissions; it has no secret, and an ended job drops it."""
 
     name: str
     identity: str

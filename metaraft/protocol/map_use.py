@@ -4,7 +4,7 @@ from cluster.limits import GIB, MAP_BYTES_MIN, MAP_PERCENT_MAX, Limits
 from cluster.text import human_bytes
 
 MAP_PERCENT_WARNED = 75
-"""From this share of the map on, the status warns (chosen)."""
+"""From this share of the map on, the status warns."""
 
 
 def describe_map(database_bytes: int, map_bytes: int, limits: Limits) -> str:

@@ -20,10 +20,10 @@ SERVICE = "metaraft"
 """Name of the service in the handshake."""
 
 NOT_AFTER_AHEAD_MS_MAX = 600_000
-"""How far ahead of state time a command's `not_after_ms` may be: its result is stored until then (chosen)."""
+"""How far ahead of state time a command's `not_after_ms` may be: its result is stored until then."""
 
 QUERY_BYTES_MAX = 256 * 1024
-"""Largest encoded `QueryRequest`: the longest one names the 640 chunks of a 5 GiB object, 22 KiB (chosen)."""
+"""Largest encoded `QueryRequest`: the longest one names the 640 chunks of a 5 GiB object, 22 KiB."""
 
 UNHASHED = "unhashed-"
 """An offer whose `blake3` begins with this has only a name there. The BLAKE3 is the piece after the last byte."""

@@ -31,7 +31,7 @@ DEFAULT_SPACE = 1
 DEFAULT_BUCKET = "default"
 
 STEWARD_LEASE_MS = 10_000
-"""A steward that has not renewed its lease for this long, in state time, may be replaced (chosen: a change of leader
+"""A steward that has not renewed its lease for this long, in state time, may be replaced (a change of leader
 takes less)."""
 
 type ChecksumType = Literal["FULL_OBJECT", "COMPOSITE"]
@@ -44,7 +44,7 @@ ADDED_ALGORITHMS = {"SHA512": 2, "XXHASH64": 2, "XXHASH3": 2, "XXHASH128": 2}
 
 
 COPIES_MAX = 15
-"""The most replicas that a chunk may have (chosen: nobody needs more)."""
+"""The most replicas that a chunk may have (nobody needs more)."""
 
 
 class Replicated(msgspec.Struct, frozen=True, array_like=True, tag="copies", repr_omit_defaults=True):
@@ -105,7 +105,7 @@ FRAGMENTS_MAX = 16
 """The most fragments of a stripe. The acknowledgements of a 5 GiB object then fill most of a command."""
 
 CODED_BYTES_MIN = MIB
-"""Smaller parts keep replicas, because each fragment costs a file, a sync and a row (chosen)."""
+"""Smaller parts keep replicas, because each fragment costs a file, a sync and a row."""
 
 
 def invalid_coding(scheme: Coded) -> str | None:

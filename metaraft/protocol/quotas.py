@@ -20,7 +20,7 @@ type QuotaKind = Literal["bucket", "user"]
 UNLIMITED = 0
 
 TWINS_MAX = 7
-"""Twins of one version (chosen). A rewrite can give each its own chunks, so further ones count in full."""
+"""Twins of one version. A rewrite can give each its own chunks, so additional ones count in full."""
 
 OWNERS_QUOTA = "the quota of the bucket's owner"
 """How the message of QuotaExceeded begins if it has the figures of an account."""

@@ -11,10 +11,10 @@ import msgspec
 from metaraft.protocol.slices import Obstacles
 
 LINKS_MAX = 1000
-"""Links of a cluster. One query returns them all, and each has its own metrics (chosen)."""
+"""Links of a cluster. One query returns them all, and each has its own metrics."""
 
 VERIFYING_LEVEL = 4
-"""From this level on links are verified, and versions can be sent anew."""
+"""From this level on links are verified, and versions can be sent again."""
 
 type DeliveryState = Literal["pending", "failed", "completed", "superseded"]
 """`superseded`: the target already had a newer version, so it did not get this one."""
@@ -90,7 +90,7 @@ class Delivery(msgspec.Struct, frozen=True, array_like=True):
     """The state of a version on one link. `version_id` is that of its replica, once there is one. Until then,
     `upload_id` may name an upload that was begun at the target.
 
-    A version that is sent anew has a later `origin` on this link, so that the target takes it for a new version. The
+    A version that is sent again has a later `origin` on this link, so that the target takes it for a new version. The
     `purpose` is `change` if a replica of unknown id is to get new tags or a new lock, and `overwrite` if an operator
     allows the version to replace a newer one. Only the state machine sets these two fields.
     """
@@ -228,7 +228,7 @@ class Link(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Waiting(msgspec.Struct, frozen=True, array_like=True):
-    """A version in a backlog since the date `since_ms`. `turn` changes whenever the version must be sent anew. `error`
+    """A version in a backlog since the date `since_ms`. `turn` changes whenever the version must be sent again. `error`
     is that of the last attempt."""
 
     key: str

@@ -221,7 +221,7 @@ type Result = (
 
 
 MESSAGE_CHARACTERS_MAX = 500
-"""A refusal may contain user input, and is stored with the results, so its size is limited (chosen)."""
+"""A refusal may contain user input, and is stored with the results, so its size is limited."""
 
 
 def refused(code: str, message: str) -> Failed:

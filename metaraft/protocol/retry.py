@@ -11,12 +11,12 @@ outcome. `metaraft.protocol.client` runs it over connections, the simulator in v
 
 Rules:
 * A commit is retried only with the same key, and only while its result is kept. So it is applied once.
-* While members report slow syncs, each attempt, the deadline and `not_after` are extended by the **patience**.
+* While members report slow syncs, each attempt, the deadline and `not_after` are extended by the **timeout**.
 * A commit ends with its result, with a refusal, with Unavailable if it was certainly not applied, or else with
   OutcomeUnknown. A failed read may always be retried.
 * There is a quorum if a leader has answered another call since this call began, and during the last `ATTEMPT_S`. A call
-  that runs out of time then only waits behind other calls, so it gets `BUSY_S` more as patience. It ends with
-  Overloaded when the patience is used up. Without such an answer it ends with NoQuorum.
+  that runs out of time then only waits behind other calls, so it gets `BUSY_S` more as timeout. It ends with
+  Overloaded when the timeout is used up. Without such an answer it ends with NoQuorum.
 * `not_after` is computed from the state time last seen, never from the wall clock.
 * A member that does not lead is excluded until all other members were tried. After a round without a leader the call
   backs off.
@@ -54,7 +54,7 @@ from metaraft.protocol.queries.full_pages import FillPage
 from metaraft.protocol.results import Failed, Result
 
 ATTEMPT_S = 1.5
-"""Timeout of one attempt at one member: a paused leader is replaced by then (chosen)."""
+"""Timeout of one attempt at one member: a paused leader is replaced by then."""
 
 BACKOFF_MIN_S, BACKOFF_MAX_S = 0.02, 0.25
 """Bounds of the backoff between rounds without a leader. An election takes 0.5 to 1 s."""
@@ -63,13 +63,13 @@ NOT_AFTER_MARGIN_MS = 1000
 """Added to `not_after`, because the actual state time may be ahead of the state time that the client saw last."""
 
 SYNCS_PER_REQUEST = 12
-"""A request may wait for this many syncs in a row: it has some calls, and each queues behind other batches (chosen)."""
+"""A request may wait for this many syncs in a row: it has some calls, and each queues behind other batches."""
 
 PATIENCE_S_MAX = 25.0
 """Far below the minute for which a result outlives `not_after`, and below the timeouts of common S3 clients."""
 
 BUSY_S = 3 * ATTEMPT_S
-"""The time that a call gains each time it runs out of time while there is a quorum (chosen)."""
+"""The time that a call gains each time it runs out of time while there is a quorum."""
 
 PATIENCE_KEPT_S = 10.0
 """How long the report of a slow sync counts. A client asks each member again within this time."""
@@ -217,7 +217,7 @@ class RetryState:
         self._last: TrilithError | None = None
 
     def patience_s(self, now: float) -> float:
-        """The highest patience since the call began."""
+        """The highest timeout since the call began."""
         self._patience_s = max(self._patience_s, self._members.patience_s(now))
         return self._patience_s
 
@@ -302,7 +302,7 @@ class Commit[R]:
         self._objects = objects
         self._access_subjects = access_subjects
         self._origin = origin
-        self._not_after_ms: int | None = None  # without the patience
+        self._not_after_ms: int | None = None  # without the timeout
 
     def next(self, now: float) -> Send | Backoff:
         """The next step. While the client knows no state time, it first requests the state time from any member. A

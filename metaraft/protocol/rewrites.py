@@ -29,7 +29,7 @@ from metaraft.protocol.slices import Obstacles
 
 class Goal(msgspec.Struct, frozen=True, array_like=True):
     """How a version or an upload should be stored. `encrypt` says that it is plain and must not stay so.
-    `compress` and `decompress` say that its content must be stored anew with compression, or without."""
+    `compress` and `decompress` say that its content must be stored again with compression, or without."""
 
     scheme: Scheme
     encrypt: bool = False

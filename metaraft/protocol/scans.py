@@ -41,7 +41,7 @@ class Tally(msgspec.Struct, array_like=True):
 
     @property
     def to_do(self) -> int:
-        """How much work is left for a further scan. Lost chunks do not count, because they cannot be repaired."""
+        """How much work is left for an additional scan. Lost chunks do not count, because they cannot be repaired."""
         return self.short - self.lost + self.moving + self.surplus
 
 

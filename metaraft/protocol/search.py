@@ -12,7 +12,7 @@ ANY = "*"
 """As the value of a tag or of user metadata, it matches every value."""
 
 PAIRS_MAX = 32
-"""Tags and user metadata in one search (chosen)."""
+"""Tags and user metadata in one search."""
 
 _RANGE_CHARACTERS_MAX = 1 << 16
 """Characters in all ranges of a pattern, such as `[a-z]`. The compiler of regular expressions visits each of them."""

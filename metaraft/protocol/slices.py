@@ -19,10 +19,10 @@ REST_LEVEL = 5
 """Below this level several stewards renew their shares every few seconds, also while they are idle."""
 
 REST_MS_MAX = 900_000
-"""The longest rest (chosen: three intervals of an idle steward, because state time may run twice as fast)."""
+"""The longest rest (three intervals of an idle steward, because state time may run twice as fast)."""
 
 SKIPPED_MAX = 1000
-"""Rows of other slices that one query of a queue skips (chosen: a few milliseconds)."""
+"""Rows of other slices that one query of a queue skips (a few milliseconds)."""
 
 
 def slice_of_chunk(chunk_id: bytes) -> int:

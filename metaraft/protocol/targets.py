@@ -10,10 +10,10 @@ import msgspec
 from cluster.limits import KIB
 
 TARGETS_MAX = 100
-"""Targets of a cluster. The steward keeps connections to each, and one query returns them all (chosen)."""
+"""Targets of a cluster. The steward keeps connections to each, and one query returns them all."""
 
 TARGET_BYTES_MAX = 32 * KIB
-"""An encoded target. It has room for a dozen certificates (chosen)."""
+"""An encoded target. It has room for a dozen certificates."""
 
 TARGET_NAME_BYTES_MAX = 64
 

@@ -96,8 +96,8 @@ class Zones:
         return sum(min(disks, scheme.m) for disks in per_domain.values())
 
     def is_crowded(self, scheme: Scheme, holders: Iterable[bytes]) -> bool:
-        """Whether replicas share a zone although their pool has a further zone for one of them. A missing replica is
-        expected in a further zone, because the last replicas of a new chunk arrive after its commit."""
+        """Whether replicas share a zone although their pool has an additional zone for one of them. A missing replica
+        is expected in an additional zone, because the last replicas of a new chunk arrive after its commit."""
         counted = self.by_disk.keys() & holders
         missing = max(0, scheme.disks - len(counted))
         if scheme.pool not in self._zone_counts:

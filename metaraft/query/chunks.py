@@ -65,13 +65,13 @@ CHUNKS_MAX = 1000
 """Chunks in one response: about 100 KB, read in about 2 ms."""
 
 SEARCHED_MAX = 2000
-"""Rows that a search reads for one response (chosen: other reads wait for some milliseconds)."""
+"""Rows that a search reads for one response (other reads wait for some milliseconds)."""
 
 REFERENCES_MAX = 10_000
 """References in one response (about 350 KB). Only the last part of a response may exceed this limit."""
 
 PARTS_MAX = 2000
-"""Rows read for one response: parts, and objects without chunks (chosen: about 4 ms)."""
+"""Rows read for one response: parts, and objects without chunks (about 4 ms)."""
 
 _SPACE_BYTES = len(space_key(0))
 _UPLOAD_TAIL_BYTES = 1 + UPLOAD_ID_BYTES

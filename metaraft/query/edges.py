@@ -12,7 +12,7 @@ from metaraft.rows.lookups import access_revision, state_of
 from metaraft.rows.schema import Reader
 
 KEYS_MAX = 2000
-"""Changes that one query reads. The buckets with further changes are evicted as a whole (chosen)."""
+"""Changes that one query reads. The buckets with additional changes are evicted as a whole."""
 
 
 def list_edges(rows: Reader, _space: int, query: ListEdges, _rows_max: int) -> EdgesFound:

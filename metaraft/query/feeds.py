@@ -37,7 +37,7 @@ from metaraft.rows.schema import REVISION_MAX, Reader, space_key
 
 _PAGE_ENTRIES = 250
 _PAGE_CONFIG_BYTES = MIB // 4
-"""A page of feeds ends once it has this many feeds and subscriptions, or bytes of configuration (chosen)."""
+"""A page of feeds ends once it has this many feeds and subscriptions, or bytes of configuration."""
 
 
 def get_feed(rows: Reader, bucket: Bucket, _query: GetFeed, _rows_max: int) -> FeedFound:

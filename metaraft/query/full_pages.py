@@ -23,7 +23,7 @@ from metaraft.rows.thread_reader import ThreadReader
 from metaraft.rows.verified_gaps import GapVerifyingReader
 
 _SCANS_WITHOUT_THREAD = 16
-"""Bounds the work on rows that no thread reads, such as those of a member whose drive is full (chosen)."""
+"""Bounds the work on rows that no thread reads, such as those of a member whose drive is full."""
 
 
 def fill_page(rows: Reader, query: FillPage, scan: Callable[[Listing], Page | Failed]) -> Page | Failed:

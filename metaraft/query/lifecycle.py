@@ -29,7 +29,7 @@ from metaraft.rows.schema import (
 from metaraft.rows.verified_gaps import GapVerifyingReader
 
 SAMPLED_KEYS = 128
-"""Eight for each range of a scan, because the pages between two keys may be half empty (chosen)."""
+"""Eight for each range of a scan, because the pages between two keys may be half empty."""
 
 _SPACE_BYTES = len(space_key(0))
 

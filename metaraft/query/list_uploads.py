@@ -37,7 +37,7 @@ _CURSOR_BYTES_MAX = _HEAD_BYTES - _SPACE_BYTES + KEY_BYTES_MAX + _TAIL_BYTES
 _NUMBER_MAX = (1 << 16) - 1
 
 _REFERENCES_MAX = 4096
-"""A page of parts ends once it has this many chunk references (chosen: about 200 KiB)."""
+"""A page of parts ends once it has this many chunk references (about 200 KiB)."""
 
 
 def get_upload(rows: Reader, bucket: Bucket, query: GetUpload, _rows_max: int) -> UploadFound | Failed:

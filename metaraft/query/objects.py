@@ -68,7 +68,7 @@ FIRST_REFERENCES_MAX = 32
 _PART_NUMBERS = range(1, 10_001)
 _LONG_ROW_BYTES = 1024
 _DECODED_BYTES_MAX = 256 * 1024
-"""Long rows that stay decoded: about 30,000 parts, in 5 MiB of memory (chosen)."""
+"""Long rows that stay decoded: about 30,000 parts, in 5 MiB of memory."""
 
 _decoded: dict[tuple[int, bytes], tuple[bytes, Version]] = {}
 _decode_revision = msgspec.msgpack.Decoder(int).decode

@@ -37,10 +37,10 @@ from metaraft.rows.schema import (
 from metaraft.rows.slices import share_to_list
 
 QUEUED_MAX = 100
-"""Queued versions that one query reads (chosen)."""
+"""Queued versions that one query reads."""
 
 SURVEYED_MAX = 2000
-"""Versions and parts that one query reads, apart from the parts of its last version (chosen: about 10 ms)."""
+"""Versions and parts that one query reads, apart from the parts of its last version (about 10 ms)."""
 
 
 def list_rewrites(rows: Reader, space: int, _query: ListRewrites, _rows_max: int) -> RewritesFound:

@@ -19,10 +19,10 @@ from metaraft.rows.bucket_snapshots.view import View
 from metaraft.rows.schema import VERSION_HEAD_BYTES, VERSION_TAIL_BYTES, Kind, Reader, bucket_key
 
 _PATTERN_CHARACTERS_PER_ROW = 16
-"""A pattern may be tried at each position of a key. So this many of its characters count as a further row (chosen)."""
+"""A pattern may be tried at each position of a key. So this many of its characters count as an additional row."""
 
 _KEYS_PER_DECODING = 3
-"""A row that is decoded and compared counts as this many further keys (measured: it costs about four)."""
+"""A row that is decoded and compared counts as this many additional keys (measured: it costs about four)."""
 
 _encode = msgspec.msgpack.Encoder().encode
 _decode_pairs = msgspec.msgpack.Decoder(dict[str, str]).decode

@@ -48,7 +48,7 @@ _STATES: dict[int, State] = {FOLLOWER: "follower", CANDIDATE: "candidate", LEADE
 _RECENT = 8  # appends
 
 HUNG_S = 10.0
-"""A disk hangs if one sync takes longer. Its member falls silent then, so that the others go on without it (chosen)."""
+"""A disk hangs if one sync takes longer. Its member falls silent then, so that the others go on without it."""
 
 
 class CoreStatus(msgspec.Struct, frozen=True):

@@ -101,7 +101,7 @@ class Elector(syncobj.SyncObj):
     # ---- membership
 
     def _membership_changed(self) -> None:
-        """Apply the membership in force. The progress of a slot's former incarnation is reset."""
+        """Apply the membership in force. The progress of a slot's previous incarnation is reset."""
         membership, assignments = self.membership, self.membership.assignments
         self._is_member = membership.is_assigned(self.slot, self._incarnation)
         self._is_voter = membership.votes(self.slot, self._incarnation)

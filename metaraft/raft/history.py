@@ -19,7 +19,7 @@ from blake3 import blake3
 from metaraft.raft.log import Entry
 
 LANDMARKS_MAX = 300
-"""How many landmarks a database keeps (chosen: an election adds three, so this covers a hundred elections in 6 kB)."""
+"""How many landmarks a database keeps (an election adds three, so this covers a hundred elections in 6 kB)."""
 
 
 class Landmark(msgspec.Struct, frozen=True, array_like=True, order=True):

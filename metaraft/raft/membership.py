@@ -33,10 +33,10 @@ CHANGE = b"\xc1"
 """First byte of a change's data. No msgpack value starts with it, so no batch of commands does."""
 
 LAG_MAX = 64
-"""A member that lags by more entries is neither promoted nor made the leader (chosen: two or three syncs)."""
+"""A member that lags by more entries is neither promoted nor made the leader (two or three syncs)."""
 
 RETIRED_KEPT = 16
-"""How many replaced incarnations of a slot are remembered (chosen); an older one is unknown, and does not count."""
+"""How many replaced incarnations of a slot are remembered; an older one is unknown, and does not count."""
 
 INCARNATION_DIGITS = 32
 
@@ -44,7 +44,7 @@ SLOTS_MAX = 5
 """The most slots that a cluster has at one time."""
 
 SLOT_NUMBER_MAX = 999
-"""The highest number of a slot. It bounds the list of removed slots (chosen)."""
+"""The highest number of a slot. It bounds the list of removed slots."""
 
 RESIZE_LEVEL = 3
 """The feature level that introduced `AddLearner`, `RemoveSlot` and `ChangeAddress`."""
@@ -109,7 +109,7 @@ type Change = ReplaceVoter | PromoteLearner | AddLearner | RemoveSlot | ChangeAd
 
 
 class Membership(msgspec.Struct, frozen=True, array_like=True):
-    """The assignments of all slots. `index`: the entry that changed them last; 0: as created. `removed`: former
+    """The assignments of all slots. `index`: the entry that changed them last; 0: as created. `removed`: previous
     slots."""
 
     added: ClassVar = {"removed": RESIZE_LEVEL}

@@ -19,7 +19,7 @@ from metaraft.raft.log import Log, last_index_with
 from metaraft.raft.messages import AppendResponse
 
 APPENDS_MAX = 32
-"""Appends with entries in flight to one follower (chosen: 32 batches hide any loopback or rack latency)."""
+"""Appends with entries in flight to one follower (32 batches hide any loopback or rack latency)."""
 
 BYTES_MAX = 8 << 20
 """Bytes of entries in flight to one follower: two appends of the largest size."""

@@ -1,5 +1,5 @@
 """Runs a function in a fork, because a damaged database can crash LMDB and a drive can hang. For a process that has no
-further threads yet. What the function reads and allocates does not stay in the member's memory."""
+additional threads yet. What the function reads and allocates does not stay in the member's memory."""
 
 import faulthandler
 import os

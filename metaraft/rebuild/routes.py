@@ -16,7 +16,7 @@ from metaraft.rows.lmdb import checked_rows, errors, open_environment
 from metaraft.snapshot.snapshot_file import open_snapshot
 from metaraft.storage.database import Store
 
-_ROWS_AT_ONCE, _ENTRIES_AT_ONCE = 20_000, 256  # in one transaction (chosen: an entry has about 1 MiB at most)
+_ROWS_AT_ONCE, _ENTRIES_AT_ONCE = 20_000, 256  # in one transaction (an entry has about 1 MiB at most)
 
 
 class Route(NamedTuple):

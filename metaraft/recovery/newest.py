@@ -51,7 +51,7 @@ def no_metadata(sources: Iterable[MetadataSource]) -> Corrupt:
 
 
 def agreeing(sources: Sequence[MetadataSource], preferred: MetadataSource) -> list[EntrySpan]:
-    """The log of the `preferred` source, and each further log that contradicts no chosen log, the newest first."""
+    """The log of the `preferred` source, and each additional log that contradicts no chosen log, the newest first."""
     logs = [preferred.log]
     try:
         for one in sorted(sources, key=lambda one: one.end, reverse=True):

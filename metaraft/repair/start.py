@@ -1,8 +1,8 @@
 """What a member's process does about damage: before it opens its files, when it finds some, and when it stops.
 
-* A lone member mends any damage.
-* Several members are mended only together: if all are on this host, none runs, and their folders are a copy or are from
-  different times. Each running member shares a lock of the host, and a member that mends holds it alone.
+* A lone member repairs any damage.
+* Several members are repaired only together: if all are on this host, none runs, and their folders are a copy or are
+  from different times. Each running member shares a lock of the host, and a member that repairs holds it alone.
 * Otherwise a member among several only rewrites a database whose rows are valid. For other damage it is replaced.
 * A folder with neither journal nor database is left alone, because its drive may not be mounted. So are the files of
   another cluster or of a later release.
@@ -48,10 +48,10 @@ from metaraft.storage.quarantine import is_quarantined, quarantine, quarantine_r
 from metaraft.storage.stamp import Stop, database_of, digest_of, inode_of, read_stamp, write_stamp
 
 LOOK_S = 5.0
-"""How long an ordinary start waits for other drives than the member's own (chosen)."""
+"""How long an ordinary start waits for other drives than the member's own."""
 
 RESTARTS_MAX, RESTARTS_S = 5, 3600.0
-"""A member that finds damage more often within this time has a drive or a defect that mending cannot cure (chosen)."""
+"""A member that finds damage more often within this time has a drive or a defect that repair cannot cure."""
 
 _HOST_LOCK = "members.lock"
 _COPIED = "its folder was copied while it ran"
@@ -67,7 +67,7 @@ def is_lone(config: Config) -> bool:
 
 @contextmanager
 def mended_files(config: Config, node: MemberConfig) -> Iterator[None]:
-    """Mend what can be mended; the member runs inside the context. Raises Corrupt, Unavailable, UnknownMeaning,
+    """Repair what can be repaired; the member runs inside the context. Raises Corrupt, Unavailable, UnknownMeaning,
     OSError."""
     folder, is_alone = config.path(node.directory), is_lone(config)
     with ExitStack() as held:
@@ -81,7 +81,7 @@ def mended_files(config: Config, node: MemberConfig) -> Iterator[None]:
 
 
 def note_start(folder: Path) -> Mended | None:
-    """Record that the member has opened its files, and return its last mending."""
+    """Record that the member has opened its files, and return its last repair."""
     stamp = read_stamp(folder)
     with suppress(OSError):
         write_stamp(folder, replace(stamp, inode=inode_of(database_of(folder)), stop=None))
@@ -97,7 +97,7 @@ def note_stop(folder: Path, *, last_index: int, applied: int, used_bytes: int) -
 
 
 def request_mending(folder: Path, damage: str) -> bool:
-    """Have the next start of a lone member mend it. Returns whether that start is to follow at once."""
+    """Have the next start of a lone member repair it. Returns whether that start is to follow at once."""
     stamp, now = read_stamp(folder), time.time()
     recent = [one for one in stamp.restarts_s if abs(now - one) < RESTARTS_S][-RESTARTS_MAX:]
     with suppress(OSError):
@@ -157,7 +157,7 @@ def _has_member(folder: Path) -> bool:
 
 @contextmanager
 def _locked(folder: Path) -> Iterator[None]:
-    """Lock a member's journal, and finish an interrupted mending. Raises BlockingIOError if the member runs."""
+    """Lock a member's journal, and finish an interrupted repair. Raises BlockingIOError if the member runs."""
     with ExitStack() as held:
         try:
             (folder / "journal").mkdir(mode=0o700, exist_ok=True)
@@ -198,7 +198,7 @@ def _unless_unwritable(config: Config, folder: Path, damage: str) -> Iterator[No
 
 
 def _join_host(config: Config, folder: Path, held: ExitStack) -> None:
-    """Share the lock of the host. The first member to start mends all, if they need it."""
+    """Share the lock of the host. The first member to start repairs all, if they need it."""
     stamp, run = read_stamp(folder), config.path(config.run)
     has_moved = stamp.has_moved(folder)  # before the lock is taken: this drive may hang
     try:

@@ -22,17 +22,17 @@ from metaraft.rows.tree import Tree
 from metaraft.rows.verified_gaps import GapVerifyingReader
 
 SLOW_S = 0.002
-"""Quicker work may have page faults on the event loop, where they cost less than a thread (chosen)."""
+"""Quicker work may have page faults on the event loop, where they cost less than a thread."""
 
 COLD_S = 10.0
-"""How long a slow fault counts as recent in a large database, and at most in a small database (chosen)."""
+"""How long a slow fault counts as recent in a large database, and at most in a small database."""
 
 COLD_FACTOR = 20
-"""A small database counts as cold for this multiple of the time that the slow work took (chosen). The time is short
+"""A small database counts as cold for this multiple of the time that the slow work took. The time is short
 because any page cache drops single pages, and threads double the cost of a command."""
 
 THREADS_MAX = 64
-"""Reads of one process that wait for the drive at the same time (chosen: enough to keep an SSD busy)."""
+"""Reads of one process that wait for the drive at the same time (enough to keep an SSD busy)."""
 
 _SAMPLES = 64
 

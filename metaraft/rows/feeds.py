@@ -9,7 +9,7 @@ from metaraft.rows.encoding import encode_row
 from metaraft.rows.schema import REVISION_MAX, VERSION_HEAD_BYTES, Kind, Reader, Rows, bucket_key, space_key, successor
 
 CHANGED_FEEDS_MAX = 32
-"""Feeds that `ChangedFeeds` names (chosen). If more have changed, a waiting process reads all feeds that it follows."""
+"""Feeds that `ChangedFeeds` names. If more have changed, a waiting process reads all feeds that it follows."""
 
 decode_change = msgspec.msgpack.Decoder(Change).decode
 decode_feed = msgspec.msgpack.Decoder(Feed).decode

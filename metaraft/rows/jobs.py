@@ -20,7 +20,7 @@ from metaraft.rows.bucket_snapshots.view import View
 from metaraft.rows.schema import Kind, Reader, bucket_key, space_key, successor
 
 EXAMINED_MAX = 1000
-"""Keys that one page examines, which bounds the time to read it (chosen)."""
+"""Keys that one page examines, which bounds the time to read it."""
 
 REFERENCES_MAX = 1000
 """References after which a page ends, as for all background work. The first page of a rename may have as many as a

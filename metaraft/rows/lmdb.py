@@ -29,7 +29,7 @@ LMDB_MAJOR = 1
 DATA_FILE = "data.mdb"
 
 _ADDRESS_BYTES_MIN = GIB
-"""Smallest address space that is worth opening a growing database with (chosen)."""
+"""Smallest address space that is worth opening a growing database with."""
 
 _MAP_BYTES_MAX = 16 * 1024 * GIB
 """Largest automatic map: `metaraft.rows.tree` reads page numbers of 32 bits."""

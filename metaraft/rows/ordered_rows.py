@@ -18,7 +18,7 @@ from cluster.linux import IS_LINUX, libc
 from metaraft.rows.tree import END, Root, Tree
 
 _LEAVES = 32
-"""Leaves that are requested together. At most twice as many wait for the drive (chosen: enough to keep an SSD busy)."""
+"""Leaves that are requested together. At most twice as many wait for the drive (enough to keep an SSD busy)."""
 
 _RUN_PAGES_MAX = 32  # the kernel may ignore the rest of a longer request
 

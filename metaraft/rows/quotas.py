@@ -119,7 +119,7 @@ def buckets_under(rows: Reader, space: int, quota_key: bytes) -> list[Bucket]:
 
 
 def counted(rows: Reader, bucket: Bucket) -> Iterator[Usage]:
-    """What a bucket counts against a quota, with one item for its versions and one for each further row."""
+    """What a bucket counts against a quota, with one item for its versions and one for each additional row."""
     row = rows.get(bucket_key(bucket.space, bucket.bucket_id, Kind.BUCKET_USAGE))
     yield total((Usage() if row is None else _decode_usage(row), _beside_versions(rows, bucket)))
     start = bucket_key(bucket.space, bucket.bucket_id, Kind.UPLOAD)

@@ -2,8 +2,8 @@
 
 * The results of one log entry are stored in *one* row. The row's key is the minute in which the last of these results
   expires, followed by a running number. So a commit costs no random write.
-* From level 3 on, further entries add their results to the newest row while it is small and has their minute. That row
-  is written once per transaction, so a member that catches up writes one row for many entries.
+* From level 3 on, additional entries add their results to the newest row while it is small and has their minute. That
+  row is written once per transaction, so a member that catches up writes one row for many entries.
 * Each entry deletes at most `SWEEP_ROWS` expired rows, which is more than it adds. From level 3 on an expired result
   does not count, even if its row is still there.
 * The minutes are those of `State.results_ms`, so a wall clock that is ahead does not shorten the time for a retry.
@@ -24,7 +24,7 @@ SWEEP_ROWS = 4
 SHARING_LEVEL = 3
 
 SHARED_BYTES_MAX = 1024
-"""A row with this many bytes of keys and results takes no further ones (chosen: LMDB keeps it within its page)."""
+"""A row with this many bytes of keys and results takes no additional ones (LMDB keeps it within its page)."""
 
 _MINUTE_MS = 60_000
 _START = prefix(Kind.RESULTS)

@@ -46,7 +46,7 @@ Kinds and their keys (big-endian integers, so byte order is the order of numbers
 | PART_CHUNKS | space, upload id, number | that part's `ChunkRef`s, which a completion need not read |
 | ASSEMBLY | space, upload id | `Assembly`: how many versions reference these parts, and what the first one was |
 | CONVERSION | space, bucket id, number | `Conversion`: rows that may have another scheme than their bucket |
-| REWRITE | as VERSION | `Queued`: a version that must be stored anew, with its draft |
+| REWRITE | as VERSION | `Queued`: a version that must be stored again, with its draft |
 | REWRITE_PROGRESS | space, bucket id | `RewriteProgress`, unless it is empty |
 | LIFECYCLE_RULES | space, bucket id | the lifecycle rules of a bucket, as encoded by the API |
 | LIFECYCLE_SCAN | space, bucket id | `LifecycleScan` of a bucket with such rules |

@@ -16,7 +16,7 @@ from metaraft.rows.ordered_rows import OrderedRows
 from metaraft.rows.verified_gaps import GapVerifyingReader
 
 LISTING_S = 0.5
-"""A page of a listing ends after this time, and the client asks for the rest (chosen: far below an attempt)."""
+"""A page of a listing ends after this time, and the client asks for the rest (far below an attempt)."""
 
 _UNLOCKED_BYTES = 2048  # hashlib releases the GIL for this many bytes
 

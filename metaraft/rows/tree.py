@@ -52,7 +52,7 @@ _LOWER, _UPPER, _POINTERS = 10, 11, 12  # words of a page: the bytes of its poin
 _WRONG_STRUCTURE = "has a wrong header or a wrong pointer"
 
 _BRANCHES_KEPT = 1024
-"""How many branch pages stay parsed (chosen: a database of 200 MB has about this many, and they take 10 MB)."""
+"""How many branch pages stay parsed (a database of 200 MB has about this many, and they take 10 MB)."""
 
 _find_buffer = ctypes.pythonapi.PyObject_AsReadBuffer  # Python has no other way to the address of a read-only view
 _find_buffer.argtypes = ctypes.py_object, ctypes.POINTER(ctypes.c_void_p), ctypes.POINTER(ctypes.c_ssize_t)

@@ -4,7 +4,7 @@
   last few entries and the rename.
 * At the rename, both files have equal rows, and the copy is synced. So a crash may leave either file. The log is not
   cut until the rename is durable.
-* Direct readers are disconnected before the copy gets a write of its own, because they have the former file open.
+* Direct readers are disconnected before the copy gets a write of its own, because they have the previous file open.
 * The rename would end other copies of the database, so it waits for them.
 * A failure before the rename only costs the copy.
 """
@@ -34,15 +34,15 @@ from metaraft.storage.stamp import database_of, inode_of, read_stamp, write_stam
 FOLDER = "compact"
 
 SETTLE_S = 30.0
-"""How long a database is mostly free pages before it is compacted, because more deletes often follow (chosen)."""
+"""How long a database is mostly free pages before it is compacted, because more deletes often follow."""
 
 RETRY_S = 600.0
 
 _LAST_ENTRIES_MAX = 64
-"""Applying pauses once the copy lacks no more entries than these (chosen)."""
+"""Applying pauses once the copy lacks no more entries than these."""
 
 _MAP_FACTOR = 4
-"""A copy that got less address space must still have room for this multiple of the former file (chosen)."""
+"""A copy that got less address space must still have room for this multiple of the previous file."""
 
 _ROUNDS_MAX = 20
 _SCANS_POLL_S = 0.1
@@ -106,14 +106,14 @@ class Compaction:
         else:
             _log.info("database_compacted", bytes_before=before, bytes=store.used_bytes)
             is_done = True
-        while is_done and store.has_scans:  # noqa: ASYNC110 - they may read the former file, also in threads
+        while is_done and store.has_scans:  # noqa: ASYNC110 - they may read the previous file, also in threads
             await trio.sleep(_SCANS_POLL_S)
         with failing_disk():
             await in_thread(self._clean_up)
         return is_done
 
     def close(self) -> None:
-        """Close the copy, or after the rename the former file. Blocking."""
+        """Close the copy, or after the rename the previous file. Blocking."""
         if self._copy is not None:
             self._copy.close()
             self._copy = None

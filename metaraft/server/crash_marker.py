@@ -32,7 +32,7 @@ FILE = "crashed"
 BEFORE = "crashed.before"
 
 SOON_S = 3600.0
-"""Two crashes within this time are no coincidence (chosen)."""
+"""Two crashes within this time are no coincidence."""
 
 
 _NAMES = {(signal.strsignal(number) or number.name).lower(): number.name for number in FAULTS}
@@ -40,7 +40,7 @@ _FATAL = "Fatal Python error:"
 _BYTES_MAX = 16 * 1024
 
 _FREE_BYTES_MIN = 64 * MIB
-"""Twice what a member preallocates at its start (chosen)."""
+"""Twice what a member preallocates at its start."""
 
 _log = get_logger("metaraft")
 

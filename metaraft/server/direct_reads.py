@@ -37,10 +37,10 @@ from metaraft.storage.database import Store
 from metaraft.storage.filesystem import has_server
 
 SUSPENDED_S = 600.0
-"""Far longer than clients retry (chosen)."""
+"""Far longer than clients retry."""
 
 CATCH_UP_S = 0.25
-"""How long a read waits for a database that lags, before it goes to the leader (chosen)."""
+"""How long a read waits for a database that lags, before it goes to the leader."""
 
 _log = get_logger("direct")
 _decode_index = msgspec.msgpack.Decoder(Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]).decode

@@ -21,10 +21,10 @@ from metaraft.server.proposals import not_leader
 AGE_S_MAX = 5.0
 
 FIRST_REPORT_S = 3.0
-"""How long a new leader waits for a member's report before it takes that member for down (chosen: two may be late)."""
+"""How long a new leader waits for a member's report before it takes that member for down (two may be late)."""
 
 HAND_OVER_S = 10.0
-"""Pause between two attempts to hand the leadership over. Commands wait during each attempt (chosen)."""
+"""Pause between two attempts to hand the leadership over. Commands wait during each attempt."""
 
 _SENDING_LEVEL = 4  # a program of a lower level sends snapshots only as the leader
 

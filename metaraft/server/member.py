@@ -92,13 +92,13 @@ NOTE_S = 1.0
 """Interval of the members' notes and reports, which carry what Raft does not."""
 
 SKEW_MS_MAX = 2000
-"""A larger difference between the members' wall clocks is logged as a warning (chosen)."""
+"""A larger difference between the members' wall clocks is logged as a warning."""
 
 CUT_EVERY_S = 2.0
 """Minimum interval between cuts of the log: each costs a sync of the database."""
 
 BEHIND_BYTES, BEHIND_ENTRIES = 8 * MIB, 10_000
-"""A member that has more to apply is catching up: that takes seconds (chosen)."""
+"""A member that has more to apply is catching up: that takes seconds."""
 
 _log = get_logger("metaraft")
 

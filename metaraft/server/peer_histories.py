@@ -31,11 +31,11 @@ from metaraft.storage.applier import failing_disk
 from metaraft.storage.database import Store
 
 COMPARE_S = 1.0
-"""Interval of the comparisons while a fork or a lost entry may affect an election (chosen). Otherwise each
+"""Interval of the comparisons while a fork or a lost entry may affect an election. Otherwise each
 connection has one comparison."""
 
 PATIENCE_S = 5.0
-"""The timeout of a comparison, and how long a contradiction counts after its member was last heard (chosen)."""
+"""The timeout of a comparison, and how long a contradiction counts after its member was last heard."""
 
 _EMPTY_ENTRIES_MAX = 8  # each election adds one
 

@@ -25,13 +25,13 @@ from metaraft.rows.cold_pages import MayBlock
 from metaraft.server.proposals import Reply, not_leader, overloaded
 
 SLICE_S = 0.004
-"""How long answering may block the event loop at a time: far below a heartbeat (chosen)."""
+"""How long answering may block the event loop at a time: far below a heartbeat."""
 
 HELD_S_MAX = 3.0
 """A read is not held longer, even if slow syncs have extended its deadline. Its client may have more to watch."""
 
 HELD_MARGIN_S = 0.4
-"""A held read is answered this long before its deadline (chosen)."""
+"""A held read is answered this long before its deadline."""
 
 
 def check_size(query: bytes | None) -> None:

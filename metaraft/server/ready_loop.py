@@ -54,14 +54,14 @@ IDLE_S = 0.04
 """After this long without writes the journal gets the mark that confirms its last batch (at the latest after 50 ms)."""
 
 SLOW_SYNC_KEPT_S = 20.0
-"""How long a slow sync is remembered, because further ones are likely (chosen)."""
+"""How long a slow sync is remembered, because additional ones are likely."""
 
 STALLED_S = 3.0
-"""A sync that takes longer shows in the status. Followers with quick drives then elect another leader (chosen)."""
+"""A sync that takes longer shows in the status. Followers with quick drives then elect another leader."""
 
 PREVIEW_AFTER_S = 0.5
 PREVIEW_BYTES_MAX = 16 * SLICE_BYTES_MAX
-"""Reads wait this long for a commit of the database, and longer only if it lacks more than this many bytes (chosen)."""
+"""Reads wait this long for a commit of the database, and longer only if it lacks more than this many bytes."""
 
 _SOON_S = 0.3  # longer than the interval of idle heartbeats
 _OWN_ROUND = -1  # the core counts its rounds upwards

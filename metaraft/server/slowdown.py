@@ -8,10 +8,10 @@ from metaraft.server.proposals import Reply
 
 FACTOR_MAX = 8
 """A copy keeps this fraction of its speed: commits may be slow for another reason, and the cluster may lack a member
-meanwhile (chosen)."""
+meanwhile."""
 
 TOLERATED_S = 0.02
-"""Commits are slow if they take this much more than twice their usual time (chosen)."""
+"""Commits are slow if they take this much more than twice their usual time."""
 
 _SAMPLE_S = 0.02  # between two commits that are timed
 _USUAL_ROUNDS = 16

@@ -21,7 +21,7 @@ _SLEEP_S_MIN = 1.0
 """The two clocks are read one after the other: a smaller difference is no sleep."""
 
 _ASK_KERNEL_S = 0.5
-"""How often a leader checks whether its wall clock has become synchronized (chosen)."""
+"""How often a leader checks whether its wall clock has become synchronized."""
 
 _TIME_ERROR, _TIMEX_BYTES_MAX = 5, 512
 _libc = ctypes.CDLL(None)

@@ -31,10 +31,10 @@ from metaraft.storage.applier import Executed
 
 ENTRIES_IN_FLIGHT_MAX = 2
 """Batches of this leader in the log and not executed. Few, because the commands that wait meanwhile form one larger
-batch, and a batch costs far more than a command in it (chosen)."""
+batch, and a batch costs far more than a command in it."""
 
 SECOND_BATCH_MIN = 8
-"""Fewer commands wait for the batch before them, so that they share their syncs with those that follow (chosen)."""
+"""Fewer commands wait for the batch before them, so that they share their syncs with those that follow."""
 
 _decode_batch = msgspec.msgpack.Decoder(Batch).decode
 

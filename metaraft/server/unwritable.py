@@ -29,7 +29,7 @@ TRIAL_S = 2.0
 """Interval of the trial writes."""
 
 UNREADABLE_S_MAX = 60.0
-"""How long a member waits for a drive that it cannot read either (chosen: a bus resets within that time)."""
+"""How long a member waits for a drive that it cannot read either (a bus resets within that time)."""
 
 _log = get_logger("metaraft")
 

@@ -25,7 +25,7 @@ from metaraft.rows.tree import END, Tree
 from metaraft.storage.inspect import Stored, read_stored
 
 _ROW_BYTES, _CHANGE_BYTES = 32, KIB
-"""What a row and a change count beside their bytes. A change rewrites whole pages, which wait in memory (chosen)."""
+"""What a row and a change count beside their bytes. A change rewrites whole pages, which wait in memory."""
 
 
 class Batch(msgspec.Struct, frozen=True, array_like=True):
@@ -121,7 +121,7 @@ def _write(txn: "lmdb.Transaction[bytes]", batch: Batch) -> None:
 
 @contextmanager
 def _opened(file: Path, map_bytes: int) -> Iterator[lmdb.Environment]:
-    """The file is mapped anew for each transaction, so its map and its page tables stay as small as they can. Each
+    """The file is mapped again for each transaction, so its map and its page tables stay as small as they can. Each
     commit syncs its pages, so the sync of a journal never waits behind more than one."""
     with errors(file):
         env = lmdb.open(

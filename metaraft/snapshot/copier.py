@@ -36,7 +36,7 @@ from metaraft.storage.database import Store
 from metaraft.storage.spool import Spool
 
 THREAD_BYTES_MAX = 2 * MIB
-"""Copying or verifying such a database takes less time than starting a process for it (chosen)."""
+"""Copying or verifying such a database takes less time than starting a process for it."""
 
 _EXIT_S = 1.0  # a process cannot be killed while it waits for a drive
 
@@ -92,7 +92,7 @@ class Copy:
         self.size = 0
         """The bytes in the file so far."""
         self.has_changes = False
-        """Whether rows were changed in the copy, so that its free pages may have their former content."""
+        """Whether rows were changed in the copy, so that its free pages may have their previous content."""
 
     async def write(self, file: Path, *, hashes: bool = True, hang_s: float = math.inf) -> SnapshotInfo:
         """Make an empty file a synced copy, whose rows the caller must verify. Its BLAKE3 is read from the drive, if

@@ -34,7 +34,7 @@ _HASHED_BYTES = 16 * MIB
 """Bytes of the file that one step hashes."""
 
 _BEGINS_PER_MAP = 256
-"""The child maps the database anew after this many transactions, which frees its page tables (chosen)."""
+"""The child maps the database again after this many transactions, which frees its page tables."""
 
 
 class Job(msgspec.Struct, frozen=True):

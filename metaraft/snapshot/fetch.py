@@ -50,7 +50,7 @@ from metaraft.snapshot.snapshot_file import (
 from metaraft.storage.applier import DiskFailed, failing_disk
 
 PIECE_BYTES = MIB
-"""Bytes per request: few enough for a slow link to respond within `PIECE_S` (chosen)."""
+"""Bytes per request: few enough for a slow link to respond within `PIECE_S`."""
 
 WRITE_BYTES = 4 * MIB
 """Bytes that one call in a thread writes."""

@@ -8,7 +8,7 @@
   snapshot's entry, renames the snapshot to the database's name, and removes the marker. Each step is synced before the
   next.
 * Before the first step, the start checks again that the snapshot goes beyond the log on disk. The process that wrote
-  the marker may have acknowledged further entries before it ended.
+  the marker may have acknowledged additional entries before it ended.
 """
 
 from pathlib import Path

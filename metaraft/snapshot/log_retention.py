@@ -20,13 +20,13 @@ from metaraft.raft.core import CoreStatus
 from metaraft.raft.membership import LAG_MAX
 
 KEEP_S = 60.0
-"""How long snapshot and log are kept for a member that makes no progress (chosen)."""
+"""How long snapshot and log are kept for a member that makes no progress."""
 
 TAIL_BYTES = 64 * MIB
-"""The log that is kept for a mirror, and for members on even the fullest drive (chosen)."""
+"""The log that is kept for a mirror, and for members on even the fullest drive."""
 
 ABSENT_BYTES_MIN = GIB
-"""The log that is kept for an absent member although the database is smaller (chosen: some million changes)."""
+"""The log that is kept for an absent member although the database is smaller (some million changes)."""
 
 
 class Allowance(NamedTuple):

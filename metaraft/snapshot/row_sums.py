@@ -27,13 +27,13 @@ from metaraft.rows.schema import Kind
 from metaraft.rows.tree import Tree
 
 ROWS_MIN = 100_000
-"""Rows for each process: fewer take less time than its start (chosen)."""
+"""Rows for each process: fewer take less time than its start."""
 
 PROCESSES_MAX = 8
 """Each process steps over all rows, which costs a twelfth of checking them (measured). So more would gain little."""
 
 SLICE_ROWS = 100_000
-"""After checking this many rows, a process reports them, and maps the file anew to free its page tables (chosen)."""
+"""After checking this many rows, a process reports them, and maps the file again to free its page tables."""
 
 _PROCESS_BYTES = 16 * MIB
 

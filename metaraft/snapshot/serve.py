@@ -32,7 +32,7 @@ COPY_FILE = "copy.mdb"
 """The snapshot for a member of an earlier release, until it is complete. It is sent without a name."""
 
 RETRY_S = 10.0
-"""Backoff after a snapshot could not be created (chosen)."""
+"""Backoff after a snapshot could not be created."""
 
 PIECE_BYTES_MAX = MIB
 """Longest piece of a file that one request can read, and the size of a batch."""

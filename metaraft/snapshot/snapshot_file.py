@@ -21,11 +21,11 @@ from metaraft.snapshot.row_sums import OnBytes, sum_rows
 from metaraft.storage.inspect import check_cluster, hash_bytes, wrong_set_hash
 
 SYNC_BYTES = 4 * MIB
-"""Bytes written between two syncs, and so the most that the sync of a journal must wait for (chosen)."""
+"""Bytes written between two syncs, and so the most that the sync of a journal must wait for."""
 
 ROOM_FACTOR = 1.25
 """A snapshot needs this multiple of the database's size free on its disk, because changes during the copy split full
-pages (chosen)."""
+pages."""
 
 
 class SnapshotInfo(msgspec.Struct, frozen=True, array_like=True):

@@ -44,7 +44,7 @@ BUCKETS_MAX = 10_000
 """Buckets of a cluster. A constant, because configuration must not affect how entries are applied."""
 
 SETTINGS_MAX = 64
-"""Settings of one bucket: far more than there are kinds (chosen)."""
+"""Settings of one bucket: far more than there are kinds."""
 
 SETTING_NAME_BYTES_MAX = 64
 SETTING_BYTES_MAX = 64 * KIB

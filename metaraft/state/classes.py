@@ -26,7 +26,7 @@ from metaraft.state.conversion import convert_version
 from metaraft.state.counters import Counters
 
 _STRIPES_READ_MAX = 1000
-"""A coding with more stripes counts as in use, whether or not they are referenced (chosen)."""
+"""A coding with more stripes counts as in use, whether or not they are referenced."""
 
 
 def named_class(counters: Counters, name: str) -> StorageClass | Failed | None:

@@ -35,7 +35,7 @@ from metaraft.rows.schema import (
 )
 
 OWNER_BYTES_MAX = 255
-"""Limit of an owner's name in UTF-8, which is part of a row's key (chosen)."""
+"""Limit of an owner's name in UTF-8, which is part of a row's key."""
 
 _BUCKETS_CACHED_MAX = 4096
 

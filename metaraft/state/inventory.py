@@ -29,11 +29,10 @@ from metaraft.state.bucket_snapshots.snapshots import remove_snapshot, reread, t
 from metaraft.state.counters import Counters
 
 RETRY_STEP_MS = 10_000
-"""The backoff after a step has failed (chosen)."""
+"""The backoff after a step has failed."""
 
 RETRY_REPORT_MS = 3_600_000
-"""How long the steps of a report may fail before it ends and frees its snapshot, and the backoff after that
-(chosen)."""
+"""How long the steps of a report may fail before it ends and frees its snapshot, and the backoff after that."""
 
 _DEFINITION_BYTES_MAX = 32 * KIB  # all inventories of a bucket fit in one response
 _TEXT_CHARACTERS_MAX = 2000

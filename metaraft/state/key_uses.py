@@ -1,7 +1,7 @@
 """Counts the versions and uploads that each version of a named key has wrapped. Pure.
 
 * Whatever writes or deletes the row of a version or an upload calls `recount`, so the counts are exact.
-* Whatever stores a wrapped key asks `unusable_key` first. So a removed key gets no further use.
+* Whatever stores a wrapped key asks `unusable_key` first. So a removed key gets no additional use.
 """
 
 from msgspec.structs import replace

@@ -26,7 +26,7 @@ from metaraft.rows.slices import shares_of
 from metaraft.state.counters import Counters
 
 HOLDER_BYTES_MAX = 255
-"""Limit of a holder's name in UTF-8 (chosen): far longer than the name of a node."""
+"""Limit of a holder's name in UTF-8: far longer than the name of a node."""
 
 
 class WithEpoch(Protocol):

@@ -34,7 +34,7 @@ def set_registry(counters: Counters, space: int, command: SetRegistry) -> Result
 
 
 def set_shared_files(counters: Counters, space: int, command: SetSharedFiles) -> Result:
-    """Replace the shared files. So no revision is sealed for a host after its keys were withdrawn."""
+    """Replace the shared files. So no revision is sealed for a host after its keys were revoked."""
     files = command.files
     if files.revision != read_shared(counters.rows).revision + 1 or files.wrapped.keys() != _recipients(counters):
         return _CHANGED

@@ -54,7 +54,7 @@ PART_NUMBER_MAX = 10_000
 """S3: 'Amazon S3 multipart upload limits'."""
 
 PART_REFERENCES_MAX = 4096
-"""References of one part (chosen), which bounds a row and the time to apply a command. A part of 5 GiB has 640, or
+"""References of one part, which bounds a row and the time to apply a command. A part of 5 GiB has 640, or
 twice as many if it is copied from parts that do not end at chunk boundaries."""
 
 _decode_upload = msgspec.msgpack.Decoder(Upload).decode

@@ -28,7 +28,7 @@ from metaraft.rows.quotas import (
 from metaraft.state.counters import Counters
 
 COUNTED_ROWS_MAX = 200_000
-"""Uploads in progress and their parts that a new quota may count, which bounds the time to apply it (chosen)."""
+"""Uploads in progress and their parts that a new quota may count, which bounds the time to apply it."""
 
 
 def set_quota(counters: Counters, space: int, command: SetQuota) -> Result:

@@ -158,7 +158,7 @@ def _merged(counters: Counters, space: int, scheme: bytes, chunk_id: bytes, adde
 
 def check_shared(counters: Counters, bucket: Bucket, parts: Iterable[Part]) -> Failed | None:
     """The refusal NotDurable if a copy in `bucket` must not share the chunks of these parts, because the loss of one
-    zone would destroy it. The caller then stores the bytes anew.
+    zone would destroy it. The caller then stores the bytes again.
 
     From level 4 on all references are checked, so the time grows with the size of the object.
     """

@@ -171,7 +171,7 @@ def note_delivery(counters: Counters, space: int, command: NoteDelivery) -> Resu
     assert found is not None, "a version leaves the backlog when it is removed"
     before = found.version.delivery(link.link_id)
     assert before is not None, "a version in a backlog has a delivery"
-    if before.origin is not None and before.origin.revision > command.turn:  # it is to be sent anew since the attempt
+    if before.origin is not None and before.origin.revision > command.turn:  # it is to be sent again since the attempt
         return Done(counters.revision(space))
     if command.is_missing and send_anew(counters, place.bucket, link, command.key, found.version):
         return Done(counters.revision(space))

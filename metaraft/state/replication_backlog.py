@@ -34,7 +34,7 @@ from metaraft.rows.schema import REVISION_MAX, version_key, versions_key, versio
 from metaraft.state.counters import Counters
 
 KEY_VERSIONS_MAX = 32
-"""Versions of its key that one write examines, which bounds the time to apply it (chosen)."""
+"""Versions of its key that one write examines, which bounds the time to apply it."""
 
 _decode_version = msgspec.msgpack.Decoder(Version).decode
 

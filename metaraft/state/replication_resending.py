@@ -1,4 +1,4 @@
-"""Sends versions anew: one whose replica is missing or wrong, and one that has become current again. Pure.
+"""Sends versions again: one whose replica is missing or wrong, and one that has become current again. Pure.
 
 Replication deletes no version at a target, and S3 cannot insert one below another. So such a version gets a later
 origin on its link, and arrives as a new version. The key's current version follows it, so that the target ends on that.
@@ -57,7 +57,7 @@ def send_anew(
 
 
 def keep_order(counters: Counters, bucket: Bucket, link_id: int, key: str, revision: int, sent: VersionOrigin) -> None:
-    """After a version has arrived anew with the origin `sent`, the key's next waiting version needs a later origin."""
+    """After a version has arrived again with the origin `sent`, the key's next waiting version needs a later origin."""
     if (waiting := stored.next_waiting(counters.rows, bucket.space, link_id, key, revision)) is not None:
         [version] = versions_of(counters, bucket, key, 1, below=waiting.revision + 1)
         delivery = version.delivery(link_id) or Delivery(link_id)

@@ -23,7 +23,7 @@ from metaraft.state.replication_resending import send_anew
 from metaraft.state.versions import place_of, version_at
 
 NAMED_MAX = 25
-"""Differences of each kind that a link stores. The others are only counted (chosen)."""
+"""Differences of each kind that a link stores. The others are only counted."""
 
 
 def verify_links(counters: Counters, bucket: Bucket, command: VerifyLinks) -> Result:

@@ -1,4 +1,4 @@
-"""Rewrites: the steward stores the content of a version anew, and one command swaps it in. Pure.
+"""Rewrites: the steward stores the content of a version again, and one command swaps it in. Pure.
 
 Rules:
 * `Convert` queues the versions that need new files to reach their goal (`metaraft.protocol.rewrites`).

@@ -12,10 +12,10 @@ from metaraft.rows.sign_outs import decode_sign_outs, sign_outs_key, sign_outs_o
 from metaraft.state.counters import Counters
 
 _EXAMINED = 8
-"""Rows that each command examines for expiry (chosen). It adds one at most, so expired rows do not pile up."""
+"""Rows that each command examines for expiry. It adds one at most, so expired rows do not pile up."""
 
 _SKEW_S = 3600
-"""An API process ends a session by its own clock, which may be so far behind (chosen)."""
+"""An API process ends a session by its own clock, which may be so far behind."""
 
 
 def sign_out(counters: Counters, space: int, command: SignOut) -> Result:

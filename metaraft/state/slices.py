@@ -6,7 +6,7 @@ Rules:
   renewal of another steward.
 * A share that is renewed changes only when its steward has stopped its work. So a hand-over never lets two stewards
   work on one key.
-* Each change gives the share a new epoch. A command with a former epoch has no effect, however late it arrives.
+* Each change gives the share a new epoch. A command with a previous epoch has no effect, however late it arrives.
 * The fair shares differ by one slice at most. A steward with too few slices waits until enough are free, so that it
   interrupts its work only once.
 * A steward that holds the lease without a share may still work on all slices, as it did below level 4. No slice is
@@ -64,7 +64,7 @@ def renew_share(counters: Counters, _space: int, command: RenewShare) -> Result:
     if own is not None and not _is_named(own, command):  # a late command, or another process of the same name
         return ShareGranted(lease_epoch, NO_SHARE)
     if own is None and not lease_epoch and lease_of(counters).holder == command.holder:
-        return ShareGranted(0, NO_SHARE)  # a restart: requests of the former process may still be in flight
+        return ShareGranted(0, NO_SHARE)  # a restart: requests of the previous process may still be in flight
     share = Share(epoch + 1, 0) if own is None else own.share
     held[command.holder] = own = HeldShare(command.holder, share, now_ms + rest_ms)
     fair = share.slices if _awaits_lease_holder(counters, [*held]) else _fair_slices([*held.values()], own)

@@ -194,7 +194,7 @@ def add_shared(counters: Counters, origin: Bucket, source: Version, place: Place
 
 
 class UndoLog:
-    """`Rows` that remember the former value of each row that is written."""
+    """`Rows` that remember the previous value of each row that is written."""
 
     def __init__(self, rows: Rows) -> None:
         self._rows = rows
@@ -223,7 +223,7 @@ class UndoLog:
         self._rows.delete(key)
 
     def undo(self) -> None:
-        """Give each written row its former value."""
+        """Give each written row its previous value."""
         for key, value in self._former.items():
             if value is not None:
                 self._rows.put(key, value)

@@ -46,13 +46,13 @@ from metaraft.storage.latency import LatencyEstimate
 from metaraft.storage.prefetch import prefetch_batches
 
 SLICE_BYTES_MAX = 1024 * 1024
-"""Entries in one slice, and after which a transaction takes no more: some ten milliseconds of work (chosen)."""
+"""Entries in one slice, and after which a transaction takes no more: some ten milliseconds of work."""
 
 SLICE_ENTRIES_MAX = 4096
 """The same limit in entries: a small one costs 16 us and has 60 bytes, and an empty one has a place in the log."""
 
 INLINE_BYTES_MAX = 32 * 1024
-"""Entries executed on the event loop at once: some milliseconds of work at most (chosen)."""
+"""Entries executed on the event loop at once: some milliseconds of work at most."""
 
 INLINE_ENTRIES_MAX = 1024
 """More commands than this never fit into those bytes, so a backlog is not decoded to find that out."""
@@ -61,16 +61,16 @@ CONTENT_BYTES_MAX = 480 * 1024
 """The content of small objects in them is only copied, and counts apart."""
 
 LINGER_S = 0.1
-"""How long a follower gathers committed entries before it applies them (chosen: one heartbeat)."""
+"""How long a follower gathers committed entries before it applies them (one heartbeat)."""
 
 LINGER_ENTRIES_MAX = 32
-"""This many entries end that delay, because direct reads of their keys go to the leader meanwhile (chosen)."""
+"""This many entries end that delay, because direct reads of their keys go to the leader meanwhile."""
 
 OPEN_S = 0.05
-"""How long the leader's transaction takes further slices (chosen: watches of feeds wait for its end)."""
+"""How long the leader's transaction takes additional slices (watches of feeds wait for its end)."""
 
 LARGE_BYTES_MIN = 32 * 1024
-"""The leader commits this many bytes of entries in a thread, and proposes further entries meanwhile (chosen)."""
+"""The leader commits this many bytes of entries in a thread, and proposes additional entries meanwhile."""
 
 ROOM_PAUSE_S = 1.0
 """Retry interval on a full disk (the member preallocates as often)."""
@@ -215,7 +215,7 @@ class Applier:
         whether this is the only voter, which commits in a thread. `on_full` is called while no entry fits.
         `proposed` returns the batch with an index and a term, if that is decoded already."""
         self._proposed = proposed
-        self._open: _Transaction | None = None  # on the event loop, while it takes further slices
+        self._open: _Transaction | None = None  # on the event loop, while it takes additional slices
         self._is_alone = is_alone
         self._was_large = False  # the last transaction on the event loop
         self._on_full = on_full
@@ -271,7 +271,7 @@ class Applier:
             self._hurried.set()
 
     def note_read(self, index: int) -> None:
-        """A read needs the entries up to `index`; further reads are likely."""
+        """A read needs the entries up to `index`; additional reads are likely."""
         self._is_read = True
         if index > self.applied:
             self._read_to = max(self._read_to, index)

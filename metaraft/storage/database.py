@@ -69,7 +69,7 @@ _READER = re.compile(r"^ *([0-9]+) [0-9a-f]+ ([0-9]+|-)$", re.MULTILINE)  # of m
 
 VERIFIED_S = 0.05
 """For this long, writes rely on an earlier verification of their pages. Each commit rewrites the same few pages, and
-would otherwise verify them again (chosen: tens of commits, and too short for a page to leave the memory)."""
+would otherwise verify them again (tens of commits, and too short for a page to leave the memory)."""
 
 ORIGIN_INDEX = 2
 """The last entry that a database made from an `Origin` stands for. No log contains its rows, so no log may start at

@@ -20,16 +20,16 @@ from typing import NamedTuple
 from metaraft.protocol.messages import Dispute, HashPoint
 
 POINT_MS = 1000
-"""State time between points: one flush of the counters a second costs nothing (chosen)."""
+"""State time between points: one flush of the counters a second costs nothing."""
 
 POINTS_REPORTED = 8
-"""Newest points in a report: reports may be lost, or be ahead of what the leader has applied (chosen)."""
+"""Newest points in a report: reports may be lost, or be ahead of what the leader has applied."""
 
 POINTS_KEPT = 64
-"""Points in memory: members may be this many seconds of writes apart and still be compared (chosen)."""
+"""Points in memory: members may be this many seconds of writes apart and still be compared."""
 
 WAIT_S = 5.0
-"""How long a dispute without a majority of equal hashes waits for the missing reports (chosen)."""
+"""How long a dispute without a majority of equal hashes waits for the missing reports."""
 
 
 class Difference(NamedTuple):

@@ -11,7 +11,7 @@ from queue import SimpleQueue
 from cluster.tasks import in_thread
 
 BLOCK_S_MAX = 0.05
-"""How long the event loop blocks for a call (chosen)."""
+"""How long the event loop blocks for a call."""
 
 
 class DriveThread:

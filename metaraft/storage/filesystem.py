@@ -67,7 +67,7 @@ def unsafe_when_full(folder: Path) -> str:
 
 
 def _change(folder: Path, flags: int) -> int:
-    """Add flags to those of a folder; returns the former ones. Raises OSError."""
+    """Add flags to those of a folder; returns the previous ones. Raises OSError."""
     handle = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         (before,) = _FLAGS.unpack(fcntl.ioctl(handle, _GET_FLAGS, bytes(_FLAGS.size)))

@@ -52,17 +52,17 @@ from metaraft.state.chunks import ROWS_MAX
 from metaraft.state.machine import rehearse
 
 PREFETCH_S_MAX = 1.0
-"""A rehearsed command is proposed after this time in any case (chosen: half of a client's attempt)."""
+"""A rehearsed command is proposed after this time in any case (half of a client's attempt)."""
 
 PREFETCHING_MAX = 48
-"""Commands that the leader rehearses at a time. It proposes further commands at once (chosen)."""
+"""Commands that the leader rehearses at a time. It proposes additional commands at once."""
 
 THREADS_MAX = 16
-"""Reads for one slice that wait for the drive at the same time (chosen)."""
+"""Reads for one slice that wait for the drive at the same time."""
 
 PROBES = 24
 """If about this many keys from all parts of a slice are cached, the few cold pages among the other keys cost less than
-the lookups of all keys (chosen)."""
+the lookups of all keys."""
 
 type _Cursor = lmdb.Cursor[memoryview]
 

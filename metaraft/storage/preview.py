@@ -1,4 +1,4 @@
-"""The rows that a database will have after further entries, for reads while its drive takes no writes.
+"""The rows that a database will have after additional entries, for reads while its drive takes no writes.
 
 Apply is a pure function, so executing the entries in memory gives the same rows. Memory holds only the changed ones.
 """

@@ -1,7 +1,7 @@
 """A marker file that stops a corrupt database from being opened again.
 
 Without it, a restarted supervisor would start the member again, and it could serve corrupt rows until they are detected
-again. The file is in the database's folder and goes with it when the member is replaced or mended.
+again. The file is in the database's folder and goes with it when the member is replaced or repaired.
 """
 
 import contextlib

@@ -38,16 +38,16 @@ from metaraft.storage.inspect import Applied, Bookmark, hash_bytes, wrong_set_ha
 from metaraft.storage.read_ahead import ReadAhead
 
 PIECE_S = 0.001
-"""Duration of a piece: some hundred rows, about as long as one commit (chosen)."""
+"""Duration of a piece: some hundred rows, about as long as one commit."""
 
 REST = 19
-"""The sleep after a piece, as a multiple of its duration: a twentieth of one core (chosen)."""
+"""The sleep after a piece, as a multiple of its duration: a twentieth of one core."""
 
 LONG_S = 60.0
-"""A scrub has a bookmark once it has run this long, and a crash loses at most this much of it (chosen)."""
+"""A scrub has a bookmark once it has run this long, and a crash loses at most this much of it."""
 
 PAUSED_S_MAX = 7 * 86_400.0
-"""A scrub begins anew if its member was stopped for longer, because its first findings are too old then (chosen)."""
+"""A scrub begins again if its member was stopped for longer, because its first findings are too old then."""
 
 BOOKMARK_FILE = "scrub"
 

@@ -17,7 +17,7 @@ from cluster.limits import MIB
 from cluster.memory import memory_budget
 
 BYTES_MAX = 64 * MIB
-"""The limit of a spool without a memory limit: about a million keys, or a minute at the highest rate (chosen)."""
+"""The limit of a spool without a memory limit: about a million keys, or a minute at the highest rate."""
 
 _ENTRY_BYTES = 128  # what Python needs beside the keys of a transaction
 

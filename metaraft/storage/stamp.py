@@ -21,7 +21,7 @@ from metaraft.rows.lmdb import DATA_FILE
 FILE = "stamp"
 
 SMALL_BYTES = 32 * MIB
-"""Each start verifies all of a database or mirror up to this size (chosen: less than a second)."""
+"""Each start verifies all of a database or mirror up to this size (less than a second)."""
 
 _KEY = b"stamp"
 _AT_FDCWD, _STATX_BTIME, _STATX_BYTES, _BTIME = -100, 0x800, 256, slice(80, 92)  # statx(2)

@@ -220,7 +220,7 @@ async def test_replaced_cluster_keys_are_read(tmp_path: Path) -> None:
 def test_an_interrupted_rotation_is_completed_instead_of_another_one(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The first attempt ended after the switch, when three secrets were still encrypted with the former key."""
+    """The first attempt ended after the switch, when three secrets were still encrypted with the previous key."""
     (tmp_path / FILE_NAME).write_text(dump(configuration(tmp_path)))
     file = tmp_path / "cluster.key"
     switched = ClusterKeys(bytes(32), None, (FormerKey(bytes([1] * 32), datetime.now(UTC)),)).encode()

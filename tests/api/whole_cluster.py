@@ -320,7 +320,7 @@ def refused(answer: HttpResponse, status: int, code: str) -> dict[str, object]:
 
 
 async def start_api(cluster: WholeCluster, name: str) -> Apps:
-    """Start a further API of a cluster that was configured with `apis`. It ends with the cluster."""
+    """Start an additional API of a cluster that was configured with `apis`. It ends with the cluster."""
     me = NodeIdentity(cluster.config.cluster_id, name)
     apps = compose(cluster.config, name, me, Credentials(ACCESS, SECRET), CLUSTER_KEY)
     await start_services(cluster._nursery, apps, cluster.config, me)

@@ -35,7 +35,7 @@ def locked(name: str) -> Iterator[None]:
 
 
 def installed(name: str, listed: str, install: Callable[[Path], object]) -> Path:
-    """The folder of an environment. `install` fills it anew, unless it was made from the same list."""
+    """The folder of an environment. `install` fills it again, unless it was made from the same list."""
     folder = ROOT / name
     with locked(name):
         if not (stamp := folder / "installed").exists() or stamp.read_text() != listed:

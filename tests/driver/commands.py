@@ -49,7 +49,7 @@ def spawn(*words, server=None, access=None, key=None, enter=(), env=None, **opti
     """Start a command on a `server`, or else on the test's own host, and return its `Popen`.
 
     `access` has an endpoint and its key, and `key` is another user's access key and secret. `enter` is a program that
-    runs the command, and `env` has further variables. The other options are those of `Popen`.
+    runs the command, and `env` has additional variables. The other options are those of `Popen`.
     """
     if access:
         words, key = (*words, "--endpoint", access.endpoint), key or (access.access_key, access.secret_key)

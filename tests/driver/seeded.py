@@ -1,4 +1,5 @@
-"""Simulated hosts. The test runs on a further host, and may change a constant of the product by a plain assignment."""
+"""Simulated hosts. The test runs on an additional host, and may change a constant of the product by a plain
+assignment."""
 
 import errno
 import signal

@@ -20,7 +20,7 @@ class Server:
 
         popen(line, **options)   start a program on this host
         connect(address, ...)    open a connection from this host
-        new_drive(name, gib)     a further drive, with a `folder` and the method `erase`
+        new_drive(name, gib)     an additional drive, with a `folder` and the method `erase`
         pids()                   the process id of each node that runs, by its name
         signal(name, number)     send a signal to a node; SIGKILL by default
         lose()                   kill all processes of this host

@@ -30,7 +30,7 @@ ENCODING = {
     "MINIO_COMPRESSION_ENABLE": "on",
     "MINIO_COMPRESSION_ALLOW_ENCRYPTION": "on",
 }
-"""Further variables, with which MinIO compresses and can encrypt."""
+"""Additional variables, with which MinIO compresses and can encrypt."""
 
 
 class Store(NamedTuple):

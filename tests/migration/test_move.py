@@ -51,7 +51,7 @@ lies between two drives."""
 
 
 class Volume:
-    """Drives of ext4 with all kinds of facts and `bulk_bytes` of further objects, which are 90 % full."""
+    """Drives of ext4 with all kinds of facts and `bulk_bytes` of additional objects, which are 90 % full."""
 
     def __init__(self, drives, count, bulk_bytes):
         self.drives, self.mounts = drives, [drives.mount(f"d{number}", "ext4") for number in range(count)]

@@ -41,7 +41,7 @@ class Target(NamedTuple):
                 assert _comparable(shown, expected) == _comparable(expected, expected), (which, shown, expected)
 
     def assert_access(self, expected):
-        """Only older releases of MinIO leave a member of a disabled group its own rights."""
+        """Only older releases of MinIO leave a member of a disabled group its own permissions."""
         assert (found := access_of_keys(self.access)) == expected | {"paused": []}, found
 
 

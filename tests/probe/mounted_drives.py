@@ -64,7 +64,7 @@ class Drives(ExitStack):
             self.run("mount", "-o", f"remount,{option}", drive)
 
     def cut_power(self, *drives):
-        """Each ext4 drive takes no further write, and loses all that is not synced. `mount_again` must follow."""
+        """Each ext4 drive takes no additional write, and loses all that is not synced. `mount_again` must follow."""
         for drive in drives:
             descriptor = os.open(self.seen(drive), os.O_RDONLY)
             fcntl.ioctl(descriptor, _EXT4_SHUTDOWN, _WITHOUT_FLUSH.to_bytes(4, sys.byteorder))

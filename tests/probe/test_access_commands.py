@@ -1,4 +1,4 @@
-"""The commands on the pages about access, run as they are written there, and what links and rights are worth."""
+"""The commands on the pages about access, run as they are written there, and what links and permissions are worth."""
 
 import json
 import os

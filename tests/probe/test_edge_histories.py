@@ -1,4 +1,4 @@
-"""Reads through two edges are linearizable under overwrites, deletes, changed rights, kills and flipped bits.
+"""Reads through two edges are linearizable under overwrites, deletes, changed permissions, kills and flipped bits.
 
 Each key is a register of the history, and so is the right of anonymous clients: each of their reads shows whether it
 was granted. The bucket `kept` lets edges answer alone, so its reads are only checked for their bytes and for their end.

@@ -25,7 +25,7 @@ def test_nine_commands_and_no_lost_write(site):
             acknowledged[server].append(key)
 
     def all_write():
-        """Wait until each serving host has acknowledged further writes."""
+        """Wait until each serving host has acknowledged additional writes."""
         goals = {server: len(acknowledged[server]) + 3 for server in serving}
         wait(lambda: all(len(acknowledged[server]) >= goal for server, goal in goals.items()), timeout_s=180)
 

@@ -1,4 +1,4 @@
-"""Rights that are withdrawn through one API process: the next request to any other is refused."""
+"""Permissions that are revoked through one API process: the next request to any other is refused."""
 
 import itertools
 import json
@@ -82,7 +82,7 @@ def policy(**more: object) -> str:
 
 
 def with_key(withdraw: Callable[[BaseClient, str, str], None]) -> Callable[[Clients, int, str], Any]:
-    """A right that a user's own policy grants, and how it is withdrawn."""
+    """A right that a user's own policy grants, and how it is revoked."""
 
     def grant(clients: Clients, api: int, name: str) -> tuple[Keys, Callable[[], None]]:
         iam = clients.iam[api]
@@ -107,7 +107,7 @@ def change_policy(iam: BaseClient, name: str, _key: str) -> None:
 
 
 def remove_user(clients: Clients, api: int, name: str) -> tuple[Keys, Callable[[], None]]:
-    """A user whose rights are in the bucket policy is removed together with its key."""
+    """A user whose permissions are in the bucket policy is removed together with its key."""
     iam = clients.iam[api]
     arn = iam.create_user(UserName=name)["User"]["Arn"]
     clients.s3[api].put_bucket_policy(Bucket=BUCKET, Policy=policy(Principal={"AWS": arn}))
@@ -187,7 +187,7 @@ def status(reader: BaseClient) -> int:
 
 
 def check(clients: Clients, change: str, trials: int) -> None:
-    """Grant, read through each API process, withdraw through one of them, and read through the others first."""
+    """Grant, read through each API process, revoke through one of them, and read through the others first."""
     for trial in range(trials):
         api = trial % APIS
         clients.s3[api].delete_bucket_policy(Bucket=BUCKET)

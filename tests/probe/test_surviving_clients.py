@@ -32,7 +32,7 @@ for number in itertools.count():
     print(flush=True)
     time.sleep(0.05)
 """
-"""One client with open connections. The commands below connect anew each time."""
+"""One client with open connections. The commands below connect again each time."""
 
 RCLONE = f"env -u AWS_CA_BUNDLE rclone -q --ca-cert $AWS_CA_BUNDLE {SETTINGS['rclone']} copyto --ignore-times"
 TRILITH = f"{sys.executable} -P -m api.cli.main"

@@ -52,7 +52,7 @@ def test_the_backup_on_another_host_is_damaged(site):
     for _ in range(2):
         site.run("backup", "verify", folder, "--read", code=8, server=last)
     assert site.problem()["host"] == last.host.address
-    assert "2 times" not in str(site.status()["reasons"])  # each further failure would postpone a scheduled run
+    assert "2 times" not in str(site.status()["reasons"])  # each additional failure would postpone a scheduled run
     assert "mended 1 damaged file" in site.follow()
     site.run("backup", "verify", folder, "--read", server=last)
 

@@ -1,4 +1,5 @@
-"""Who a client is: the rights of keys and temporary credentials, the operator port, and what requests cannot claim."""
+"""Who a client is: the permissions of keys and temporary credentials, the operator port, and what requests cannot
+claim."""
 
 import base64
 import json
@@ -23,7 +24,7 @@ from tests.api.whole_cluster import ACCESS, KEY, SECRET, WholeCluster, refused, 
 from tests.polling import until
 from tests.security.routes import HEALTH_ROUTES, MISSING_ROUTES, OPERATOR_ROUTES, keyed_routes
 
-# ---- rights
+# ---- permissions
 
 
 async def limited(iam: LocalIam, kind: str, policy: dict[str, Any]) -> Signer:

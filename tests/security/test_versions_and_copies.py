@@ -1,4 +1,4 @@
-"""Copies and versions need rights of their own (S20)."""
+"""Copies and versions need permissions of their own (S20)."""
 
 from api.protocols.s3.protocol import xml
 from tests.api.protocols.s3.local_dialect import completion, md5

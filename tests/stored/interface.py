@@ -96,7 +96,7 @@ def role_flags(role: str) -> list[str]:
 
 
 def configuration_keys() -> list[str]:
-    """The keys of cluster.toml with their sections, including former names."""
+    """The keys of cluster.toml with their sections, including previous names."""
     return sorted({*_keys(Config, ""), *(f"{section}.{name}" for section in RENAMED for name in RENAMED[section])})
 
 
@@ -138,7 +138,7 @@ def s3_words() -> dict[str, list[str]]:
 
 
 async def s3_response(cluster: WholeCluster, request: str) -> str:
-    """The outcome of an S3 request such as `GET /default?cors`. Further words are headers, such as `name:value`.
+    """The outcome of an S3 request such as `GET /default?cors`. Additional words are headers, such as `name:value`.
 
     The request has no body, and finds the object `default/k`.
     """

@@ -279,7 +279,7 @@ def _policy(action: str, resource: str = "", **more: str) -> str:
 
 
 def _keys(folder: str) -> None:
-    """Keys with rights of their own, with an expiry, and one that is inactive."""
+    """Keys with permissions of their own, with an expiry, and one that is inactive."""
     rights = ("--bucket", "shared/reports/", "--rights", "read")
     _with_key(folder, CAROL, "key", "add", "carol", "--expires", "36500d", "--description", "laptop")
     _with_key(folder, APPLICATION, "user", "add", "application", *rights, "--email", "application@example.org")

@@ -61,7 +61,7 @@ def extract_source(commit: str, folder: Path, checkout: Path = CHECKOUT) -> None
 
 
 def copy_program(commit: str, folder: Path) -> Path:
-    """Write the compiled product of a commit to `folder`. Otherwise each of its processes would compile it anew."""
+    """Write the compiled product of a commit to `folder`. Otherwise each of its processes would compile it again."""
 
     def install(cached: Path) -> None:
         extract_source(commit, cached)

@@ -10,12 +10,12 @@ from api.client.paths import bucket_path
 from cluster.errors import Unavailable
 
 _STALLED_S = 120
-"""How long the command waits while the steward frees nothing (chosen: another steward takes over in seconds)."""
+"""How long the command waits while the steward frees nothing (another steward takes over in seconds)."""
 
 
 def require_removal(client: Client, bucket: str) -> None:
     """Raises Refused unless the key may remove the snapshots and history of a bucket. It sets the schedules that the
-    bucket has, which needs the same rights and changes nothing."""
+    bucket has, which needs the same permissions and changes nothing."""
     set_keeping(client, bucket, None, snapshots_and_history(client, bucket).schedules)
 
 

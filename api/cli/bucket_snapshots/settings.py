@@ -70,8 +70,8 @@ def remove_snapshot(client: Client, bucket: str, label: str) -> None:
 
 
 def describe_snapshots(past: Past) -> list[str]:
-    """One line for each schedule, one for the history, and one for the former objects. A bucket without snapshots or a
-    history has no lines."""
+    """One line for each schedule, one for the history, and one for the previous objects. A bucket without snapshots or
+    a history has no lines."""
     lines = [_schedule(one) for one in past.schedules]
     if past.history is not None:
         lines.append(f"{_history(past.history.window_s)}, since {shown(past.history.since)}")

@@ -36,7 +36,7 @@ def apply(file: str, plan: bool, cluster: NamedCluster, as_json: bool) -> None:
     [bucket.photos]
     versioning = true
     [user.app]
-    rights = { photos = ["read", "write", "list"] }
+    permissions = { photos = ["read", "write", "list"] }
     [key.app-key]
     user = "app"
     secret = { env = "APP_SECRET" }

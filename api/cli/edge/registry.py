@@ -59,7 +59,7 @@ def show(cluster: NamedCluster, as_json: bool) -> None:
 @click.argument("name", type=TEXT)
 @uses_operator_port
 def remove(name: str, cluster: NamedCluster, as_json: bool) -> None:
-    """Withdraw the token of an edge, at once."""
+    """Revoke the token of an edge, at once."""
     cluster.operator().call("DELETE", f"/edges/{quote(name, safe='')}").body()
     print_json({"removed": name}) if as_json else say(shown(f"removed the edge {name}"))
 

@@ -144,7 +144,7 @@ def add(name: str, url: str, block_writes: bool, cluster: NamedCluster, as_json:
     """Add a target, and print its ARN. A generated signing secret is shown only once.
 
     \b
-    URL is one of these; a further s in the scheme means TLS:
+    URL is one of these; an additional s in the scheme means TLS:
       http://HOST/PATH
       kafka://HOST/TOPIC
       nats://HOST/SUBJECT[?jetstream=off]
@@ -255,7 +255,7 @@ def remove(name: str, force: bool, cluster: NamedCluster, as_json: bool) -> None
 @click.option("--bucket", type=BUCKET, help="Only the events of this bucket.")
 @uses_operator_port
 def replay(name: str, since: str, bucket: str | None, cluster: NamedCluster, as_json: bool) -> None:
-    """Send the events since a time again, with their former ids."""
+    """Send the events since a time again, with their previous ids."""
     if (since_ms := read_time(since, takes_day=True)) is None:
         raise click.UsageError(f"--since {since!r} is not a time such as {EXAMPLES}")
     since = iso_time(since_ms)

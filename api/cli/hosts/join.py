@@ -134,7 +134,7 @@ def autojoin(directory: str | None, hosts: str, secret_file: Path, settings: Pat
         read_declaration(options["apply_file"])
     spec = host_spec(directory_of(directory), options | {name: options[name] or None for name in _LISTENS})
     act_as_owner(spec.folder, starts=True)
-    secret_file, settings = readable(secret_file), readable(settings)  # before root's rights are dropped
+    secret_file, settings = readable(secret_file), readable(settings)  # before root's permissions are dropped
     spec = start_as_owner(spec, serves=True)
     warn_of_minio_variables()
     sys.exit(run_listed_host(spec, hosts, secret_file, settings))

@@ -29,7 +29,7 @@ def iam(file: str, as_json: bool, operator_endpoint: str | None, endpoint: str |
     """Create the users, groups and policies in FILE, from `mc admin cluster iam export`.
 
     Needs the root key. Access keys and secrets stay the same. The file does not say who MinIO's root
-    user is, so set MINIO_ROOT_USER to import the root user's further keys. Nor does it say whether MinIO uses
+    user is, so set MINIO_ROOT_USER to import the root user's additional keys. Nor does it say whether MinIO uses
     LDAP, and so refuses its own users; set MINIO_IDENTITY_LDAP_ENABLE to on or off.
     """
     if endpoint is None and operator_endpoint is not None:

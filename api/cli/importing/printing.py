@@ -59,7 +59,7 @@ def _replace_line(text: str) -> None:
 
 
 def print_plan(plan: Plan, *, as_json: bool = False, more: Mapping[str, object] = {}) -> None:
-    """Print what an import would copy, and what it would leave out. `more` has further fields for JSON."""
+    """Print what an import would copy, and what it would leave out. `more` has additional fields for JSON."""
     if as_json:
         lack = {"lack_of_space": plan.lack_of_space} if plan.lack_of_space else {}
         print_json({"buckets": [_document_of(each) for each in plan.buckets], **lack, **more})
@@ -99,7 +99,7 @@ def _document_of(plan: BucketPlan) -> dict[str, object]:
 
 
 def print_report(report: Report, *, as_json: bool = False, more: Mapping[str, object] = {}) -> None:
-    """Print what an import has done, and what it has left out. `more` has further fields for JSON."""
+    """Print what an import has done, and what it has left out. `more` has additional fields for JSON."""
     if as_json:
         document = {
             "copied": report.copied,

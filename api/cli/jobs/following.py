@@ -21,7 +21,7 @@ from metaraft.protocol.jobs import Counts
 POLL_S = 0.2
 
 SILENCE_S_MAX = 120.0
-"""How long a command waits for a cluster that does not respond (chosen: far longer than a restart)."""
+"""How long a command waits for a cluster that does not respond (far longer than a restart)."""
 
 no_wait_option = click.option("--no-wait", is_flag=True, help="Start the job, and end without waiting for it.")
 

@@ -110,7 +110,7 @@ def shape_options[**P, R](
     chunkds: str = "Disks in the cluster's folder (default 3).", *, has_own_listen: bool = False
 ) -> Callable[[Callable[P, R]], Callable[P, R]]:
     """Options for each field of a `Shape`, for commands that create a cluster. `chunkds` is the help text of that
-    option. `has_own_listen` is for a command in which --listen is more than the former name of --s3-listen."""
+    option. `has_own_listen` is for a command in which --listen is more than the previous name of --s3-listen."""
     renamed: dict[str, Any] = {} if has_own_listen else {"cls": Renamed, "formerly": "--listen"}
     options = (
         click.option("--members", type=click.Choice(["1", "3", "5"]), help="Metadata members (default 3)."),

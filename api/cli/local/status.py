@@ -54,7 +54,7 @@ WATCH_S = 2.0
 def status(
     directory: str | None, dir_option: str | None, endpoint: str | None, watch: bool, strict: bool, **form: bool
 ) -> None:
-    """Show the state of the cluster, its problems, and the commands that mend them.
+    """Show the state of the cluster, its problems, and the commands that repair them.
 
     \b
     Exit codes: 0 all chunks have their replicas; 5 no response;

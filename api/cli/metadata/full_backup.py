@@ -51,7 +51,7 @@ def add(
     force: bool,
     as_json: bool,
 ) -> None:
-    """Make a run, print it, and schedule further ones. Ends the command if the run lacks objects, or its upkeep has
+    """Make a run, print it, and schedule additional ones. Ends the command if the run lacks objects, or its upkeep has
     failed."""
     quiet()
     if schedule := BackupSchedule(every_s, keep) if every_s else None:

@@ -202,7 +202,7 @@ def add_event(target: Remote, arn: str, kinds: str, prefix: str, suffix: str, ig
             raise
 
 
-# ---- further settings
+# ---- additional settings
 
 
 @quota.command("set")

@@ -44,7 +44,7 @@ _HOW_TO_OPEN = (
 _ANY = ("0.0.0.0", "::")  # noqa: S104 - compared, not listened on
 
 _REACH_S = 3.0
-"""Timeout of a connection to an operator port (chosen)."""
+"""Timeout of a connection to an operator port."""
 
 type Node = MemberFacts | ChunkdFacts
 
@@ -101,7 +101,7 @@ def scrape_config(directory: str | None) -> None:
 
 
 def _provide_token(config: Config, file: Path) -> bool:
-    """Create the token file, or renew a token that was derived from a former cluster key. Returns whether all hosts
+    """Create the token file, or renew a token that was derived from a previous cluster key. Returns whether all hosts
     accept the token. Raises Refused (BadToken, NoClusterKey)."""
     shown = config.shown(config.metrics.token_file)
     try:

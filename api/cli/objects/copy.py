@@ -138,7 +138,8 @@ def _is_url(text: str) -> bool:
 
 
 def _has_bucket(client: Client, text: str) -> bool:
-    """Whether a name begins with a bucket. A user may have rights to objects of a bucket that it may not look at."""
+    """Whether a name begins with a bucket. A user may have permissions to objects of a bucket that it may not look
+    at."""
     try:
         client.call("GET", bucket_path(names.parse(text).bucket)).body()
     except Refused as error:

@@ -19,14 +19,14 @@ from api.client import resume_state
 from api.client.names import Name, as_folder
 
 SETTLED_S = 300
-"""A file that changed within this time is not remembered (chosen, not measured). A second change within one tick of the
+"""A file that changed within this time is not remembered (not measured). A second change within one tick of the
 file system's clock would leave the file's times unchanged, and a file server's clock may differ from this host's."""
 
 _FINGERPRINT_BYTES = 16
 
 
 class EqualFiles:
-    """The fingerprints of former runs (`known`), and those that this run has confirmed."""
+    """The fingerprints of previous runs (`known`), and those that this run has confirmed."""
 
     def __init__(self, known: set[bytes]) -> None:
         self.known = known

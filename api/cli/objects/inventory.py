@@ -85,7 +85,7 @@ def add(
 ) -> None:
     """Add or replace an inventory of BUCKET, whose reports go to the bucket DESTINATION.
 
-    With a schedule, the first report starts at once. Reports are made with your rights.
+    With a schedule, the first report starts at once. Reports are made with your permissions.
     """
     listed, target = names.parse(source), names.parse(destination)
     given = InventoryConfiguration(
@@ -106,7 +106,7 @@ def add(
 @click.option("--frequency", type=_FREQUENCY, help=_FREQUENCY_HELP)
 @uses_object_port
 def change(bucket: str, name: str, frequency: str | None, cluster: NamedCluster, as_json: bool) -> None:
-    """Store an inventory again, so that its reports are made with your rights, and change its schedule."""
+    """Store an inventory again, so that its reports are made with your permissions, and change its schedule."""
     with cluster.client() as client:
         _store(client, bucket, find_inventory(client, bucket, name).configuration, frequency, as_json=as_json)
 

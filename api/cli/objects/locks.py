@@ -38,7 +38,7 @@ _compliance = click.option("--compliance", is_flag=True, help="Nobody can bypass
 
 @click.group(cls=Verbs)
 def lock() -> None:
-    """Protect versions from deletion, for a time or until further notice."""
+    """Protect versions from deletion, for a time or until additional notice."""
 
 
 @lock.command()

@@ -361,7 +361,7 @@ def cat(name: str, version: str | None, encryption: dict[str, str], cluster: Nam
 @bypass_option
 @uses_object_port
 def rm(name: str, recursive: bool, version: str | None, bypass: bool, cluster: NamedCluster, as_json: bool) -> None:
-    """Delete BUCKET/KEY; a missing key is no error. With versioning, former versions stay.
+    """Delete BUCKET/KEY; a missing key is no error. With versioning, previous versions stay.
 
     With --recursive, a prefix without keys is no error, and the command stops at the first key that is refused.
     """

@@ -97,7 +97,7 @@ def _pairs(option: str, given: tuple[str, ...]) -> dict[str, str]:
 def du(where: str, cluster: NamedCluster, as_json: bool) -> None:
     """Show the number and the total size of objects.
 
-    Of each bucket, with former versions; or of each folder and object directly below BUCKET[/PREFIX], without them.
+    Of each bucket, with previous versions; or of each folder and object directly below BUCKET[/PREFIX], without them.
     Replicas are not counted.
     """
     with cluster.client() as client:

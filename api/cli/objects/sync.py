@@ -45,7 +45,7 @@ from cluster.text import human_bytes
 
 LONG_UPLOAD_S = 150
 """If a file changes during an upload that takes longer than this, it is stored again at once. After a shorter upload,
-the next run stores it (chosen, not measured)."""
+the next run stores it (not measured)."""
 
 _STORES_MAX = 3
 

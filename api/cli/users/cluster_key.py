@@ -1,7 +1,7 @@
 """`trilith cluster-key`: replaces the cluster key.
 
 A rotation has three steps. First all API processes load the new key. Then they start to encrypt with it. Finally the
-stored secrets are encrypted again with it. The former key is kept, and still decrypts temporary credentials. So every
+stored secrets are encrypted again with it. The previous key is kept, and still decrypts temporary credentials. So every
 process can decrypt every secret, even while the hosts are changed one after another. From level 3 on, each step reaches
 all hosts (`api.host.sharing`).
 """
@@ -45,7 +45,7 @@ from metaraft.protocol.queries.chunks import GetSpace
 from metaraft.protocol.queries.users import GetAccessKey, ListUsers
 
 FORMER_MAX = 8
-"""The most former keys that the file may have (chosen)."""
+"""The most previous keys that the file may have."""
 
 _BATCH = 1000
 """The number of secrets in one command. This is the most that the metadata accepts."""
@@ -136,7 +136,7 @@ def rotate(directory: str | None) -> None:
 @dir_option("the cluster")
 @click.option("--end-sessions", is_flag=True, help="End the temporary credentials that need them at once.")
 def remove(directory: str | None, end_sessions: bool) -> None:
-    """Remove the former keys from all hosts, 36 hours after a rotation. Longer sessions end with them."""
+    """Remove the previous keys from all hosts, 36 hours after a rotation. Longer sessions end with them."""
     config = config_of(directory)
     file = _file(config)
     with locked_for_change(file.with_name(f"{file.name}.lock")):
@@ -171,7 +171,7 @@ def remove(directory: str | None, end_sessions: bool) -> None:
 
 
 def _pass_keys_to_backups(config: Config) -> None:
-    """Store the former keys in each full backup, because its next run may come after they are removed."""
+    """Store the previous keys in each full backup, because its next run may come after they are removed."""
     found = _with_metadata(config, lambda meta: MetaCalls(meta, config.timings).read_or(ListBackups(), BackupsFound()))
     is_paused = _with_metadata(config, lambda meta: MetaCalls(meta, config.timings).read(GetSpace())).space.paused
     for record in () if is_paused else found.records:  # a practice must not write to the real cluster's backups
@@ -256,7 +256,7 @@ def _file(config: Config) -> Path:
 
 
 def _needed_until(keys: ClusterKeys) -> datetime:
-    """The time when all temporary credentials that were encrypted with a former key have expired."""
+    """The time when all temporary credentials that were encrypted with a previous key have expired."""
     return max(former.since for former in keys.former) + timedelta(seconds=USER_SESSION_S_MAX)
 
 

@@ -1,4 +1,4 @@
-"""`trilith group`: groups of users, who all have the group's rights and policies."""
+"""`trilith group`: groups of users, who all have the group's permissions and policies."""
 
 from collections.abc import Sequence
 from typing import Any
@@ -29,7 +29,7 @@ _name = click.argument("name", type=TEXT)
 
 @click.group(cls=Verbs)
 def group() -> None:
-    """Give several users the same rights.
+    """Give several users the same permissions.
 
     \b
     trilith group add editors ann ben --bucket photos --rights read,write,list
@@ -40,7 +40,7 @@ def group() -> None:
 @group.command("list")
 @uses_object_port
 def show(cluster: NamedCluster, as_json: bool) -> None:
-    """List the groups with their rights and users."""
+    """List the groups with their permissions and users."""
     with Iam(*cluster) as iam:
         found = [_facts(iam, name) for name in iam.values("ListGroups", "Groups", "GroupName")]
     if as_json:
@@ -56,7 +56,7 @@ def show(cluster: NamedCluster, as_json: bool) -> None:
 @takes_rights
 @uses_object_port
 def add(name: str, users: tuple[str, ...], cluster: NamedCluster, as_json: bool, **rights: Any) -> None:
-    """Create the group NAME, with these users and rights."""
+    """Create the group NAME, with these users and permissions."""
     document = _document(cluster, **rights)
     with Iam(*cluster) as iam:
         iam.call("CreateGroup", GroupName=name)
@@ -84,7 +84,7 @@ def change(
     as_json: bool,
     **rights: Any,
 ) -> None:
-    """Change the users of group NAME, or replace its rights.
+    """Change the users of group NAME, or replace its permissions.
 
     Policies that `trilith policy attach` gave it stay in force.
     """
@@ -108,14 +108,14 @@ def change(
 @_name
 @uses_object_port
 def remove(name: str, cluster: NamedCluster, as_json: bool) -> None:
-    """Remove the group NAME. Its users stay, without its rights."""
+    """Remove the group NAME. Its users stay, without its permissions."""
     with Iam(*cluster) as iam:
         _remove(iam, name)
     print_json({"name": name, "removed": True}) if as_json else click.echo(f"removed {shown(name)}")
 
 
 def _document(cluster: NamedCluster, buckets: tuple[str, ...], rights: tuple[list[str], ...]) -> str:
-    """The policy for these rights; empty without any. Raises Refused (NoSuchBucket)."""
+    """The policy for these permissions; empty without any. Raises Refused (NoSuchBucket)."""
     if not (body := rights_body(buckets, rights)):
         return ""
     granted = rights_of(*msgspec.convert(body.get("grants", [body]), list[Grant]))
@@ -126,7 +126,7 @@ def _document(cluster: NamedCluster, buckets: tuple[str, ...], rights: tuple[lis
 
 
 def _change(iam: Iam, name: str, document: str, added: Sequence[str], removed: Sequence[str]) -> dict[str, Any]:
-    for user in removed:  # first, so that these users never get the new rights
+    for user in removed:  # first, so that these users never get the new permissions
         iam.call("RemoveUserFromGroup", GroupName=name, UserName=user)
     if document:
         iam.call("PutGroupPolicy", GroupName=name, PolicyName=POLICY_NAME, PolicyDocument=document)

@@ -44,7 +44,7 @@ _ROOT_SECRET = re.compile(r"[!-~]{8,128}")
 
 
 class _Rights(click.ParamType[list[str]]):
-    """Rights, separated by commas."""
+    """Permissions, separated by commas."""
 
     name = "rights"
 
@@ -61,7 +61,7 @@ class PairsRights(click.Command):
     """A command with `takes_rights`. It checks the order of the options, which the command's function cannot see."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Refuse several buckets and several rights unless they alternate. Pairing them would be a guess."""
+        """Refuse several buckets and several permissions unless they alternate. Pairing them would be a guess."""
         given = self.make_parser(ctx).parse_args(list(args))[2]
         names = [each.name for each in given if each.name in ("buckets", "rights")]
         is_mixed = any(first == second for first, second in pairwise(names))
@@ -71,7 +71,7 @@ class PairsRights(click.Command):
 
 
 def takes_rights[**P, R](function: Callable[P, R]) -> Callable[P, R]:
-    """Options of rights on buckets. The command passes them to `rights_body`."""
+    """Options of permissions on buckets. The command passes them to `rights_body`."""
     for option in (
         click.option(
             "--rights",
@@ -94,7 +94,7 @@ def takes_rights[**P, R](function: Callable[P, R]) -> Callable[P, R]:
 
 
 def takes_key[**P, R](function: Callable[P, R]) -> Callable[P, R]:
-    """Options of a new key with rights. The command passes them to `key_body`."""
+    """Options of a new key with permissions. The command passes them to `key_body`."""
     for option in (
         click.option("--description", type=TEXT, help="What the key is for."),
         click.option("--expires", type=Duration(), metavar="TIME", help="The key ends after 12h, 30d, ..."),
@@ -201,7 +201,7 @@ def rotate_root(secret_key_file: str | None, revoke: bool, directory: str | None
 
 
 def rights_body(buckets: tuple[str, ...], rights: tuple[list[str], ...]) -> dict[str, Any]:
-    """The fields of a request for rights; empty if there are none. Raises click.UsageError."""
+    """The fields of a request for permissions; empty if there are none. Raises click.UsageError."""
     if buckets and not rights:
         raise click.UsageError(f"--bucket needs --rights: any of {','.join(RIGHTS)}")
     if rights and not buckets:
@@ -273,7 +273,7 @@ def key_facts(access_key: KeyDetails) -> Iterator[str]:
 
 
 def all_users(client: Client) -> Iterator[DetailedUserEntry]:
-    """The users with their rights and keys, by name."""
+    """The users with their permissions and keys, by name."""
     after: str | None = ""
     while after is not None:
         query = {"details": "true"} | ({"after": after} if after else {})

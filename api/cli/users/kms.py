@@ -27,10 +27,10 @@ from cluster.typed_files import read_required, read_secret, read_text
 _POLL_S = 0.5
 
 _ASK_S = 10
-"""After this long without progress, a waiting command asks whether the key can be used (chosen)."""
+"""After this long without progress, a waiting command asks whether the key can be used."""
 
 _STALLED_S = 60
-"""After this long without progress, a waiting command says where to look (chosen)."""
+"""After this long without progress, a waiting command says where to look."""
 
 _NOBODY = "none"
 
@@ -68,7 +68,7 @@ def add(name: str, cluster: NamedCluster, as_json: bool, **options: Any) -> None
     """Create the key NAME, in the cluster or in Vault.
 
     Root may use it, and so may the users of root's account whose policies allow kms:GenerateDataKey and kms:Decrypt on
-    it. --for names further users.
+    it. --for names additional users.
     """
     body = {"name": name, **_body(**options)}
     _print_one(decode(cluster.operator().send_json("POST", "/kms", body), NamedKeyEntry), as_json=as_json)

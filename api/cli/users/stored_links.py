@@ -1,4 +1,4 @@
-"""What `trilith share` does with links that can be withdrawn. `origin` returns the address for a link."""
+"""What `trilith share` does with links that can be revoked. `origin` returns the address for a link."""
 
 from collections.abc import Callable
 from contextlib import suppress

@@ -30,7 +30,7 @@ from api.protocols.rest.schema import QuotaList, RateLimits
 
 @click.group(cls=Verbs, unlisted={"key": key})
 def user() -> None:
-    """List, add and remove users, and give them rights.
+    """List, add and remove users, and give them permissions.
 
     \b
     trilith user add ann
@@ -69,7 +69,7 @@ def add(
 
     With --bucket and --rights, the user may do that and nothing else. Without, it has an account of its own: it may
     create buckets, and do everything with them. As long as it has no bucket, `trilith user set`, `trilith group` and
-    `trilith policy attach` can give it other rights in place of that account.
+    `trilith policy attach` can give it other permissions in place of that account.
     """
     if no_rights and (options["buckets"] or options["rights"]):
         raise click.UsageError("--no-rights excludes --bucket and --rights")
@@ -97,10 +97,10 @@ def change(
     cluster: NamedCluster,
     as_json: bool,
 ) -> None:
-    """Change the rights, the quota or the rate limits of user NAME.
+    """Change the permissions, the quota or the rate limits of user NAME.
 
-    --bucket and --rights replace the user's rights. Its policies and groups stay in force, and a warning names them. A
-    quota is for all buckets of a user with an account of its own. Rate limits are for all requests of the user.
+    --bucket and --rights replace the user's permissions. Its policies and groups stay in force, and a warning names
+    them. A quota is for all buckets of a user with an account of its own. Rate limits are for all requests of the user.
     """
     body, limits = rights_body(buckets, rights), quota_body(quota, quota_objects)
     rates = rates_body(limit_requests, limit_bytes)
@@ -131,7 +131,7 @@ def change(
 @user.command("list")
 @uses_operator_port
 def ls(cluster: NamedCluster, as_json: bool) -> None:
-    """List users with their rights, ARNs and access keys."""
+    """List users with their permissions, ARNs and access keys."""
     found = all_users(cluster.operator())
     if as_json:
         print_json({"users": list(found)})

@@ -1,7 +1,7 @@
 """Decides who may administer the cluster: the root key, and those whom a policy allows one of `CLUSTER_ACTIONS`.
 
 Only users and roles of the root key's account count, because every other account writes its own policies. The policies
-are read anew for each request, and the call's reads and commits confirm the decision
+are read again for each request, and the call's reads and commits confirm the decision
 (`api.core.access.authorization_state`). The root key needs no query, so it works without a quorum.
 """
 

@@ -11,7 +11,7 @@ from metaraft.protocol.client import Metadata
 from metaraft.protocol.queries.buckets import GetBucket
 
 _CACHE_MAX = 1024
-"""Aliases whose buckets are cached (chosen)."""
+"""Aliases whose buckets are cached."""
 
 _READING = ("s3:Get", "s3:List", READ_SNAPSHOTS)
 

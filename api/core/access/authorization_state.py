@@ -79,7 +79,7 @@ class Authority[C](msgspec.Struct):
         self._versions[name] = version
 
     def forget_objects(self) -> None:
-        """Let further decisions read their objects again."""
+        """Let additional decisions read their objects again."""
         self._versions.clear()
         self._decisive.clear()
 

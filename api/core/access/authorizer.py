@@ -58,10 +58,10 @@ from metaraft.protocol.queries.objects import GetObject
 from metaraft.protocol.queries.uploads import GetUpload
 
 _CACHE_MAX = 1024
-"""Buckets whose rules are cached (chosen)."""
+"""Buckets whose rules are cached."""
 
 _DECISIONS_PER_TURN = 32
-"""Other requests run after this many decisions about a listing, because a large policy makes each slow (chosen)."""
+"""Other requests run after this many decisions about a listing, because a large policy makes each slow."""
 
 _EXISTING_TAG = "s3:existingobjecttag/"
 _COPY_SOURCE = "s3:x-amz-copy-source"

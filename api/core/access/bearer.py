@@ -44,7 +44,7 @@ SKEW_S_MAX = 15 * 60
 """How long a signature is valid before and after its time, as in S3."""
 
 USED_SIGNATURES_MAX = 10_000
-"""How many signatures a port remembers. Reads and other requests each have this limit (chosen: 3 MiB together)."""
+"""How many signatures a port remembers. Reads and other requests each have this limit (3 MiB together)."""
 
 _UNSIGNED = ("authorization", "host", "user-agent")
 

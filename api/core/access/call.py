@@ -18,7 +18,7 @@ from metaraft.protocol.originals import Original
 from metaraft.protocol.replication import VersionOrigin
 
 STEPS_S_MAX = 45.0
-"""How long the steps of one request may take together (chosen: S3 clients wait a minute for a response)."""
+"""How long the steps of one request may take together (S3 clients wait a minute for a response)."""
 
 _KEY_CONTEXT = "trilith 2026 idempotency key v1"
 
@@ -33,7 +33,7 @@ def invocation_id(headers: Mapping[str, str]) -> str | None:
 
 
 def replaced(bucket: str) -> Unavailable:
-    """The error for a request that was prepared for a former bucket of this name."""
+    """The error for a request that was prepared for a previous bucket of this name."""
     return Unavailable("BucketReplaced", f"the bucket {bucket!r} has just been created again; try again")
 
 
@@ -77,7 +77,7 @@ class Call(msgspec.Struct):
     post: bool = False
     """Whether the request is an upload by a browser form."""
     copy: bool = False
-    """Whether the request is a copy that stores its bytes anew."""
+    """Whether the request is a copy that stores its bytes again."""
     replica: VersionOrigin | None = None
     """The origin of the version that it writes, if the request comes from the replication of another cluster."""
     original: Original | None = None
@@ -87,7 +87,7 @@ class Call(msgspec.Struct):
     administers: bool = False
     """Whether `api.core.access.administrators` has allowed the call."""
     is_conditional: bool = False
-    """Whether the rights of an anonymous call depend on its address, its headers or the time."""
+    """Whether the permissions of an anonymous call depend on its address, its headers or the time."""
 
     def __post_init__(self) -> None:
         self.principal.note(self.notes)
@@ -124,7 +124,7 @@ class Call(msgspec.Struct):
 
     def decide_for(self, principal: Principal) -> None:
         """Note the caller with its rules in force. Raises Unavailable if its key has passed to another user or account,
-        because the request may have been prepared for the former one."""
+        because the request may have been prepared for the previous one."""
         self.authority.subjects.update(principal.subjects)
         if principal is not (former := self.principal):
             self.principal = principal

@@ -118,7 +118,7 @@ def identity_of(found: IdentityFound) -> Principal:
 
 def user_session(parent: Principal, session: Session) -> Principal:
     """The principal of temporary credentials that a user or an account has got for itself, or (with a `name`) for a
-    federated user. Such a user has no rights but those that the session's policies name."""
+    federated user. Such a user has no permissions but those that the session's policies name."""
     own = parent.caller
     facts = {**own.facts, **session_facts(session)}
     policies = tuple(compiled(document, "identity") for document in session.policies)

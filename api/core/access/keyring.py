@@ -26,10 +26,10 @@ from metaraft.protocol.iam.queries import GetIdentity, GetRoleIdentity
 from metaraft.protocol.queries.users import GetAccessKey
 
 CACHE_S = 5.0
-"""How long a removed key may still work at level 1, and how long an external user is cached (chosen)."""
+"""How long a removed key may still work at level 1, and how long an external user is cached."""
 
 CACHE_MAX = 1024
-"""Cached keys; the oldest is evicted first (chosen)."""
+"""Cached keys; the oldest is evicted first."""
 
 
 _log = get_logger("access")

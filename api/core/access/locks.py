@@ -1,4 +1,4 @@
-"""The rights and condition keys of object lock, for both dialects.
+"""The permissions and condition keys of object lock, for both dialects.
 
 Source: S3 User Guide, 'Object Lock considerations' and 'Required permissions for Amazon S3 API operations'.
 """

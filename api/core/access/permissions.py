@@ -1,12 +1,12 @@
-"""Rights on buckets in a few words, and the identity policy that grants them. Pure.
+"""Permissions on buckets in a few words, and the identity policy that grants them. Pure.
 
-A place is a bucket, or the keys of one that begin with a prefix: `photos`, `photos/2026/`. The rights:
+A place is a bucket, or the keys of one that begin with a prefix: `photos`, `photos/2026/`. The permissions:
 
 | right | allows |
 |---|---|
 | read | to read objects, their versions and tags |
 | write | to store objects, also in parts, and to set tags |
-| delete | to delete objects; with versioning, former versions stay |
+| delete | to delete objects; with versioning, previous versions stay |
 | list | to list keys, versions and uploads |
 | past | to do in snapshots and the history what `read` and `list` allow |
 | snapshot | to take snapshots of a whole bucket, but not to remove them |
@@ -44,7 +44,7 @@ _SPECIAL = re.compile(r"[*?$]")
 _ESCAPED = re.compile(r"\$\{([*?$])\}")
 
 POLICY_NAME = "rights"
-"""The inline policy that has the rights of a user or a group."""
+"""The inline policy that has the permissions of a user or a group."""
 
 DISABLED, DISABLED_GROUP = "DisabledUser", "DisabledGroup"
 """The names of the inline policy of a disabled user and of a disabled group."""
@@ -52,7 +52,7 @@ DISABLING_POLICY = '{"Version":"2012-10-17","Statement":[{"Effect":"Deny","Actio
 
 
 class Grant(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The same rights on each of several places."""
+    """The same permissions on each of several places."""
 
     places: tuple[str, ...] = msgspec.field(name="buckets")
     rights: tuple[Right, ...]
@@ -62,7 +62,7 @@ class Grant(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Rights(msgspec.Struct, frozen=True):
-    """The grants of one policy. No two of them have the same rights."""
+    """The grants of one policy. No two of them have the same permissions."""
 
     grants: tuple[Grant, ...]
 
@@ -81,7 +81,7 @@ class Rights(msgspec.Struct, frozen=True):
 
 
 def rights_of(*grants: Grant) -> Rights:
-    """Rights without repetitions. Raises Refused (InvalidArgument) if something is missing."""
+    """Permissions without repetitions. Raises Refused (InvalidArgument) if something is missing."""
     if not grants or not all(grant.places and grant.rights for grant in grants):
         raise Refused(
             "InvalidArgument", "rights need buckets, and any of read, write, delete, list, past, snapshot, import, all"
@@ -99,7 +99,7 @@ def rights_of(*grants: Grant) -> Rights:
 
 
 def policy_of(granted: Rights) -> str:
-    """The identity policy that grants the rights, and nothing else."""
+    """The identity policy that grants the permissions, and nothing else."""
     statements = [statement for grant in granted.grants for statement in _statements(grant)]
     return msgspec.json.encode({"Version": "2012-10-17", "Statement": statements}).decode()
 
@@ -108,7 +108,7 @@ def _statements(grant: Grant) -> list[dict[str, Any]]:
     rights, everything = grant.rights, "all" in grant.rights
     keys = [_escape(place if "/" in place else f"{place}/") + "*" for place in grant.places]
     on_objects = dict.fromkeys(action for right in rights for action in _ON_OBJECTS[right])
-    # `rights_in` finds places and rights in the statements that have a Sid.
+    # `rights_in` finds places and permissions in the statements that have a Sid.
     statements = [_allow(on_objects, keys) | {"Sid": "".join(map(str.title, rights))}]
     listing = _LISTING if everything or "list" in rights else ()
     whole = [place for place in grant.places if "/" not in place]
@@ -132,7 +132,7 @@ def _statements(grant: Grant) -> list[dict[str, Any]]:
 
 
 def rights_in(document: str) -> Rights | None:
-    """The rights that a policy grants, if `policy_of` made it; else None."""
+    """The permissions that a policy grants, if `policy_of` made it; else None."""
     try:
         found = rights_of(*(_grant_in(each) for each in msgspec.json.decode(document)["Statement"] if "Sid" in each))
     except (*UNDECODABLE, LookupError, TypeError, AttributeError, Refused):

@@ -1,8 +1,8 @@
 """Temporary credentials. They are not stored: the session token has them, encrypted with the cluster key.
 
 A token can only be decrypted for its own access key, which is the associated data. It names the access key that it was
-made with and the role that it stands for, so it has the rights that are in force at each request, and none after one of
-the two is gone.
+made with and the role that it stands for, so it has the permissions that are in force at each request, and none after
+one of the two is gone.
 """
 
 import base64

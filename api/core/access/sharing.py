@@ -1,7 +1,7 @@
 """Tells caches whether they may share the response to a read among clients.
 
-A read is **public** if it has no key, and if its rights do not depend on the client's address, its headers or the time.
-Only then does every client get the same response. Sources: RFC 9111; RFC 9213 for CDN-Cache-Control.
+A read is **public** if it has no key, and if its permissions do not depend on the client's address, its headers or the
+time. Only then does every client get the same response. Sources: RFC 9111; RFC 9213 for CDN-Cache-Control.
 """
 
 from collections.abc import Mapping

@@ -32,7 +32,7 @@ from cluster.memory import memory_budget
 from cluster.rpc.shared_memory import SharedMemory
 
 SMALL_BYTES = 256 * KIB
-"""Size of a small buffer: enough for a slow client, or for an object of a few blocks (chosen, not measured)."""
+"""Size of a small buffer: enough for a slow client, or for an object of a few blocks (not measured)."""
 
 PIECE_BYTES = MIB
 """Size of a piece buffer, and of what a daemon sends at once.
@@ -41,10 +41,10 @@ A byte costs a quarter of what it does in a small buffer (measured).
 """
 
 HELD_S = 2.0
-"""For how long a client may keep one buffer in use while others wait for one (chosen, not measured)."""
+"""For how long a client may keep one buffer in use while others wait for one (not measured)."""
 
 TRIM_S = 10.0
-"""Interval of `BufferPool.trim` (chosen)."""
+"""Interval of `BufferPool.trim`."""
 
 
 class Buffer:

@@ -12,7 +12,7 @@ from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.queries.chunks import ListChunks, ListedChunk
 
 STRETCHES = 17
-"""A prime number, so that the stretches do not begin where the stewards begin their slices (chosen)."""
+"""A prime number, so that the stretches do not begin where the stewards begin their slices."""
 
 _ID_MAX = (1 << 8 * HASH_BYTES) - 1
 

@@ -40,10 +40,10 @@ from metaraft.protocol.model import Scheme, SpaceInfo
 from metaraft.protocol.zones import Zones
 
 SPARE_DISKS = 10
-"""A chunk is offered to twice as many disks as it has files, plus this number of disks (chosen)."""
+"""A chunk is offered to twice as many disks as it has files, plus this number of disks."""
 
 STRAGGLER_S = 0.5
-"""While memory is short, the last files of a durable chunk get this time (chosen). A cancelled file costs a repair."""
+"""While memory is short, the last files of a durable chunk get this time. A cancelled file costs a repair."""
 
 _log = get_logger("writer")
 
@@ -147,7 +147,7 @@ class ChunkUpload(abc.ABC):
 
     @property
     def is_straggling(self) -> bool:
-        """Whether the outcome is decided while further files are still in flight."""
+        """Whether the outcome is decided while additional files are still in flight."""
         return self._decided.is_set() and bool(self._running)
 
     def drop(self) -> None:
@@ -276,7 +276,7 @@ class ChunkUpload(abc.ABC):
         self._proceed()
 
     def _end_by(self, healthy_at: float) -> None:
-        """Start no further transfers. Cancel those to failing disks at once, and the others at this time."""
+        """Start no additional transfers. Cancel those to failing disks at once, and the others at this time."""
         self._usable.clear()
         for put, transfer in self._running.items():
             deadline = -inf if put.disk_id in self._failing else healthy_at

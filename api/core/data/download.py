@@ -33,7 +33,7 @@ _FINAL = frozenset({"ObjectGone", "ShuttingDown"})
 """Errors that are not retried."""
 
 _REOPENINGS_MAX = 3
-"""How often a download opens its version again without getting a byte (chosen)."""
+"""How often a download opens its version again without getting a byte."""
 
 type Fetch = Callable[[Sink, list[Buffer]], Awaitable[None]]
 

@@ -24,7 +24,7 @@ else:  # many clusters compress nothing
 _LEVEL = 1
 
 _SHARES = 8
-"""A chunk is stored compressed only if that saves at least one of these shares of it (chosen)."""
+"""A chunk is stored compressed only if that saves at least one of these shares of it."""
 
 SAMPLED_BYTES_MIN = 2 * _SHARES * FRAME_BYTES
 """For a shorter chunk, `may_shrink` takes as long as `compress`."""

@@ -11,7 +11,7 @@ from cluster.log import get_logger
 from metaraft.protocol.messages import MemberStatus
 
 _VALID_S = 1.0
-"""How long the answers of the members are used (chosen)."""
+"""How long the answers of the members are used."""
 
 _log = get_logger("steward")
 

@@ -140,7 +140,7 @@ class LateAcks:
         self._queued = trio.Event()
 
     def add(self, scheme: Scheme, chunk: StoredChunk) -> None:
-        """Queue further acknowledgements of a chunk; drop them if the queue is full or finished."""
+        """Queue additional acknowledgements of a chunk; drop them if the queue is full or finished."""
         if len(self._queue) >= _QUEUE_MAX or self._is_finished:
             _log.warning("late_acks_dropped", chunk=chunk.chunk_id.hex(), queued=len(self._queue))
             self._on_dropped(chunk.chunk_id)

@@ -5,7 +5,7 @@ compares zones and replicas with the hardware.
 
 * A disk's host is the host in the address of its daemon. Unix sockets and loopback addresses are one host.
 * Its drive and file system are those that its daemon last reported (`cluster.volumes`).
-* A chunk is **crowded** if its replicas share a host or a drive although the cluster has a further one. A whole
+* A chunk is **crowded** if its replicas share a host or a drive although the cluster has an additional one. A whole
   stripe is crowded if the loss of one host or drive destroys it, although the disks could carry it better.
 * Replicas that are on two or more hosts, and on as many as possible, are not crowded even if some share a drive.
 """

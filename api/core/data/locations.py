@@ -27,7 +27,7 @@ _HOLDERS_MAX = 1000
 """Chunks in one query for holders."""
 
 _STRIPES_MAX = 32
-"""Stripes in one query: 256 MiB of content, and some 50 KB of memory (chosen)."""
+"""Stripes in one query: 256 MiB of content, and some 50 KB of memory."""
 
 type Location = tuple[bytes, ...] | ListedStripe
 

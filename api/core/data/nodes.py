@@ -62,12 +62,12 @@ from metaraft.protocol.model import Disk, Scheme, SpaceInfo
 _log = get_logger("nodes")
 
 _BACKOFF_S = 3.0
-"""How long a node comes last after it failed or did not respond (chosen, not measured)."""
+"""How long a node comes last after it failed or did not respond (not measured)."""
 
 _POLLS_TIMED = 10
 
 _CACHED_SHARE = 0.05
-"""Cost of a read from the page cache, as a share of one from the disk (chosen)."""
+"""Cost of a read from the page cache, as a share of one from the disk."""
 
 
 @dataclass(frozen=True, slots=True)

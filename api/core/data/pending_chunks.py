@@ -26,7 +26,7 @@ from metaraft.protocol.model import Coded, Scheme, SpaceInfo, scheme_for
 _log = get_logger("writer")
 
 RENEWALS_FULL = 4
-"""Renewals in `timings.horizon_full_s` (chosen).
+"""Renewals in `timings.horizon_full_s`.
 
 They suffice even if a put took all of `timings.request_deadline_s` and one renewal fails.
 """

@@ -22,7 +22,7 @@ from cluster.limits import Timings
 from metaraft.protocol.model import Version
 
 INTERVAL_S = 1.0
-"""How long notes are collected (chosen)."""
+"""How long notes are collected."""
 
 
 class ReadNotes:

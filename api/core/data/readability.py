@@ -24,14 +24,14 @@ from metaraft.protocol.queries.objects import GetObject, GetParts
 from metaraft.protocol.redundancy import redundancy
 
 _AT_ONCE = 32
-"""Objects that are examined together (chosen)."""
+"""Objects that are examined together."""
 
 _LOOKUP_SHARE = 0.75
-"""The share of a call's time after which a responding daemon counts without a lookup (chosen). Otherwise an object
+"""The share of a call's time after which a responding daemon counts without a lookup. Otherwise an object
 with very many chunks would fail each call."""
 
 _BEGIN_SHARE = 0.2
-"""The share of a call's time after which no further object is examined (chosen)."""
+"""The share of a call's time after which no additional object is examined."""
 
 type _File = tuple[bytes, bytes]
 """The ids of a disk and of a replica or fragment."""

@@ -46,14 +46,14 @@ _ENCRYPTED_INLINE_BYTES = 256 * KIB
 """A chunk up to this size is encrypted without a thread, which takes about as long as a switch to a thread."""
 
 _COMPRESSED_INLINE_BYTES = 64 * KIB
-"""A chunk up to this size is compressed without a thread (chosen)."""
+"""A chunk up to this size is compressed without a thread."""
 
 _BULK_UPLOADS_MIN = 4
-"""While at least this many large uploads run, their chunks are written past the page cache (chosen). Filling the cache
+"""While at least this many large uploads run, their chunks are written past the page cache. Filling the cache
 takes most of a daemon's CPU time, and a bulk load would displace what clients read."""
 
 _RENEWED_AFTER_S = 1.0
-"""Age at which an upload starts the task that renews its chunks (chosen). Most uploads end sooner."""
+"""Age at which an upload starts the task that renews its chunks. Most uploads end sooner."""
 
 _SHORT_CHUNKS_MAX = 3400
 """After this many chunks an upload cuts no more short ones, so that a part stays within its 4,096 references.

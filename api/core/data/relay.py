@@ -15,7 +15,7 @@ from chunkd.protocol.messages import RelayPage, RelayRequest
 from cluster.errors import TrilithError, Unavailable
 
 WAIT_S = 2.0
-"""How long a daemon may take to respond from its memory (chosen)."""
+"""How long a daemon may take to respond from its memory."""
 
 
 async def exchange(nodes: Nodes, request: RelayRequest) -> RelayPage:

@@ -32,7 +32,7 @@ GET_S = 300.0
 """Deadline of one get of at most 8 MiB. A get that receives no bytes is given up much earlier."""
 
 LINGER_S = 1.0
-"""How long a connection is kept for a client that takes nothing (chosen, not measured)."""
+"""How long a connection is kept for a client that takes nothing (not measured)."""
 
 _CROWDED_LINGER_S = 0.1
 """Replaces `LINGER_S` when other requests may be waiting for a connection."""

@@ -23,7 +23,7 @@ _PARTS_MAX = 256
 """Parts in one query. The metadata returns no more than this in one response."""
 
 _AHEAD_MAX = 2048
-"""Segments that are known ahead: 16 GiB in whole chunks, and about 1 MiB of memory (chosen)."""
+"""Segments that are known ahead: 16 GiB in whole chunks, and about 1 MiB of memory."""
 
 _ENTRY_BYTES = 512
 """Memory of a chunk with its holders (measured); a part's number and size take half of it."""

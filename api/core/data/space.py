@@ -25,7 +25,7 @@ The rest lets an error reach the client in time.
 """
 
 PAUSE_POLL_S = 1.0
-"""How often paused work looks whether the cluster was resumed (chosen)."""
+"""How often paused work looks whether the cluster was resumed."""
 
 
 def disks_in_use(info: SpaceInfo) -> list[Disk]:

@@ -18,7 +18,7 @@ from cluster.limits import BLOCK_BYTES
 from metaraft.protocol.queries.stripes import ListedStripe
 
 _CONGESTED_SHARE = 1 / 8
-"""The share of `timings.slow_replica_s` that a piece may take before its holder counts as congested (chosen)."""
+"""The share of `timings.slow_replica_s` that a piece may take before its holder counts as congested."""
 
 
 class Window:

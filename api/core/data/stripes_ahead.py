@@ -26,7 +26,7 @@ from cluster.limits import CHUNK_BYTES
 from metaraft.protocol.queries.stripes import ListedStripe
 
 STRIPES_MAX = 3
-"""How many stripes a read may hold, including the stripe that it sends (chosen). A new read holds a stripe less."""
+"""How many stripes a read may hold, including the stripe that it sends. A new read holds a stripe less."""
 
 type Ranges = dict[int, tuple[int, int]]
 """The start and the stop of whole blocks in data fragments, by index."""

@@ -20,10 +20,10 @@ from cluster.errors import UNDECODABLE, TrilithError
 from cluster.waits import Pressure
 
 ASKED_MAX = 3
-"""Daemons that are asked (chosen: each has the reports of all processes that reach it)."""
+"""Daemons that are asked (each has the reports of all processes that reach it)."""
 
 WAIT_S = 1.0
-"""How long a daemon may take to respond from its memory (chosen)."""
+"""How long a daemon may take to respond from its memory."""
 
 
 @dataclass(frozen=True, slots=True)

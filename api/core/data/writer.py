@@ -40,10 +40,10 @@ from metaraft.protocol.commands.chunks import StoredChunk
 from metaraft.protocol.model import Body, Bucket, Checksum, ChecksumAlgorithm, Inline, Part, Parts, Scheme, is_storable
 
 _FINISH_SHARE = 0.05
-"""The share of `timings.shutdown_s` for each of the four waits in `Writer.finish` (chosen)."""
+"""The share of `timings.shutdown_s` for each of the four waits in `Writer.finish`."""
 
 _CHECK_S = 0.5
-"""How often running uploads are checked (chosen)."""
+"""How often running uploads are checked."""
 
 
 class Stored:

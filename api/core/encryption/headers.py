@@ -35,7 +35,7 @@ CUSTOMER_FIELDS = ("algorithm", "key", "key-md5")
 ALGORITHMS: dict[EncryptionMode, str] = {"s3": "AES256", "kms": "aws:kms"}
 
 CONTEXT_BYTES_MAX = 2 * KIB
-"""Size of an encryption context as JSON (chosen: the limit of user metadata, which is in the same row)."""
+"""Size of an encryption context as JSON (the limit of user metadata, which is in the same row)."""
 
 _KEY_BYTES = 32
 _KEY_IN_TEXT = re.compile(r'(-customer-key(?:-md5)?(?:[:=]|"[,:] "))[^\n&"]*', re.IGNORECASE)

@@ -11,7 +11,7 @@ from metaraft.protocol.queries.feeds import FeedState, ListFeeds, WatchFeeds
 from metaraft.protocol.retry import ATTEMPT_S
 
 PAUSE_S = 0.02
-"""The least time between two queries, so that a busy feed is read in batches (chosen)."""
+"""The least time between two queries, so that a busy feed is read in batches."""
 
 SUBSCRIPTIONS = 0
 """In place of a bucket's id: any subscription was added, changed or removed."""

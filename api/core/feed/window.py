@@ -18,10 +18,10 @@ from cluster.backoff import Backoff
 from metaraft.protocol.feed import Change
 
 CHANGES_MAX = 10_000
-"""No more changes are read while this many are unfinished: some 6 MB with keys of 100 bytes (chosen)."""
+"""No more changes are read while this many are unfinished: some 6 MB with keys of 100 bytes."""
 
 READY_MAX = 500
-"""No more changes are read while this many keys wait for their first attempt (chosen)."""
+"""No more changes are read while this many keys wait for their first attempt."""
 
 DOWN_AFTER = 8
 

@@ -42,7 +42,7 @@ from metaraft.protocol.queries.named_keys import GetNamedKey, ListedKey
 from metaraft.protocol.queries.users import GetUser
 
 _FORMER_PLACE_S = 2.0
-"""How long a key that moves waits for its former server, which may be gone (chosen: below a request's deadline)."""
+"""How long a key that moves waits for its previous server, which may be gone (below a request's deadline)."""
 
 _NOT_ROTATED = (
     "Vault does not let these credentials rotate its key, so objects are rewrapped with the newest version that it has"

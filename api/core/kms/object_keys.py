@@ -28,7 +28,7 @@ type Name = tuple[str, str]
 """The bucket and key of an object. They matter only to policies."""
 
 KEPT_KEYS_MAX = 1024
-"""Object keys that one process keeps (chosen). Each takes 2 KiB more than its inline object."""
+"""Object keys that one process keeps. Each takes 2 KiB more than its inline object."""
 
 _CUSTOMER_BINDING = binding("customer", "", {})
 _NEEDS_KEY = (

@@ -1,6 +1,6 @@
 """Finds out which named keys this process cannot use.
 
-A key that Vault has made anew still encrypts and decrypts, and so does one whose old versions are disabled. So a probe
+A key that Vault has made again still encrypts and decrypts, and so does one whose old versions are disabled. So a probe
 first decrypts what the key has encrypted earlier: the sample of each version in use, and what a read could not decrypt.
 """
 
@@ -22,17 +22,17 @@ from metaraft.protocol.named_keys import NamedKey, VaultKey
 from metaraft.protocol.queries.named_keys import ListedKey
 
 PROBE_S = 2.0
-"""How long a status waits for Vault (chosen)."""
+"""How long a status waits for Vault."""
 
 FRESH_S = 10.0
-"""How long a key that has worked is not probed again (chosen: each probe is in Vault's audit log)."""
+"""How long a key that has worked is not probed again (each probe is in Vault's audit log)."""
 
 FAILED_FRESH_S = 3.0
 
 WRONG_CLUSTER_KEY = "the cluster key of this host does not decrypt it, or a version of it that objects need"
 
 _PARALLEL, _STARTING_S = 8, 1.0
-"""Probes in progress, and for how long further ones begin. The other keys are first at the next status (chosen)."""
+"""Probes in progress, and for how long additional ones begin. The other keys are first at the next status."""
 
 _RESTORE = (
     "if that key was deleted or made anew, restore it in Vault, but first download what was written under a new one;"

@@ -1,4 +1,4 @@
-"""Reads all named keys, and seals them anew."""
+"""Reads all named keys, and seals them again."""
 
 from api.core.kms.material import resealed
 from cluster.sealing import Sealer

@@ -35,7 +35,7 @@ from metaraft.protocol.named_keys import DEFAULT_KEY, KeyVersion, NamedKey, Vaul
 from metaraft.protocol.queries.named_keys import GetNamedKey
 
 _VAULTS_MAX = 64
-"""Servers and credentials that one process keeps connections for (chosen)."""
+"""Servers and credentials that one process keeps connections for."""
 
 _log = get_logger("access")
 

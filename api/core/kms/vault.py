@@ -26,10 +26,10 @@ from cluster.typed_files import read_secret
 from metaraft.protocol.named_keys import VaultKey
 
 CALL_S = 5.0
-"""The time for one call, with the wait for a connection and a login (chosen: below the deadline of a request)."""
+"""The time for one call, with the wait for a connection and a login (below the deadline of a request)."""
 
 LOGIN_PAUSE_S = 3.0
-"""The pause after a login that has failed, or whose new token was refused too (chosen)."""
+"""The pause after a login that has failed, or whose new token was refused too."""
 
 JWT_VARIABLE = "TRILITH_VAULT_JWT_FILE"
 """Names the token for a login by Kubernetes. If a request could name the file, it could send any file to any server."""

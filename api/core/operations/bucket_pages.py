@@ -1,7 +1,7 @@
 """Lists buckets together with their usage or some of their settings.
 
 The leader returns these details with each page of buckets, so a listing of all buckets costs one query for each page.
-A leader of an older release returns only the buckets, and then each detail of each bucket costs a further query.
+A leader of an older release returns only the buckets, and then each detail of each bucket costs an additional query.
 """
 
 from collections.abc import Awaitable, Callable

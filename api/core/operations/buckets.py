@@ -55,12 +55,12 @@ from metaraft.protocol.queries.objects import ListVersions
 from metaraft.protocol.queries.uploads import ListUploads
 
 CACHE_S = 0.5
-"""Maximum age of a cached row, from the start of its read (chosen). Only writes use the cache, because their commit
+"""Maximum age of a cached row, from the start of its read. Only writes use the cache, because their commit
 checks the bucket again. But when it refuses a plain write, the content has reached the disks or the log. So
 `set_encryption` waits for this long. So do `set_scheme` and `set_compression`, because a commit accepts any chunks."""
 
 EARLY_SHARE = 0.2
-"""In this last share of `CACHE_S` one write reads the row again, so that the others need not wait for it (chosen)."""
+"""In this last share of `CACHE_S` one write reads the row again, so that the others need not wait for it."""
 
 _CACHE_MAX = 1024
 
@@ -68,11 +68,11 @@ KEY_ID_CHARS_MAX = 2048
 """AWS KMS API reference, `KeyId`."""
 
 ABORTS_S = 30.0
-"""How long one request may abort uploads (chosen). Clients wait a minute, and their retry continues the work."""
+"""How long one request may abort uploads. Clients wait a minute, and their retry continues the work."""
 _ABORTS_AT_ONCE = 16
 
 _LISTING_ATTEMPTS = 10
-"""How often a listing of buckets that takes several queries may begin (chosen)."""
+"""How often a listing of buckets that takes several queries may begin."""
 
 
 class Buckets:

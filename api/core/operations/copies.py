@@ -1,6 +1,6 @@
 """Copies of whole objects.
 
-A copy references the chunks of its source where it can. It stores the bytes anew if those chunks would not survive the
+A copy references the chunks of its source where it can. It stores the bytes again if those chunks would not survive the
 loss of a zone, or if its encryption differs from that of its source. Otherwise the source's key would open the copy for
 ever, and a readable MD5 could give away a hidden one.
 """

@@ -63,7 +63,7 @@ class Feeds:
         return (await commit(self._meta, SwitchFeed(name, on), call)).revision
 
     async def changes(self, bucket: Bucket, query: ReadChanges, wait_s: float, call: Call) -> ChangesFound:
-        """The next changes, for which it waits up to `wait_s`. The caller's rights are confirmed after each read.
+        """The next changes, for which it waits up to `wait_s`. The caller's permissions are confirmed after each read.
 
         Raises Refused (FeedOff, CursorExpired), and Unavailable (SlowDown) if too many requests wait.
         """

@@ -27,7 +27,7 @@ from metaraft.protocol.results import Restored
 
 PLAN_STEPS_MAX = 20
 PLAN_ROWS_MAX = 10_000
-"""A page of a plan ends after this many steps of a scan, or rows. That bounds the time of a request (chosen)."""
+"""A page of a plan ends after this many steps of a scan, or rows. That bounds the time of a request."""
 
 
 class Lifecycle(NamedTuple):

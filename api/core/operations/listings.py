@@ -36,12 +36,12 @@ LISTING_S = FILL_S_MAX
 """A page that is not full after this time is returned short, with its marker (sparse listings read many rows)."""
 
 LISTING_SHARE = 0.5
-"""The share of a request's time after which a page is also returned short (chosen). The last query needs time for its
+"""The share of a request's time after which a page is also returned short. The last query needs time for its
 response, even during an election."""
 
 
 def listing_until(now: float, call: Call) -> float:
-    """The time after which a listing sends no further query."""
+    """The time after which a listing sends no additional query."""
     return now + min(LISTING_S, LISTING_SHARE * (call.deadline - now))
 
 

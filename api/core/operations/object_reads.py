@@ -35,7 +35,7 @@ from metaraft.protocol.model import Assembled, ChecksumAlgorithm, DeleteMarker, 
 from metaraft.protocol.queries.objects import GetObject, GetParts, ObjectFound
 
 _AGAIN_S = 5.0
-"""How long a download waits to find its version again, before it retries (chosen)."""
+"""How long a download waits to find its version again, before it retries."""
 
 type Need = Literal["content", "bytes", "checksums", "headers"]
 """What a response has of a version. `content` is both its bytes and its checksums."""

@@ -42,7 +42,7 @@ from metaraft.protocol.model import Bucket, Version, Which
 from metaraft.protocol.results import ObjectDone
 
 DELETIONS_BYTES_MAX = 768 * KIB
-"""Size of the deletions in one command. Only long conditions, tags or ACLs reach it (chosen: below 1 MiB)."""
+"""Size of the deletions in one command. Only long conditions, tags or ACLs reach it (below 1 MiB)."""
 
 
 class Objects(Copies):
@@ -187,7 +187,7 @@ class Objects(Copies):
         return outcomes
 
     def renewed(self, call: Call) -> Call:
-        """The same call with time for a further step of a long request."""
+        """The same call with time for an additional step of a long request."""
         return self._commits.renewed(call)
 
     async def set_tags(

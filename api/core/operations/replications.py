@@ -33,7 +33,7 @@ FAILURES_MAX = 10
 """Failed keys that are shown for each target. They are taken from the first page of its backlog."""
 
 _TRIALS_S = 20.0
-"""The time for trying out all targets of new rules (chosen)."""
+"""The time for trying out all targets of new rules."""
 
 type CheckRoute = Callable[[Bucket, Target, Route], Awaitable[list[str]]]
 """Tries out the target of a new rule. Returns warnings, or raises Refused (TargetLacks)."""

@@ -1,4 +1,4 @@
-"""Operations that have the steward store a bucket's existing objects anew, or say what that would take.
+"""Operations that have the steward store a bucket's existing objects again, or say what that would take.
 
 Preserved versions are stored like current ones. So while a bucket has a snapshot or a history, each change of how its
 existing objects are stored also needs the right to remove them.
@@ -27,7 +27,7 @@ from metaraft.protocol.queries.rewrites import Survey, SurveyBucket
 from metaraft.protocol.zones import ZONES_MIN, Zones
 
 SURVEY_S = 5.0
-"""How long a plan examines versions, before it estimates the rest (chosen: about a million versions)."""
+"""How long a plan examines versions, before it estimates the rest (about a million versions)."""
 
 _SUMS = ("rewritten", "rewritten_bytes", "stored_bytes", "planned_bytes", "written_bytes")
 

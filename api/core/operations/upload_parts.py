@@ -2,7 +2,7 @@
 
 A part is stored like the body of an object, but always in chunks. Each part has its own commit, so after a crash the
 client continues from the listed parts. A copied part references the chunks of its source. These chunks are read to
-compute digests, but are not written again. If the source or the upload is encrypted, the bytes are stored anew.
+compute digests, but are not written again. If the source or the upload is encrypted, the bytes are stored again.
 """
 
 from collections.abc import AsyncIterable, Callable

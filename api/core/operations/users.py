@@ -5,7 +5,7 @@ given are generated. A removed key is refused from the next request on. At featu
 the key for up to `api.core.access.keyring.CACHE_S` longer.
 
 A user with `rights` on buckets is an IAM user in the account that owns those buckets, and has one inline policy. A user
-without `rights` is an account of its own, which it loses if it gets rights later.
+without `rights` is an account of its own, which it loses if it gets permissions later.
 """
 
 import re
@@ -130,13 +130,13 @@ class Users:
         key, row = await self._key(new.key, new.name)
         commit_key = call.commit_key("AddUser", "", new.name, (user, self._content(key, row)))
         await commit(self._meta, AddUser(user, row), call, commit_key)
-        if document:  # the user has no rights until this commit
+        if document:  # the user has no permissions until this commit
             rule = SetInlinePolicy(Entity("user", user.account, user.name), POLICY_NAME, document)
             await commit(self._meta, rule, call, call.commit_key("SetInlinePolicy", "", new.name, document))
         return user, key
 
     async def set_rights(self, name: str, rights: Rights | None, call: Call) -> str:
-        """Replace the rights of a user. Returns a warning about what else holds, or an empty string.
+        """Replace the permissions of a user. Returns a warning about what else holds, or an empty string.
 
         A user with an account of its own moves into the account that owns the buckets. Without `rights`, it only moves
         into the root key's account. Raises Refused (NoSuchUser, NoSuchBucket, InvalidArgument, DeleteConflict).
@@ -170,8 +170,8 @@ class Users:
         return f"{name} keeps the rights of {', '.join(others)}" if others else ""
 
     async def _join(self, user: User, account: str, call: Call) -> None:
-        """End the account of a root user, who becomes an IAM user without rights. Raises Refused (InvalidArgument) if
-        that account has a bucket, which the user would lose."""
+        """End the account of a root user, who becomes an IAM user without permissions. Raises Refused (InvalidArgument)
+        if that account has a bucket, which the user would lose."""
         after: str | None = ""
         while after is not None:
             page = await read(self._meta, ListBuckets(after, owner=user.canonical_id), call)
@@ -200,7 +200,7 @@ class Users:
         return key
 
     async def lacking_rights(self, access_key: str, granted: Rights, call: Call, context: Context) -> list[Grant]:
-        """The rights in `granted` that the key's user lacks, by bucket or prefix.
+        """The permissions in `granted` that the key's user lacks, by bucket or prefix.
 
         Each right is tested by authorizing one typical request.
         """

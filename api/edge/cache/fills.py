@@ -25,7 +25,7 @@ from cluster.memory import memory_budget
 SLICE_BLOCKS = MIB // BLOCK_BYTES
 
 FETCHES_MAX = 64
-"""Fetches at the same time; further ones wait. Reading ahead uses only half of them."""
+"""Fetches at the same time; additional ones wait. Reading ahead uses only half of them."""
 
 
 @dataclass(slots=True)

@@ -29,10 +29,10 @@ from cluster.limits import MIB
 from cluster.memory import memory_budget
 
 CACHED_BYTES_MAX = 64 * MIB
-"""Memory for cached responses: about 15,000 of them (chosen)."""
+"""Memory for cached responses: about 15,000 of them."""
 
 BRIDGE_AFTER_S = 3.0
-"""How long a request waits for the origin, if a stale response may stand in for it (chosen)."""
+"""How long a request waits for the origin, if a stale response may stand in for it."""
 
 _FRESH_S_MAX = DOWNLOAD_S // 2
 """The ticket of a cached response must still last for a download."""
@@ -47,7 +47,7 @@ SILENT_S = 3.0
 second, so two polls fit."""
 
 _PAUSE_S = 0.1
-"""Between two polls, so that the changes of a busy bucket come in batches (chosen)."""
+"""Between two polls, so that the changes of a busy bucket come in batches."""
 
 _RETRY_S = 0.5
 
@@ -171,7 +171,7 @@ class PublicReads:
         return answer
 
     async def _keep_whole(self, request: Request, key: _Key) -> None:
-        """Ask for the whole response, which has only references, to answer further ranges and conditions."""
+        """Ask for the whole response, which has only references, to answer additional ranges and conditions."""
         headers = {name: value for name, value in request.headers.items() if name not in _SELECTING}
         with trio.move_on_after(BRIDGE_AFTER_S):
             try:

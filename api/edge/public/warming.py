@@ -1,6 +1,6 @@
 """The request that has an edge fetch a range of an object without sending it.
 
-It is an ordinary signed GET with a further header. The edge responds 204 once it has the bytes.
+It is an ordinary signed GET with an additional header. The edge responds 204 once it has the bytes.
 """
 
 from cluster.limits import MIB

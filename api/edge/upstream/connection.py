@@ -30,7 +30,7 @@ class Broken(Exception):
 class Reply:
     """A response of the origin. `body` is None while it is still on the connection: the reply must then be closed.
 
-    `headers` are in order, and `fields` by name. With `has_open_head` further headers follow
+    `headers` are in order, and `fields` by name. With `has_open_head` additional headers follow
     (`api.protocols.s3.protocol.long_responses`).
     """
 

@@ -32,10 +32,10 @@ from cluster.process import read_pid
 from cluster.text import plural
 
 START_S = 60.0
-"""How long a daemon may take to start on its new disk (chosen)."""
+"""How long a daemon may take to start on its new disk."""
 
 APPEAR_S = 5.0
-"""How long the supervisor may take to start the process (chosen)."""
+"""How long the supervisor may take to start the process."""
 
 POLL_S = 0.05
 

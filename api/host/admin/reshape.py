@@ -70,12 +70,12 @@ from metaraft.protocol.queries.buckets import GetBucket
 from metaraft.protocol.queries.rewrites import ListRewrites
 
 WAIT_S = 120.0
-"""How long one call of `reshape` waits for the steward. The supervisor replaces no node meanwhile (chosen)."""
+"""How long one call of `reshape` waits for the steward. The supervisor replaces no node meanwhile."""
 
 POLL_S = 2.0
 
 PROGRESS_S = 10.0
-"""The pause between two reports of the command that takes a folder out (chosen)."""
+"""The pause between two reports of the command that takes a folder out."""
 
 
 def reshape(config: Config, new: Sequence[Path]) -> None:
@@ -259,7 +259,7 @@ def _fit_members(config: Config, staying: Sequence[ServerFolder], leaving: Colle
         kept.append(_add_member(_reloaded(config), folder, name))
     if len(kept) < wanted:
         raise Unavailable("TooFewDisks", f"too few of the folders work to take {plural(wanted, 'member')}")
-    if leaving or len(present) <= MEMBERS + 1:  # an owner may have added further members
+    if leaving or len(present) <= MEMBERS + 1:  # an owner may have added additional members
         _remove_members(config, kept[:wanted] if leaving or wanted > 1 else present, staying)
 
 
@@ -350,7 +350,7 @@ async def _fit_buckets(layout: ServerLayout, drives: int, admin: Admin) -> bool:
 
 
 def _is_drained(config: Config, planned: Removal) -> bool:
-    """Begin the drain of a disk if necessary. Stripes of the former coding stay in the garbage for an hour, so they
+    """Begin the drain of a disk if necessary. Stripes of the previous coding stay in the garbage for an hour, so they
     must not prevent it."""
     if planned.disk is not None and planned.disk.state != "draining":
         change_disk(config, planned.name, DiskDrain(force=True))

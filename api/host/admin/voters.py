@@ -140,7 +140,7 @@ async def _hand_over(operator: Operator, observer: Observer, name: str, place: T
 
 
 def describe_voters(config: Config, membership: Membership) -> str:
-    """How many members vote, how many of them may fail, and what waits for a further member."""
+    """How many members vote, how many of them may fail, and what waits for an additional member."""
     count = len(membership.counted)
     spare = count - membership.majority
     text = f"{count} {'member votes' if count == 1 else 'members vote'}, of which {spare or 'none'} may fail"

@@ -3,8 +3,8 @@
 * The cluster holds back garbage from before the state is saved until after the last chunk is read, and the lock keeps
   the chunks that the destination had. Both are confirmed before the manifest is written.
 * A chunk that cannot be read is tried again at the end. If it fails again, the manifest names its objects.
-* A run also mends the earlier runs (`api.host.backup.repair`). The **upkeep** follows it: the removal of old runs, and
-  the extension of the retention.
+* A run also repairs the earlier runs (`api.host.backup.repair`). The **upkeep** follows it: the removal of old runs,
+  and the extension of the retention.
 * In a bucket with a default retention, that extension keeps the files that a run shares with earlier runs locked as
   long as the run. Dates are rounded up to a step. Between two steps, only the files that the last extension did not
   cover cost a request.
@@ -64,7 +64,7 @@ from metaraft.protocol.queries.chunks import ListedChunk
 from metaraft.rows.schema import Reader
 
 _CONFIRM_S = 30.0
-"""How long a run that the cluster has ended may go on sending (chosen)."""
+"""How long a run that the cluster has ended may go on sending."""
 
 _RETENTION_FILE = "retention"
 _STEP_DAYS_MAX = 7
@@ -209,7 +209,7 @@ def _add(
     with Lock(destination.store, exclusive=False).held() as lock:
         mending = Mending(destination)
         for error in mending.unreadable.values():
-            # A person can bring an unknown key. A schedule sends everything anew under its own key.
+            # A person can bring an unknown key. A schedule sends everything again under its own key.
             if isinstance(error, Refused) and not (scheduled and error.code == "NoClusterKey"):
                 raise error
         read |= before.failed is not None and before.failed.code == "BackupDamaged" and not mending.verdicts

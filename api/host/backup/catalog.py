@@ -25,7 +25,7 @@ from cluster.errors import Corrupt, Refused, suppress_refused
 from cluster.limits import MIB
 
 PACK_BYTES = 16 * MIB
-"""The most content in a pack (chosen: a request costs little beside it, and a few fit into memory)."""
+"""The most content in a pack (a request costs little beside it, and a few fit into memory)."""
 
 PACK_CHUNKS_MAX = 2048
 INDEX_ENTRIES = 8192

@@ -14,7 +14,7 @@ from cluster.tasks import leaves
 from metaraft.protocol.client import MetaClient
 
 _CHUNKS_AT_ONCE = 24
-"""For each pack. With four packs at a time, that keeps 72 disks busy (chosen)."""
+"""For each pack. With four packs at a time, that keeps 72 disks busy."""
 
 
 @dataclass(frozen=True)

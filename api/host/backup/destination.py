@@ -56,7 +56,7 @@ class Run(msgspec.Struct, frozen=True, kw_only=True):
     """The manifest of a run. Its state has `chunks` with `content_bytes`; `sent_chunks` of them were new. `sent_bytes`
     also counts the metadata. `cluster_keys` has the ids of the keys that the cluster had.
 
-    The run has read back earlier files up to the place `read_up_to`, and could not mend the `damaged_files`
+    The run has read back earlier files up to the place `read_up_to`, and could not repair the `damaged_files`
     (`api.host.backup.repair`). A later run sets `damage` if this run's metadata is damaged. `folder` is the cluster's.
     """
 
@@ -88,7 +88,7 @@ def new_run_name() -> str:
 class Destination:
     """An open destination, which messages call `name`. `scratch` is a private folder for temporary files.
 
-    `keys` has the given cluster keys by their ids, and the former ones that the destination has under them. Methods
+    `keys` has the given cluster keys by their ids, and the previous ones that the destination has under them. Methods
     that read raise Corrupt (BackupDamaged) and Refused (NoClusterKey, BackupFormat); all raise the store's errors.
 
     `damaged` describes each file that was found damaged, and some of these files were `rewritten` since. `lacks_key`
@@ -180,9 +180,9 @@ class Destination:
                     self.key_files.add(name)
 
     def write_former_keys(self) -> None:
-        """Store the former cluster keys under the current one, so that the current one is enough for all runs.
+        """Store the previous cluster keys under the current one, so that the current one is enough for all runs.
 
-        Each key gets two files, because the cluster may forget the key. Damaged files are written anew.
+        Each key gets two files, because the cluster may forget the key. Damaged files are written again.
         """
         assert self.own_keys is not None, "a cluster has keys"
         current = self.own_keys.current
@@ -193,7 +193,7 @@ class Destination:
                 self.write(name, former, new)
 
     def keys_of(self, run: Run) -> ClusterKeys | None:
-        """The given keys, with the former ones that the secrets in the metadata of a run need."""
+        """The given keys, with the previous ones that the secrets in the metadata of a run need."""
         if (own := self.own_keys) is None:
             return None
         since = datetime.fromtimestamp(run.metadata.state_time_ms // 1000, UTC)

@@ -145,7 +145,7 @@ async def store_files(
 
 
 def _further(zones: Zones, scheme: Scheme, holders: list[list[bytes]], usable: list[bytes]) -> list[tuple[int, bytes]]:
-    """Which further files to store on which disks."""
+    """Which additional files to store on which disks."""
     if not isinstance(scheme, Coded):
         return [(0, disk_id) for disk_id in usable if disk_id not in holders[0]][: scheme.disks - len(holders[0])]
     homeless = [index for index, disks in enumerate(holders) if not disks]

@@ -31,7 +31,7 @@ from cluster.text import plural
 
 EXPIRY_S = 1200.0
 WAIT_S = 60.0
-"""How long a command waits for the lock (chosen: longer than a replaced run goes on)."""
+"""How long a command waits for the lock (longer than a replaced run goes on)."""
 
 _RENEWAL_S, _RETRY_S = 180.0, 30.0
 """Chosen: a store that deletes nothing gets few files, and a renewal may fail for seven minutes."""

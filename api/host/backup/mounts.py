@@ -1,7 +1,7 @@
 """Keeps a run out of the folder beneath a drive that is not mounted.
 
 Each host remembers the mount on which it has last written to each folder. If the backup is gone and a drive of its own
-is mounted there again, that drive was emptied or replaced, and the backup begins anew.
+is mounted there again, that drive was emptied or replaced, and the backup begins again.
 """
 
 import os

@@ -48,7 +48,7 @@ _decode = msgspec.msgpack.Decoder(QueryResult).decode
 
 
 class Taken(NamedTuple):
-    """What became of one key. It got `versions` with `size` bytes, and `left_out` further ones."""
+    """What became of one key. It got `versions` with `size` bytes, and `left_out` additional ones."""
 
     state: Literal["restored", "present", "newer", "deleted"]
     versions: int = 0

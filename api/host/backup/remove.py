@@ -113,7 +113,7 @@ class _Freeing:
         return [(pack, self._delete(pack_name(pack.pack_id))) for pack, _ in whole]
 
     def _compact_index(self) -> None:
-        """Write the index anew if it is damaged, mostly stale or in too many files."""
+        """Write the index again if it is damaged, mostly stale or in too many files."""
         catalog, entries, packs = self._catalog, 0, 0
         for some in self._remaining():
             entries, packs = entries + len(some), packs + 1

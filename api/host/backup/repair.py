@@ -1,9 +1,9 @@
-"""What a run does for the earlier runs: it reads back a share of their files, and mends the damage.
+"""What a run does for the earlier runs: it reads back a share of their files, and repairs the damage.
 
 * Each pack and each run has a place on a ring, by the hash of its name. A run reads on from where the last one stopped.
-* A run also reads the files that a verdict names, and the files that the last run could not mend.
+* A run also reads the files that a verdict names, and the files that the last run could not repair.
 * A damaged chunk counts as missing, so the run sends it again if the cluster has it.
-* The manifest and the ids of a run are made anew from its metadata. What cannot be mended is noted in the manifest.
+* The manifest and the ids of a run are made again from its metadata. What cannot be repaired is noted in the manifest.
 """
 
 import secrets
@@ -26,7 +26,7 @@ TURN_MS = 30 * 86_400_000
 """Runs at equal intervals read each file within this time."""
 
 SHARE_BYTES_MIN = 64 * MIB
-"""Each run reads about this much at least, and so all of a small backup (chosen)."""
+"""Each run reads about this much at least, and so all of a small backup."""
 
 _RING = 1 << 32
 _SETTLED = ".settled"
@@ -73,7 +73,8 @@ class Mending:
             self.read_packs(catalog, now_ms, everything=True)
 
     def mend(self, catalog: Catalog, new: Run) -> Run:
-        """Mend all files but the packs, after the chunks of the `new` run were sent. Returns its complete manifest."""
+        """Repair all files but the packs, after the chunks of the `new` run were sent. Returns its complete
+        manifest."""
         destination = self._destination
         for name in () if destination.lacks_key else catalog.damaged:  # another index file has their entries by now
             destination.write(name, b"")
@@ -131,7 +132,7 @@ class Mending:
         return run
 
     def _described(self, run: Run, catalog: Catalog, missing: SortedRecords | None) -> Run:
-        """The manifest of the run whose metadata was fetched. Its ids are written anew unless `missing` is known."""
+        """The manifest of the run whose metadata was fetched. Its ids are written again unless `missing` is known."""
         destination = self._destination
         with open_rows(destination.scratch / "metadata", destination.advance) as rows:
             if missing is None:
@@ -142,7 +143,7 @@ class Mending:
             return replace(run, damage="", lost=loss_of(rows, missing, destination.scratch))
 
     def _rebuild(self, name: str, catalog: Catalog, cause: Corrupt) -> None:
-        """Make a manifest anew. If the metadata is damaged too, nothing can read the run, and it is removed."""
+        """Make a manifest again. If the metadata is damaged too, nothing can read the run, and it is removed."""
         destination, file = self._destination, self._destination.scratch / "metadata"
         listed = {one.name for one in destination.store.files("states")}
         parts = next(number for number in count() if f"states/{name}.metadata.{number}" not in listed)

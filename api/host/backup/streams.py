@@ -17,11 +17,11 @@ from cluster.limits import MIB
 from cluster.machine import memory_bytes
 
 RECORDS_IN_MEMORY = 16_384
-"""Records that are sorted at once (chosen: under 2 MB)."""
+"""Records that are sorted at once (under 2 MB)."""
 
 _RECORDS_PER_READ = 32
 _MERGED_MAX = 1024
-"""Sorted stretches that are merged at once (chosen: under 3 MB)."""
+"""Sorted stretches that are merged at once (under 3 MB)."""
 
 
 class SortedRecords:

@@ -10,7 +10,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from cluster.tasks import running_time
 
 _STOP_S = 10
-"""Time after SIGTERM to release the hold and the lock, which otherwise expire (chosen)."""
+"""Time after SIGTERM to release the hold and the lock, which otherwise expire."""
 
 
 @contextmanager

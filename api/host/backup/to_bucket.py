@@ -1,6 +1,6 @@
 """Brings objects of a run back into a running cluster, with the ids and dates of their versions.
 
-* Without `overwrite`, a key that is served keeps its answer. The exception is a former version that an unfinished
+* Without `overwrite`, a key that is served keeps its answer. The exception is a previous version that an unfinished
   attempt of the same command has written, so an interrupted command can be repeated.
 * A write always becomes the newest version of its key. So `plan_key` writes only what is newer than all that the key
   has. With `overwrite`, the saved current version is the one exception.
@@ -150,7 +150,7 @@ def _provide_bucket(cluster: Connection, saved: SavedRun, source: Bucket, name: 
     if name == source.name:
         start = setting_key(source.space, source.bucket_id, "")
         settings = {key.removeprefix(start).decode(): value for key, value in rows_below(saved.rows, start)}
-        # The links of a bucket end with it, and some may have been withdrawn after the backup.
+        # The links of a bucket end with it, and some may have been revoked after the backup.
         settings = {name: value for name, value in settings.items() if not name.startswith(LINK_SETTINGS)}
         command = replace(command, settings=settings, lock=source.lock)
         lacks = "lifecycle rules, replication, notifications, quotas and snapshots"

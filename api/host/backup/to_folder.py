@@ -31,7 +31,7 @@ def get_files(
     files = _Files(saved, name, folder, overwrite, customer_key, as_caller if is_roots else nullcontext)
     with files.rights():
         folder.mkdir(parents=True, exist_ok=True)
-    return saved.take_all(keys, files.take, 1 if is_roots else 0)  # all threads share the rights
+    return saved.take_all(keys, files.take, 1 if is_roots else 0)  # all threads share the permissions
 
 
 @dataclass(frozen=True)

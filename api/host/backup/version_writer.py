@@ -1,7 +1,7 @@
 """Writes one saved version into a bucket of a running cluster.
 
 * Chunks are stored as the backup has them, under the bucket's present scheme. So SSE-C needs no key.
-* An object key is wrapped anew, because its named key may have been rotated since the run.
+* An object key is wrapped again, because its named key may have been rotated since the run.
 * A plain version is encrypted on its way if the bucket demands that.
 * A version keeps its lock, and does not get the default retention of the bucket.
 """

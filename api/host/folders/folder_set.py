@@ -59,10 +59,10 @@ from cluster.work_folder import (
 )
 
 HANG_S = 5.0
-"""If an access to a folder takes longer, the host continues without that folder until it responds (chosen)."""
+"""If an access to a folder takes longer, the host continues without that folder until it responds."""
 
 PATIENCE_S = 60.0
-"""How long a start waits for folders that it cannot do without: drives may have to spin up (chosen)."""
+"""How long a start waits for folders that it cannot do without: drives may have to spin up."""
 
 _FORK = "a copy of this server that has run on its own"
 

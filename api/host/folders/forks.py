@@ -21,7 +21,7 @@ from api.host.folders.folder import Folder, FolderScan
 from api.host.folders.own_files import Copy
 
 HISTORY_MAX = 1000
-"""The most generations that a copy lists. All older ones count as known (chosen: 9 kB, and years of weekly
+"""The most generations that a copy lists. All older ones count as known (9 kB, and years of weekly
 restarts)."""
 
 

@@ -1,5 +1,5 @@
 """Watches the folders of a running host. For a server, it lets go of a failed drive, fills a replaced one with new
-nodes, and starts the task that takes further drives.
+nodes, and starts the task that takes additional drives.
 
 * A drive that takes no writes is let go if the others have a majority of the members. It is taken back if some chunks
   cannot be read without it, because a file system that has stopped may still serve reads.
@@ -36,7 +36,7 @@ from cluster.text import plural
 from cluster.work_folder import FINDINGS_FILE, RUN_NAME, UNSTORED_FILE, FolderFinding, is_work_folder
 
 SCAN_S = 10.0
-"""The interval between two scans of the folders while all is well (chosen)."""
+"""The interval between two scans of the folders while all is well."""
 
 TROUBLE_S = 2.0
 
@@ -49,7 +49,7 @@ RESHAPE_RETRY = Backoff(2.0, 30.0)
 _RESHAPE = "the layout"  # a key beside the names of nodes
 
 REPLACED_S = 3600.0
-"""A node is replaced at most twice within this time, because its drive may damage each successor (chosen)."""
+"""A node is replaced at most twice within this time, because its drive may damage each successor."""
 
 _KEEP_DRIVE = (
     "Do not replace this drive, because some objects have no other copy. Save what it still serves, then stop the "
@@ -269,7 +269,7 @@ class FolderMonitor:
 
         return await trio.to_thread.run_sync(request, abandon_on_cancel=True)
 
-    # ---- replacements, and further drives
+    # ---- replacements, and additional drives
 
     @property
     def _is_reshape_due(self) -> bool:

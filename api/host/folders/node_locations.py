@@ -1,12 +1,12 @@
 """Decides in which of the given folders each member and each disk of a server is. Pure.
 
 * A node is in the folder that has its data, whatever the paths and the order of the folders.
-* If no folder has a node's data, the node goes to the folder that has its former neighbours. If there is no such
-  folder, it gets its former folder, or else a spare one. Otherwise the node is missing. Its former path is not used
+* If no folder has a node's data, the node goes to the folder that has its previous neighbours. If there is no such
+  folder, it gets its previous folder, or else a spare one. Otherwise the node is missing. Its previous path is not used
   then, because the folders may be copies, and that path would lead to the original.
 * A folder that `trilith disk add` has taken need not be given, unless the given folders have moved.
-* An empty folder is a new drive only if it is mounted like the former one. A mount point without its drive is not.
-  A further folder is compared with the other folders instead.
+* An empty folder is a new drive only if it is mounted like the previous one. A mount point without its drive is not.
+  An additional folder is compared with the other folders instead.
 """
 
 from collections.abc import Mapping, Sequence

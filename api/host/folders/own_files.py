@@ -155,7 +155,7 @@ def is_superseded(name: str, files: Files, written: Container[str]) -> bool:
 
 
 def drops_all_keys(before: bytes, found: bytes) -> bool:
-    """Whether a changed `cluster.key` has none of the former keys. Pure."""
+    """Whether a changed `cluster.key` has none of the previous keys. Pure."""
     old, new = keys_in(before), keys_in(found)
     return bool(old and new) and old.isdisjoint(new)
 

@@ -57,7 +57,7 @@ from metaraft.protocol.client import MetaClient
 _POLL_S = 0.1
 
 _PAUSE_S_PER_HOST = 0.5
-"""Keeps a host of a large cluster at two connection attempts per second (chosen)."""
+"""Keeps a host of a large cluster at two connection attempts per second."""
 
 
 def run_listed_host(spec: HostSpec, hosts: str, secret_file: Path, settings: Path | None) -> int:

@@ -29,7 +29,7 @@ def gains_copies(config: Config) -> bool:
 
 
 def raise_copies(config: Config) -> None:
-    """Change the default, and each bucket that has the former default. Raises TrilithError."""
+    """Change the default, and each bucket that has the previous default. Raises TrilithError."""
 
     async def change_buckets(admin: Admin) -> None:
         for name in (await buckets_by_scheme(admin.meta)).get(Replicated(config.copies), ()):
@@ -41,7 +41,7 @@ def raise_copies(config: Config) -> None:
         sharing, restarts = Sharing(config), Restarts(config)
         sharing.publish({f"{SETTING}copies": str(COPIES).encode()})
         try:
-            sharing.finish(restarts)  # until then, a new bucket may get the former default
+            sharing.finish(restarts)  # until then, a new bucket may get the previous default
         finally:
             administer(config, change_buckets, quiet=True)
     except TrilithError:

@@ -36,13 +36,13 @@ from cluster.errors import UNDECODABLE, Refused, TrilithError, Unavailable, from
 from cluster.ports import listen_address
 
 REQUEST_S = 10.0
-"""How long the invitation waits for a host's request (chosen)."""
+"""How long the invitation waits for a host's request."""
 
 RESPONSE_S = 60.0
-"""How long the invitation may take to respond (chosen). It has to read the metadata first."""
+"""How long the invitation may take to respond. It has to read the metadata first."""
 
 CONNECTIONS_MAX = 16
-"""The most connections that an invitation serves at a time. Further connections are closed."""
+"""The most connections that an invitation serves at a time. Additional connections are closed."""
 
 WRONG_SECRETS_MAX = 100
 """An invitation ends after this many requests with a wrong secret. Guessing cannot succeed, but so many attempts show

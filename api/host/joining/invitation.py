@@ -1,8 +1,8 @@
 """Decides what each joining host gets: names, certificates, its configuration, and members that move to it.
 
 Rules:
-* Members move to joining hosts until no host has more than one. Further hosts get a new member each, until the cluster
-  has as many members as are wanted.
+* Members move to joining hosts until no host has more than one. Additional hosts get a new member each, until the
+  cluster has as many members as are wanted.
 * A node's name is never used again. The issued certificates stay in the folder `tls`, without their keys, and mark the
   names as taken.
 * A host that repeats its request with the same keys gets the same names. A request for that address with other keys is
@@ -67,17 +67,17 @@ from metaraft.protocol.client import MetaClient
 from metaraft.protocol.model import SpaceInfo
 
 _REACH_S = 10.0
-"""Timeout of a connection to a joining host (chosen: twice the timeout of a name server)."""
+"""Timeout of a connection to a joining host (twice the timeout of a name server)."""
 
 _CONNECTIONS_PER_API = 8
-"""Connections that an API process may usually have to one chunk daemon: one for calls, some for transfers (chosen)."""
+"""Connections that an API process may usually have to one chunk daemon: one for calls, some for transfers."""
 
 _ZONE = re.compile(r"[!-~]{1,64}")
 
 
 class HostAssignment(msgspec.Struct, frozen=True):
     """What was assigned to the host with these public `keys`. `number` is the suffix of the names of its nodes.
-    `returning` has the former names of the disks that it brings back."""
+    `returning` has the previous names of the disks that it brings back."""
 
     keys: dict[str, str]
     number: int
@@ -178,7 +178,7 @@ class Invitation:
             )
         if place is None:
             returning = self._returning(join, info)
-            if (lost := self.lost) is not None:  # withdraw it first, because the new host may have the same address
+            if (lost := self.lost) is not None:  # revoke it first, because the new host may have the same address
                 await self._require_disks(lost, join, info)
                 await withdraw_host(self._config, self._meta, {*lost.addresses, *lost.members}, lost.chunkds)
             place = self._choose(join, members, [disk.node for disk in info.disks], returning)

@@ -65,7 +65,7 @@ type Announce = Callable[[str], None]
 """Gets the command that the new hosts must run. That command has the secret token."""
 
 END_S = 30.0
-"""How long the former process may take to end (chosen)."""
+"""How long the previous process may take to end."""
 
 _POLL_S = 0.1
 
@@ -175,8 +175,8 @@ async def new_invitation(
 
 
 def follow_members(config: Config, members: Collection[MemberPlace]) -> list[MemberConfig]:
-    """Write the members that were added, removed or moved to cluster.toml, and return the former sections of those that
-    moved. Raises Refused (BadConfig)."""
+    """Write the members that were added, removed or moved to cluster.toml, and return the previous sections of those
+    that moved. Raises Refused (BadConfig)."""
     moved, places = [], {member.name: member.address for member in members}
     for known in write_members(config.base, with_members(config, remembered(config))).member:
         place = places.get(known.name)

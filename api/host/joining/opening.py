@@ -43,7 +43,7 @@ from metaraft.members.resize import set_address
 from metaraft.raft.membership import RESIZE_LEVEL
 
 LISTEN_S = 60.0
-"""How long a running node may take to listen at its new address. It normally takes a second (chosen)."""
+"""How long a running node may take to listen at its new address. It normally takes a second."""
 
 _POLL_S = 0.1
 

@@ -21,10 +21,10 @@ from cluster.errors import TrilithError
 from cluster.local.listed_hosts import read_hosts
 
 RETRY_S = 2.0
-"""Pause between two surveys of the other hosts (chosen)."""
+"""Pause between two surveys of the other hosts."""
 
 RETRY_S_MAX = 30.0
-"""Longest pause after a failure (chosen)."""
+"""Longest pause after a failure."""
 
 
 @dataclass(frozen=True)

@@ -30,7 +30,7 @@ RESPONSE_BYTES_MAX = 1024 * 1024
 
 PORTS = 3
 """How many ports a host offers: one for its first disk, and two for members. With three members on one host, the loss
-of that host would cost a cluster of five members its majority. Each further disk adds a port."""
+of that host would cost a cluster of five members its majority. Each additional disk adds a port."""
 
 ROLES = ("metaraft", "chunkd", "api", "api.steward")
 """Roles of the nodes of a host; one key is certified for each."""
@@ -106,7 +106,7 @@ class Grant(msgspec.Struct, frozen=True, tag="grant"):
 
     `config` is the host's cluster.toml, without its chunk daemon. `certificates` maps the names of nodes to
     certificates (PEM). `members` names the members that move to the host, and `new_member` one that is added there.
-    `removed` names the chunk daemons that the host replaces. `tls_files` has further files of the folder `tls`.
+    `removed` names the chunk daemons that the host replaces. `tls_files` has additional files of the folder `tls`.
     `first_layout` is the content of `FIRST_LAYOUT_FILE`; release 0.3 and earlier do not send it.
     """
 

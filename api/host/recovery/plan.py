@@ -164,7 +164,7 @@ def refuse_quorum(voters: Voters, found: Remains, host: str, *, force: bool) -> 
 
 
 def old_shape(setup: Setup | None, voters: Voters | None, level: int, address: str | None) -> Shape:
-    """Processes and ports like those that this host had. `address` replaces its former address.
+    """Processes and ports like those that this host had. `address` replaces its previous address.
 
     If other hosts had members, the new cluster starts with one, and gets the others as hosts join.
     """

@@ -20,7 +20,7 @@ from metaraft.protocol.addresses import dial_address, remembered, with_members
 from metaraft.storage.member_folder import initial_membership
 
 _CONNECT_S = 5.0
-"""Timeout of a connection to a member (chosen)."""
+"""Timeout of a connection to a member."""
 
 
 @dataclass(frozen=True)

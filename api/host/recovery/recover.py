@@ -336,7 +336,7 @@ def _opened_backup(
     text: str | None, work: Path, key: Path | None
 ) -> Iterator[tuple[list[Path], Iterable[bytes], Path | None]]:
     """The file with the metadata of a backup, the ids of its chunks, and a file with the cluster keys. A full backup
-    knows the former keys that it needs."""
+    knows the previous keys that it needs."""
     if text is None:
         yield [], (), key
     elif is_destination(text):

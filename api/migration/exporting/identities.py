@@ -1,6 +1,6 @@
 """Decides what the users, groups, policies and keys of this cluster become in MinIO. Pure, except `read_identities`.
 
-Nobody gets more rights than here. What cannot be equal or narrower is left out, and named in `Plan.lost`.
+Nobody gets more permissions than here. What cannot be equal or narrower is left out, and named in `Plan.lost`.
 
 * An inline policy becomes a policy with the name of its holder in front.
 * What limits a user from outside the user's own policies becomes the policy `user-NAME-limits`: the Deny statements of

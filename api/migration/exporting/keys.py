@@ -40,7 +40,7 @@ _LOCAL_CLASSES = ("STANDARD", "REDUCED_REDUNDANCY")
 
 @dataclass(frozen=True, slots=True)
 class KeySender:
-    """Works on the keys of one bucket. Thread-safe. Its methods raise the errors that further keys would get too.
+    """Works on the keys of one bucket. Thread-safe. Its methods raise the errors that additional keys would get too.
 
     `versioned` means that the bucket in this cluster has or had versioning. `has_lock` means that both stores have
     object lock in the bucket. With `deletes`, a lock at the target is weakened if this cluster has a weaker one.

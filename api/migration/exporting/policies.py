@@ -366,7 +366,7 @@ def _statement(effect: str, actions: set[str], resources: list[str], conditions:
 
 def _with_version(conditions: Json, operator: str) -> Json:
     """Add a condition on the version id. With `StringEquals` it matches requests that name no version, and with
-    `StringNotEquals` those that name one, because MinIO gives the former the empty text as their version id."""
+    `StringNotEquals` those that name one, because MinIO gives the previous the empty text as their version id."""
     return conditions | {operator: conditions.get(operator, {}) | {"s3:versionid": [""]}}
 
 

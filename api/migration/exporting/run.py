@@ -1,6 +1,6 @@
 """Plans and runs an export. Nothing here prints.
 
-An export first withdraws: users, keys and public access, then the buckets that this cluster lacks. In each bucket it
+An export first revokes: users, keys and public access, then the buckets that this cluster lacks. In each bucket it
 then removes versions, sends versions, compares both stores again, and sets the settings. The users come last. Each step
 finds its work by comparing the stores, so a repeated export continues an interrupted one.
 """

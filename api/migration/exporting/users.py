@@ -1,8 +1,8 @@
 """Makes the users, groups, policies and keys of a MinIO equal to a plan.
 
-Whatever differs is first removed from MinIO, and later created anew. A new user or key has a random secret until all
+Whatever differs is first removed from MinIO, and later created again. A new user or key has a random secret until all
 policies and groups of that user are in place. So an interrupted or refused step never leaves anybody with a part of the
-rights, which could lack a Deny.
+permissions, which could lack a Deny.
 """
 
 import contextlib
@@ -185,7 +185,7 @@ class Users:
 
 
 def _values(state: Export) -> dict[tuple[str, str], object]:
-    """What decides about the rights of each policy, group, user and key, by its kind and name."""
+    """What decides about the permissions of each policy, group, user and key, by its kind and name."""
     policies = {name: meaning_of(document) for name, document in state.policies.items()}
 
     def held(names: tuple[str, ...]) -> object:
@@ -206,7 +206,7 @@ def _values(state: Export) -> dict[tuple[str, str], object]:
         found["key", name] = key.parent, key.secret, is_active, meaning_of(policy), key.name, key.description, ends_s
         keys.setdefault(key.parent, {})[name] = found["key", name]
     for name, user in state.users.items():
-        # MinIO adds no key to a disabled user, so such a user is created anew for each change of its keys.
+        # MinIO adds no key to a disabled user, so such a user is created again for each change of its keys.
         fixed_keys = keys.get(name) if user.status != "enabled" else None
         rights = held(state.user_policies.get(name, ())), memberships.get(name)
         found["user", name] = user.secret, user.status, rights, fixed_keys

@@ -1,4 +1,4 @@
-"""Repeats the work on one key, and tells the errors of that key from those that further keys would get too."""
+"""Repeats the work on one key, and tells the errors of that key from those that additional keys would get too."""
 
 import time
 from collections.abc import Callable
@@ -25,7 +25,7 @@ FATAL = frozenset(
         "SignatureDoesNotMatch",
     }
 )
-"""Refusals that all further buckets would get too."""
+"""Refusals that all additional buckets would get too."""
 
 _ATTEMPTS_IF_ALONE = 3
 """Attempts for a key that gets errors from a source that serves other requests."""
@@ -36,7 +36,7 @@ _CHANGED = frozenset({"PreconditionFailed", "NoSuchKey", "NoSuchVersion", "Metho
 
 def final_error(bucket: str, stores: Stores, attempt: Callable[[bool], None]) -> TrilithError | None:
     """Call `attempt` until it succeeds, and return the error if the key has failed. The argument of `attempt` says
-    whether the call is a repetition. Raises the errors that further keys would get too."""
+    whether the call is a repetition. Raises the errors that additional keys would get too."""
     for number in range(1, ATTEMPTS + 1):
         try:
             attempt(number > 1)

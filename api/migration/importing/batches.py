@@ -42,7 +42,7 @@ class Batches:
 
 
 def read_put(source: S3Client, version: Version, headers: Mapping[str, str]) -> Put | None:
-    """The PUT of a `plain` version with further headers. None if the version needs a request of its own."""
+    """The PUT of a `plain` version with additional headers. None if the version needs a request of its own."""
     assert version.plain is not None
     assert isinstance(source, DirectClient), "only such a source lists plain versions"
     with suppress(OSError):

@@ -32,7 +32,7 @@ type Changed = dict[str, dict[str, str] | None]
 version has the id of that version, and each other key has an empty string."""
 
 KEYS_MAX = 100_000
-"""With more changed keys, their buckets get a full pass (chosen: about 15 MiB)."""
+"""With more changed keys, their buckets get a full pass (about 15 MiB)."""
 
 BACKLOG_MAX = 1000
 """Messages that a reader may be behind. MinIO queues a few thousand, and drops the rest."""
@@ -40,7 +40,7 @@ BACKLOG_MAX = 1000
 _SILENCE_S = 30.0
 """MinIO sends a space at least every second while it has no message."""
 _DISORDER_S = 1.0
-"""How much the times of messages may be out of order (chosen)."""
+"""How much the times of messages may be out of order."""
 _LINE_BYTES_MAX = 64 * MIB  # the trace of a listing includes its response
 
 _KINDS = ("BucketCreated", "BucketRemoved", "ObjectCreated", "ObjectRemoved")  # MinIO's signature needs them sorted

@@ -1,7 +1,7 @@
 """Copies the configurations of S3 Inventory, without their schedules.
 
 A report would add objects to a bucket that the import still compares with its source. It would also be written with the
-rights of the import, to a place that somebody else has chosen. So a person turns each schedule on.
+permissions of the import, to a place that somebody else has chosen. So a person turns each schedule on.
 """
 
 from collections.abc import Iterator

@@ -63,7 +63,7 @@ class KeyCopier:
     unsettle: Callable[[str], None]
 
     def copy(self, key: str, source: Versions, target: Versions, stores: Stores) -> None:
-        """Copy a key that was listed with these versions. Raises the errors that further keys would get too."""
+        """Copy a key that was listed with these versions. Raises the errors that additional keys would get too."""
         bucket = self.inventory.bucket
         is_unlisted = any(version.version_id == UNLISTED for version in source)
 

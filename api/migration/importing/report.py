@@ -101,7 +101,7 @@ class Report:
         self.differences: list[str] = []
 
     def begin_pass(self) -> None:
-        """Reset the findings that each pass collects anew."""
+        """Reset the findings that each pass collects again."""
         self.equal = 0
         self.equal_bytes = 0
         self.unequal = 0

@@ -15,7 +15,7 @@ from cluster.errors import Refused, TrilithError
 from cluster.outside_proxy import environment_proxy_for
 
 THROTTLED_ATTEMPTS = 30
-"""Attempts of a request that the source throttles (chosen: more than four minutes without Retry-After)."""
+"""Attempts of a request that the source throttles (more than four minutes without Retry-After)."""
 
 _MOVES_MAX = 3
 """A store may first correct the region of the signature, and then name another endpoint."""

@@ -36,7 +36,7 @@ OWNERSHIP = "ownershipControls"
 LOCK = "object-lock"
 
 SETTINGS = {
-    # These two are never withdrawn, because that would open the bucket.
+    # These two are never revoked, because that would open the bucket.
     OWNERSHIP: Setting("object ownership", "Rule(ObjectOwnership(BucketOwnerEnforced))"),
     BLOCK: Setting("the public access block", "BlockPublicAcls IgnorePublicAcls"),
     "tagging": Setting("tags", withdrawn=True),
@@ -192,7 +192,7 @@ def read_acl(client: S3Client, path: str, query: dict[str, str]) -> Acl:
         for grantee in grant.all("Grantee")
         if (permission := grant.value("Permission"))
     ]
-    # Garage names no owner, and shows the rights of the key that asks.
+    # Garage names no owner, and shows the permissions of the key that asks.
     return Acl(owner, [grant for grant in grants if grant[0] not in (owner, client.access_key)])
 
 

@@ -229,7 +229,7 @@ class Transfer:
         again: Callable[[], Response],
         expected: str | None,
     ) -> Response:
-        """PUT the body of `first`, or of `again` in further attempts. Raises Refused (BadDigest) unless the body has
+        """PUT the body of `first`, or of `again` in additional attempts. Raises Refused (BadDigest) unless the body has
         the `expected` MD5."""
         readings: list[_Reading] = []
 

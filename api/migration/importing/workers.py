@@ -17,7 +17,7 @@ type Job = Callable[[Stores], None]
 
 
 class Workers:
-    """A bounded queue of jobs, and threads that each have their own clients. After a job raises an error, no further
+    """A bounded queue of jobs, and threads that each have their own clients. After a job raises an error, no additional
     job runs until `reset` is called."""
 
     def __init__(

@@ -1,7 +1,7 @@
 """Runs `trilith server`: translates the arguments and variables of `minio server`, and then runs the host.
 
 Each folder has one disk, the configuration and the keys. In a new cluster, the first three folders get a member each.
-A further folder at a later start is taken while the server runs (`api.host.admin.reshape`).
+An additional folder at a later start is taken while the server runs (`api.host.admin.reshape`).
 """
 
 import os
@@ -176,7 +176,7 @@ def _note_layout(config: Config, folders: FolderSet, copies: int | None) -> None
 
 def _with_secrets(variables: Variables, key: Credentials | None) -> dict[str, str]:
     """MinIO's variables with the contents of their secret files. Call this while the process still has root's
-    rights."""
+    permissions."""
     root = key or settings.WELL_KNOWN_KEY
     secrets = {"ROOT_USER": root.access_key, "ROOT_PASSWORD": root.secret_key, "ACCESS_KEY": "", "SECRET_KEY": ""}
     return variables.with_secrets(secrets | {"KMS_SECRET_KEY": variables.secret("KMS_SECRET_KEY")})

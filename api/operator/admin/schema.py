@@ -192,8 +192,8 @@ class Unextracted(msgspec.Struct, frozen=True):
 
 
 class Extracted(msgspec.Struct):
-    """Counts the keys that were `restored`, were `present` already, kept something `newer` or different, were
-    `deleted` at the time of the run, or have `failed`. `versions` with `size` bytes were written, and former ones were
+    """Counts the keys that were `restored`, were `present` already, kept something `newer` or different, were `deleted`
+    at the time of the run, or have `failed`. `versions` with `size` bytes were written, and previous ones were
     `left_out`. The lists have the first 1,000 keys."""
 
     run: str

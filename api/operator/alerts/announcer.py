@@ -24,7 +24,7 @@ from cluster.log import get_logger
 
 STEP_S = 5.0
 IDLE_STEP_S = 10.0
-"""The pauses between two readings (chosen: an alert then leaves within a minute of its cause)."""
+"""The pauses between two readings (an alert then leaves within a minute of its cause)."""
 
 _log = get_logger("api")
 

@@ -33,7 +33,7 @@ END_S = 30.0
 OPEN_MAX = 50
 ENDED_MAX = 50
 TEXT_CHARACTERS_MAX = 400
-"""Limits of what a process publishes with each poll of a disk (chosen)."""
+"""Limits of what a process publishes with each poll of a disk."""
 
 _DETAILS = re.compile(r"([:;,.] | \().*", re.DOTALL)
 _COUNTS = re.compile(r"(?<!\S)(at least |[\d,]+ \w+( daemons?| chunks?| buckets?)?|(is|are|has|have|it|them)(?!\S))")

@@ -53,13 +53,13 @@ if TYPE_CHECKING:
     from api.protocols.iam.sts.tokens import Identity
 
 ATTEMPT_S = 900
-"""How long a user may take at the issuer (chosen)."""
+"""How long a user may take at the issuer."""
 
 DISCOVERY_S = 300.0
-"""How long a discovery document is used (chosen)."""
+"""How long a discovery document is used."""
 
 CALLS_MAX = 8
-"""Requests to issuers at a time (chosen). Anybody can cause them."""
+"""Requests to issuers at a time. Anybody can cause them."""
 
 _BOUND_TO = "console sign-in"
 _BODY_BYTES_MAX = 16 * KIB

@@ -1,9 +1,9 @@
 """Sessions of the console: an encrypted cookie that stands for an access key, an assumed role or an external user.
 
-A session has no rights of its own. Each request gets the key of the session and is then decided like any other, so a
-session ends when its key is removed, deactivated or gets another secret, when its role is deleted, and after a limited
-time. No process stores anything, so each request of a browser may go to another host. From level 4 on, the metadata has
-the sessions that were signed out, and each request reads that.
+A session has no permissions of its own. Each request gets the key of the session and is then decided like any other, so
+a session ends when its key is removed, deactivated or gets another secret, when its role is deleted, and after a
+limited time. No process stores anything, so each request of a browser may go to another host. From level 4 on, the
+metadata has the sessions that were signed out, and each request reads that.
 """
 
 import secrets
@@ -51,7 +51,7 @@ _OF_OUTAGES = frozenset(
 """What an operator reads to understand an outage. Only this is served while the sign-outs cannot be read."""
 
 _OUTAGE_S = 1.0
-"""How long such a request waits for the metadata (chosen)."""
+"""How long such a request waits for the metadata."""
 
 
 class SignIn(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -65,8 +65,8 @@ class SignIn(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class SessionFacts(msgspec.Struct, omit_defaults=True):
-    """What the console shows of its user. `places`: the buckets, or prefixes in them, that its rights name; None if it
-    can have any. `actions`: what it may do as an administrator. `role`: the role that the user of an issuer has.
+    """What the console shows of its user. `places`: the buckets, or prefixes in them, that its permissions name; None
+    if it can have any. `actions`: what it may do as an administrator. `role`: the role that the user of an issuer has.
     `dn`: the entry of a user of the LDAP directory. `issuer`: who has given the user policies without a role."""
 
     name: str
@@ -251,7 +251,7 @@ def _ending(session: Session) -> SignOut:
 
 
 def _places(principal: Principal) -> tuple[str, ...] | None:
-    """What the rights of a user, or of its key, name. None if one of its policies is not from
+    """What the permissions of a user, or of its key, name. None if one of its policies is not from
     `api.core.access.permissions`."""
     caller = principal.caller
     if caller.key_policy is not None:

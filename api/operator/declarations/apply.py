@@ -74,7 +74,7 @@ async def apply(site: Site, declaration: Declaration, *, plan: bool) -> Applied:
 
 
 class _Planner:
-    """Applies a file to a rehearsal, and notes the `steps` that change something, and all `problems`."""
+    """Applies a file to a dry run, and notes the `steps` that change something, and all `problems`."""
 
     def __init__(self, site: Site) -> None:
         self._site = site

@@ -92,7 +92,7 @@ async def _read_scheme(site: Site, name: str) -> Fields:
 
 async def _write_scheme(site: Site, name: str, table: BucketTable) -> None:
     if (table.copies, table.coded) == (None, "auto") and not isinstance((await site.bucket(name)).scheme, Replicated):
-        return  # a further disk must not make the same file rewrite every object
+        return  # an additional disk must not make the same file rewrite every object
     scheme = await site.buckets.scheme(table.copies, table.coded, site.call())
     assert scheme is not None, "a part is written only if the file has one of its fields"
     await site.commit(SetScheme(name, scheme))

@@ -22,7 +22,7 @@ from metaraft.protocol.retry import error_of
 
 _RECENT_ROWS = 24
 _RECENT_ROW_BYTES_MAX = 2 * KIB
-"""How many rows are sent without a known need, and how large each may be (chosen)."""
+"""How many rows are sent without a known need, and how large each may be."""
 
 _decode_result = msgspec.msgpack.Decoder(Result).decode
 _decode_answer = msgspec.msgpack.Decoder(QueryResult).decode

@@ -287,7 +287,7 @@ _TRUST = _EntityPart(_read_trust, _write_trust)
 _DOCUMENT = _EntityPart(_read_document, _write_document)
 _GRANTS = _EntityPart(_read_inline, _write_inline), _EntityPart(_read_attached, _write_attached)
 _RIGHTS = _EntityPart(_read_boundary, _write_boundary), _TAGS, *_GRANTS
-"""The parts that limit rights come before the parts that grant them."""
+"""The parts that limit permissions come before the parts that grant them."""
 
 USERS = _kind("user", UserTable, _create_user, _EntityPart(_read_user), *quota_parts("user"), *_RIGHTS, _MEMBERSHIPS)
 GROUPS = _kind("group", GroupTable, _create_group, *_GRANTS)

@@ -1,4 +1,5 @@
-"""The inventories in the table of a bucket. A new or changed one makes its reports with the rights of the root key."""
+"""The inventories in the table of a bucket. A new or changed one makes its reports with the permissions of the root
+key."""
 
 import msgspec
 

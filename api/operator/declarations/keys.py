@@ -16,7 +16,7 @@ from metaraft.protocol.iam.queries import GetIdentity
 
 
 async def _names(site: Site) -> list[str]:
-    """Without the keys of external users, whose rights no file can describe."""
+    """Without the keys of external users, whose permissions no file can describe."""
     return [key async for user, keys in site.users() if not is_stand_in(user.name) for key in sorted(keys)]
 
 
@@ -61,7 +61,8 @@ async def _policy(site: Site, table: KeyTable) -> str:
         return (await site.parse_policy(table.policy, "identity")).text if table.policy else ""
     if table.policy is not None:
         raise Refused("InvalidArgument", "a key has either rights or a policy")
-    return await rights_document(site, table.rights)  # which refuses no rights: the key would have all of its user's
+    # Which refuses no permissions: the key would have all of its user's.
+    return await rights_document(site, table.rights)
 
 
 async def _read_user(site: Site, name: str) -> Fields:

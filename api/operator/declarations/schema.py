@@ -15,7 +15,7 @@ from metaraft.protocol.iam.model import Ownership, Permission
 from metaraft.protocol.targets import MessageFormat
 
 APPLY_S_MAX = 600.0
-"""How long the cluster may work on one file (chosen)."""
+"""How long the cluster may work on one file."""
 
 SECRETS = frozenset({"secret", "password", "signing_secret", "session_token", "certificate"})
 """The fields whose values no response has."""

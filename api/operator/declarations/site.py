@@ -36,7 +36,7 @@ _ROOT_NUMBER = "${account}"
 
 @dataclass(frozen=True, slots=True)
 class Site:
-    """`root` is the canonical id of root's account, and `root_key` its access key. `meta` may be a rehearsal."""
+    """`root` is the canonical id of root's account, and `root_key` its access key. `meta` may be a dry run."""
 
     meta: AccessMetadata
     config: Config
@@ -114,7 +114,7 @@ class Site:
 
     async def written_bound_policy(self, policy: Policy, kind: Kind, holder: str) -> str:
         """The same for a policy with principals. If one of them was removed, the text ends in an empty line. It then
-        differs from a declared policy, which is stored anew for the users and roles that have those names."""
+        differs from a declared policy, which is stored again for the users and roles that have those names."""
         with suppress_refused("MalformedPolicy"):
             if (await self.parse_policy(policy.text, kind, holder)).incarnations == policy.incarnations:
                 return self.written_policy(policy.text)

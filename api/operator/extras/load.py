@@ -9,7 +9,7 @@ from cluster.installed import is_replaced
 
 BUSY_SHARE = 0.7
 """More processes start when the event loops use this share of a core each. A machine without spare CPU time seldom
-gives them that much (chosen)."""
+gives them that much."""
 
 ROUND_S = 1.0
 """The time over which the load is measured."""

@@ -13,7 +13,7 @@ from cluster.identity import Credentials
 from cluster.rpc.streams import Connection
 
 REPORT_S = 0.25
-"""The interval of reports. The metrics lack the counts since the last report if an extra process is killed (chosen)."""
+"""The interval of reports. The metrics lack the counts since the last report if an extra process is killed."""
 
 OF_PORT, OF_PUBLIC_PORT = b"o", b"p"
 """The byte that is sent with connections."""

@@ -36,13 +36,13 @@ from cluster.rpc.streams import Connection
 from cluster.tasks import cancel_after, open_tasks
 
 PAUSE_S = 10.0
-"""No process starts for this long after one has failed. Each further failure in a row adds as much (chosen)."""
+"""No process starts for this long after one has failed. Each additional failure in a row adds as much."""
 
 _SILENT_ROUNDS_MAX = 60
 """A process that does not report for this many rounds is killed. Rounds do not pass while the whole host is paused."""
 
 _EMPTY_ROUNDS = 3
-"""A retired process outlasts its last connection by this many rounds, for its last replicas and traces (chosen)."""
+"""A retired process outlasts its last connection by this many rounds, for its last replicas and traces."""
 
 _STOP_SHARE = 0.8
 """Share of `shutdown_s` after which an extra process is killed."""

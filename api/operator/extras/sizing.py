@@ -10,10 +10,10 @@ from cluster.local.api_processes import DEFAULT_APIS_MAX
 from cluster.memory import memory_budget
 
 CALM_SHARE = 0.5
-"""A process is needed for each such share of a core that the event loops use together (chosen)."""
+"""A process is needed for each such share of a core that the event loops use together."""
 
 CALM_ROUNDS = 30
-"""A process retires after this many rounds in which it was not needed (chosen: a start costs a second of CPU time)."""
+"""A process retires after this many rounds in which it was not needed (a start costs a second of CPU time)."""
 
 PROCESS_BYTES = 96 * MIB
 """An extra process without its buffers and caches (measured: 55 MiB)."""

@@ -22,7 +22,7 @@ from cluster.tasks import leaves
 SPACE_S = 10.0
 
 RUNNING_MAX = 4
-"""Such requests in one API process (chosen: each may scan the metadata)."""
+"""Such requests in one API process (each may scan the metadata)."""
 
 type Work = Callable[[], Awaitable[msgspec.Struct]]
 

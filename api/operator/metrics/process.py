@@ -78,4 +78,4 @@ class ProcessMetrics(msgspec.Struct):
     extra_pids: list[int] = []
     """Its extra processes (`api.operator.extras`), which all other fields include."""
     extra_cpu_s: float = 0.0
-    """The CPU time of its present and former extra processes."""
+    """The CPU time of its present and previous extra processes."""

@@ -25,7 +25,7 @@ from cluster.log import get_logger
 from cluster.rpc.sockets import Listener, dial, open_listener
 
 TIMEOUT_S = 2.0
-"""A sibling that takes longer counts as down (chosen: Prometheus waits for ten seconds)."""
+"""A sibling that takes longer counts as down (Prometheus waits for ten seconds)."""
 
 BYTES_MAX = 4 * MIB
 """The largest response that is read from a sibling. A usual one has some tens of kilobytes."""

@@ -2,7 +2,7 @@
 
 The token is derived from the cluster key, which each host with an API has, and does not reveal that key. An API process
 accepts the token of every key in its key file. So scrapes keep working while the cluster key is replaced, until the
-former key is removed.
+previous key is removed.
 """
 
 from blake3 import blake3

@@ -11,10 +11,10 @@ from metaraft.protocol.model import SpaceInfo
 from metaraft.protocol.queries.backups import BackupsFound, ListBackups
 
 LATE_S = 300
-"""A scheduled run that no host has started for this long is overdue (chosen: all hosts have tried by then)."""
+"""A scheduled run that no host has started for this long is overdue (all hosts have tried by then)."""
 
 RESTARTS = 5
-"""Interruptions in a row that are no problem (chosen: a run may move to each host of a rolling upgrade)."""
+"""Interruptions in a row that are no problem (a run may move to each host of a rolling upgrade)."""
 
 _ALL: tuple[Row[list[BackupFacts]], ...] = (
     ("trilith_backup_exists", "Whether a full backup is recorded.", lambda found: any(one.full for one in found)),

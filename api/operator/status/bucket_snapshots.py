@@ -12,7 +12,7 @@ from metaraft.protocol.model import SpaceInfo
 from metaraft.protocol.queries.bucket_snapshots import ListSnapshotSummaries, SnapshotSummary
 
 LATE_S = 60
-"""A schedule that is this late is stuck (chosen: a new steward takes over in seconds)."""
+"""A schedule that is this late is stuck (a new steward takes over in seconds)."""
 
 _SNAPSHOTS: tuple[Row[PastFacts], ...] = (
     ("trilith_snapshots", "Snapshots of all buckets.", lambda one: one.snapshots),

@@ -22,7 +22,7 @@ FRESH_S_PER_BUCKET = 0.01
 less often, and reading it takes the same share of the time in each cluster."""
 
 ADVISED_MAX = 50
-"""The most buckets that the status examines before it advises another scheme for them (chosen: each costs a query)."""
+"""The most buckets that the status examines before it advises another scheme for them (each costs a query)."""
 
 _CODINGS: tuple[Row[CodingFacts], ...] = (
     ("trilith_coding_buckets", "Buckets with this erasure coding.", lambda one: one.buckets),

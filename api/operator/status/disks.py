@@ -25,7 +25,7 @@ from metaraft.protocol.model import Disk, Replicated, SpaceInfo
 from metaraft.protocol.zones import Zones
 
 _LOOK_S = 1.0
-"""The wait for the folder of a daemon that is down (chosen)."""
+"""The wait for the folder of a daemon that is down."""
 
 _STATES = ("ok", "starting", "down", "new_disk", "full", "failed", "read_only")
 
@@ -59,7 +59,7 @@ _REPAIR = "unmount the drive, repair it with fsck, mount it again"
 """`mount -o remount` does not bring back a file system that has stopped."""
 
 LATE_SHARE = 0.1
-"""A scrub that is behind by this share of its period does not keep that period (chosen). A smaller delay comes from a
+"""A scrub that is behind by this share of its period does not keep that period. A smaller delay comes from a
 busy day or from a repair."""
 
 _LATE: Row[NodeStatus] = (

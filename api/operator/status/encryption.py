@@ -16,7 +16,7 @@ from cluster.work_folder import is_work_folder
 from metaraft.protocol.model import SpaceInfo
 
 ENDING_S = 24 * 3600
-"""Credentials for Vault that end within this time make the cluster degraded (chosen)."""
+"""Credentials for Vault that end within this time make the cluster degraded."""
 
 _ENCRYPTION: tuple[Row[EncryptionFacts], ...] = (
     ("trilith_kms_keys", "Named keys.", lambda one: one.keys),

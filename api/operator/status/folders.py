@@ -5,7 +5,7 @@ from cluster.work_folder import read_findings
 
 
 def read(survey: Survey, report: Report) -> None:
-    """Report the folders that do not work, a change of the drives, and the files that were mended."""
+    """Report the folders that do not work, a change of the drives, and the files that were repaired."""
     for one in read_findings(survey.config.place(survey.config.run)):
         survey.covered.update(one.nodes)
         cause = Cause(one.subject, one.nodes, one.remedy) if one.nodes or one.progress else None

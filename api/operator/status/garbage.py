@@ -8,7 +8,7 @@ from api.runtime.http.counters import Row
 from cluster.text import human_seconds, plural
 
 BEHIND_S = 900.0
-"""Collection is behind when garbage has been due for this time plus `timings.horizon_s` (chosen). A restarted daemon
+"""Collection is behind when garbage has been due for this time plus `timings.horizon_s`. A restarted daemon
 deletes nothing for `horizon_s`, which needs no operator."""
 
 _OLDEST: Row[int] = ("trilith_garbage_oldest_due_seconds", "How long the oldest garbage has been due.", float)

@@ -10,7 +10,7 @@ WARNING_S = 14 * 86400
 """Chosen: the time to get a drive."""
 
 AHEAD_MAX = 24
-"""A warning looks ahead at most this multiple of the measured time, so that one large upload causes none (chosen)."""
+"""A warning looks ahead at most this multiple of the measured time, so that one large upload causes none."""
 
 _GROWTH: tuple[Row[GrowthFacts], ...] = (
     ("trilith_growth_bytes_per_day", "The recent growth of the used space.", lambda one: one.bytes_per_day),

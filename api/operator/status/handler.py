@@ -116,7 +116,7 @@ OF_METADATA = {
 SUBJECTS = (*OF_NODES, *OF_METADATA)
 
 FINDINGS_MAX = 10
-"""Findings of one subject and severity in the response (chosen). Further ones are only counted."""
+"""Findings of one subject and severity in the response. Additional ones are only counted."""
 
 _NOT_NULLABLE = {"crowded": "protection", "wrong_zones": "protection", "clock_unconfirmed_s": "lifecycle"} | {
     name: name for name in ("codings", "classes", "notifications", "edges")

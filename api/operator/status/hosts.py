@@ -27,7 +27,7 @@ type _CapacityOf = Callable[[list[bytes]], Capacity]
 _LOOK_S = 1.0
 
 _NODES_START_S = 20.0
-"""The other nodes of a host are expected within this time after its API processes (chosen)."""
+"""The other nodes of a host are expected within this time after its API processes."""
 
 
 async def own_address(config: Config, memory: Memory) -> OwnAddress:

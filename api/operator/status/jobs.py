@@ -10,7 +10,7 @@ from cluster.text import plural
 from metaraft.protocol.model import SpaceInfo
 
 STALLED_S = 60
-"""A job that has not advanced for this long is stuck (chosen: a new steward takes over in seconds)."""
+"""A job that has not advanced for this long is stuck (a new steward takes over in seconds)."""
 
 _JOBS: tuple[Row[list[JobFacts]], ...] = (
     ("trilith_jobs", "Running restores, clones and renames.", len),

@@ -9,7 +9,7 @@ from cluster.errors import Unavailable
 from metaraft.protocol.model import SpaceInfo
 
 FRESH_S = 60.0
-"""How long the result of a check is used (chosen)."""
+"""How long the result of a check is used."""
 
 _WAIT_S = 2.0
 

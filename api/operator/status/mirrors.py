@@ -11,7 +11,7 @@ from api.runtime.http.counters import Row
 from metaraft.protocol.messages import MirrorState, MirrorStatus
 
 MENDED_S = 7 * 86400.0
-"""How long the status says that a member has mended itself (chosen: longer than a holiday weekend)."""
+"""How long the status says that a member has repaired itself (longer than a holiday weekend)."""
 
 _CURRENT: tuple[Row[MirrorStatus], ...] = (
     ("trilith_mirror_lag_seconds", "Age of the oldest change that the mirror may lack.", lambda one: one.behind_s),
@@ -86,6 +86,6 @@ def _report_newer_state(survey: Survey, report: Report) -> None:
             text,
             "disk",
             "list",
-            node=disks[0] if len(disks) == 1 else "",  # a server that fills this disk anew needs no advice
+            node=disks[0] if len(disks) == 1 else "",  # a server that fills this disk again needs no advice
             is_effect=True,
         )

@@ -11,7 +11,7 @@ from metaraft.protocol.model import SpaceInfo
 from metaraft.protocol.queries.feeds import SubscriptionState
 
 LATE_S = 10
-"""A target gets a finding of its own if an event has waited this long (chosen: a cursor is stored each second)."""
+"""A target gets a finding of its own if an event has waited this long (a cursor is stored each second)."""
 
 _NOTIFICATIONS: tuple[Row[NotificationFacts], ...] = (
     ("trilith_notification_lag_changes", "Changes that still wait for the target.", lambda one: one.lag),

@@ -13,7 +13,7 @@ from cluster.ports import is_loopback
 from metaraft.protocol.model import SpaceInfo
 
 FRESH_S = 60.0
-"""How long the addresses of a name are used (chosen)."""
+"""How long the addresses of a name are used."""
 
 _LOOK_S = 1.0
 

@@ -9,7 +9,7 @@ from metaraft.protocol.classes import taking_disks
 from metaraft.protocol.model import RepairProgress, SpaceInfo
 
 SILENT_MS = 60_000
-"""A repair that has stored no progress for this long does not count as running (chosen)."""
+"""A repair that has stored no progress for this long does not count as running."""
 
 _REPAIR: tuple[Row[RepairFacts], ...] = (
     ("trilith_repair_active", "Whether replicas are being counted, restored or moved.", lambda one: one.step != "done"),

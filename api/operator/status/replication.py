@@ -13,10 +13,10 @@ from metaraft.protocol.queries.replication import ListBacklog
 from metaraft.protocol.replication import Link
 
 KEYS_EXAMINED = 100
-"""The first keys of a backlog, in which the status looks for an error (chosen)."""
+"""The first keys of a backlog, in which the status looks for an error."""
 
 BYTES_PER_S_MIN = 100_000
-"""A version that is being sent shows no progress, so it gets the time that it would take at this rate (chosen)."""
+"""A version that is being sent shows no progress, so it gets the time that it would take at this rate."""
 
 _REPLICATION: tuple[Row[LinkState], ...] = (
     ("trilith_replication_lag_versions", "Versions that the target does not have yet.", lambda one: one.waiting),

@@ -26,13 +26,13 @@ from metaraft.protocol.messages import MemberStatus
 from metaraft.protocol.model import Scheme, SpaceInfo
 
 FAILING_S = 10.0
-"""Work that has failed for this long is stuck (chosen: several retries, and longer than an election)."""
+"""Work that has failed for this long is stuck (several retries, and longer than an election)."""
 
 STALLED_S = 900.0
-"""Work that has neither failed nor advanced for this long is stuck (chosen: some steps scan all rows)."""
+"""Work that has neither failed nor advanced for this long is stuck (some steps scan all rows)."""
 
 STARTING_S = 120.0
-"""After the start of a whole cluster, its other hosts are expected within this time (chosen)."""
+"""After the start of a whole cluster, its other hosts are expected within this time."""
 
 NAMES_MAX = 5
 """Names in one sentence."""
@@ -128,7 +128,7 @@ class Survey:
     account: str = ""  # of the root key
     restarting: set[str] = field(default_factory=set)  # hosts that were stopped in order, or are starting
     covered: set[str] = field(default_factory=set)  # nodes whose state the finding of a host or folder explains
-    is_at_risk: bool = False  # whether some chunks would not survive the loss of a further zone
+    is_at_risk: bool = False  # whether some chunks would not survive the loss of an additional zone
     _shared: dict[object, Any] = field(default_factory=dict)
     _locks: dict[object, trio.Lock] = field(default_factory=dict)
 

@@ -20,7 +20,7 @@ LINK_S = 0.02
 """Chosen: far more than a round trip within one region."""
 
 BUSY_LINK_S = 0.1
-"""Busy processors can delay each of several round trips by up to this time (chosen)."""
+"""Busy processors can delay each of several round trips by up to this time."""
 
 _PRESSURE: tuple[Row[Pressure], ...] = (
     ("trilith_service_cpu_wait_ratio", "Share of the time that it waits for a processor.", lambda one: one.waiting),

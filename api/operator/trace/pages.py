@@ -16,10 +16,10 @@ from chunkd.protocol.messages import TRACE_TOPIC, RelayRequest
 from cluster.errors import Refused, Unavailable
 
 READERS_MAX = 16
-"""Traces at a time in the cluster (chosen: each may get a copy of every request)."""
+"""Traces at a time in the cluster (each may get a copy of every request)."""
 
 SILENT_S = 2.0
-"""A page waits this long for the report of each process (chosen)."""
+"""A page waits this long for the report of each process."""
 
 START_S = 5.0
 """Replaces `SILENT_S` for the first page, because a process first has to notice the reader."""

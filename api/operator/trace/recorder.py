@@ -21,7 +21,7 @@ from metaraft.protocol.model import DEFAULT_BUCKET
 REPORT_S = 0.25
 
 BATCH_MAX = 1000
-"""Requests in one report to one reader; further ones are counted as dropped (chosen)."""
+"""Requests in one report to one reader; additional ones are counted as dropped."""
 
 PATH_BYTES_MAX = 1200
 

@@ -27,7 +27,7 @@ class TracePage(msgspec.Struct):
     """The requests since the previous page. Pass `cursor` with the same filter for the next page, within 10 seconds.
 
     `processes` have reported since the previous page. The requests of `unreachable` processes are missing, and so are
-    the numbers in `dropped`, by process. With `gap`, an unknown number of further requests may be missing.
+    the numbers in `dropped`, by process. With `gap`, an unknown number of additional requests may be missing.
     """
 
     requests: list[TracedRequest]

@@ -25,7 +25,7 @@ BODY_BYTES_MAX = 256 * KIB
 """The largest policy with its white space has 24 KiB, three times that when it is percent-encoded."""
 
 BODIES_BYTES_MAX = 16 * MIB
-"""Of all requests that are being read (chosen)."""
+"""Of all requests that are being read."""
 
 _FORM = "application/x-www-form-urlencoded"
 _OTHER_PARAMETERS = frozenset({"Action", "Version"})

@@ -15,7 +15,7 @@ from metaraft.protocol.iam.changes import edge_subject
 from metaraft.protocol.queries.edges import EdgesFound, EvictionsFound, ListEdges, ReadEvictions
 
 REPORT_S = 5.0
-"""How often a busy edge reports. The origin stores no more than twice as many reports (chosen)."""
+"""How often a busy edge reports. The origin stores no more than twice as many reports."""
 
 IDLE_REPORT_S = 30.0
 """How often an edge reports that has nothing new to report."""

@@ -91,7 +91,7 @@ class DifferencePage(msgspec.Struct):
 
 
 class KeyErased(msgspec.Struct):
-    """How many former versions were erased. If `more` are left, send the request again."""
+    """How many previous versions were erased. If `more` are left, send the request again."""
 
     versions: int
     more: bool

@@ -32,7 +32,7 @@ from metaraft.protocol.model import Bucket
 from metaraft.protocol.queries.feeds import OLDEST, ReadChanges
 
 WAIT_S, WAIT_S_MAX = 20, 50
-"""How long a request waits for a change, by default and at most: proxies give up after a minute (chosen)."""
+"""How long a request waits for a change, by default and at most: proxies give up after a minute."""
 
 _CURSOR = re.compile(r"([0-9a-f]{8}\.[0-9a-f]{1,15})\.([1-9a-f][0-9a-f]{0,14})(?:\.([\w-]+))?")
 

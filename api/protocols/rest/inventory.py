@@ -49,7 +49,7 @@ class InventoryHandlers:
 
     @described("put_inventory", body=InventoryConfiguration)
     async def put(self, request: NativeRequest) -> Response:
-        """Add or replace an inventory: 204. Its reports are made with the caller's rights."""
+        """Add or replace an inventory: 204. Its reports are made with the caller's permissions."""
         given = await request.json(InventoryConfiguration, "an InventoryConfiguration of S3", "an inventory")
         await self.inventories.put(request.bucket, request.label, given, Acting(request.call, request.context))
         return Response(204)

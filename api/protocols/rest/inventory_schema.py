@@ -17,8 +17,9 @@ class ReportEntry(msgspec.Struct):
 
 
 class InventoryEntry(msgspec.Struct):
-    """An inventory, whose reports are made with the rights of `user`. `last` is its newest complete report, and `next`
-    the time of the next attempt. `error` says why the latest attempt has failed, or why the running report waits."""
+    """An inventory, whose reports are made with the permissions of `user`. `last` is its newest complete report, and
+    `next` the time of the next attempt. `error` says why the latest attempt has failed, or why the running report
+    waits."""
 
     configuration: InventoryConfiguration
     user: str

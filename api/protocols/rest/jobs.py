@@ -48,7 +48,7 @@ class JobHandlers:
     async def start(self, request: NativeRequest) -> Response:
         """Start a restore, a clone or a rename: 202. A rename of few keys is done at once and atomically: 200.
 
-        Each key needs the rights of a copy and a delete. A snapshot or a time needs `trilith:ReadSnapshots`, and a
+        Each key needs the permissions of a copy and a delete. A snapshot or a time needs `trilith:ReadSnapshots`, and a
         restore or a clone of the present also `trilith:CreateSnapshots`."""
         job = await self._jobs.start(await self._scope(request), _acting(request))
         return json_response(202 if job.state == "running" else 200, job_entry(job))

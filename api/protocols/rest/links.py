@@ -1,4 +1,4 @@
-"""The routes of links that can be withdrawn (`api.core.operations.permissions.links`)."""
+"""The routes of links that can be revoked (`api.core.operations.permissions.links`)."""
 
 from typing import Annotated
 
@@ -68,7 +68,7 @@ class LinkHandlers:
 
     @described("withdraw_link", status=204)
     async def delete(self, request: NativeRequest) -> Response:
-        """Withdraw a link: 204."""
+        """Revoke a link: 204."""
         await self._links.withdraw(request.bucket, request.label, request.call, request.context)
         return Response(204)
 

@@ -14,7 +14,7 @@ from cluster.errors import Refused
 @dataclass(frozen=True, slots=True)
 class NativeRequest:
     """An authorized request. Names and `query` are decoded, and empty if the path does not have them; `upload` and
-    `part` need not be the id of an upload and a number. `context` is for further decisions about the request."""
+    `part` need not be the id of an upload and a number. `context` is for additional decisions about the request."""
 
     http: Request
     bucket: str

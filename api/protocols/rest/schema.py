@@ -151,7 +151,7 @@ class BucketEntry(msgspec.Struct):
 
 
 class Rewriting(msgspec.Struct):
-    """The versions of a bucket that the steward has yet to store anew, and those that it has since the bucket's last
+    """The versions of a bucket that the steward has yet to store again, and those that it has since the bucket's last
     change. `failure` is about the latest of the `failed` ones, and `obstacle` says why all of them wait."""
 
     left: int
@@ -166,9 +166,9 @@ class Rewriting(msgspec.Struct):
 class RewritePlan(msgspec.Struct):
     """What a change of a bucket to `scheme`, or its encryption, would do. It is estimated unless it is `exact`.
 
-    `versions` with `bytes` of content would be stored anew. The bucket's files take `stored_bytes` now, `planned_bytes`
-    afterwards, and up to `extra_bytes` more than the larger of these meanwhile. Writing `written_bytes` at
-    `bytes_per_s` takes `seconds`. The result survives the loss of any `survives_disks` disks, or of a zone if
+    `versions` with `bytes` of content would be stored again. The bucket's files take `stored_bytes` now,
+    `planned_bytes` afterwards, and up to `extra_bytes` more than the larger of these meanwhile. Writing `written_bytes`
+    at `bytes_per_s` takes `seconds`. The result survives the loss of any `survives_disks` disks, or of a zone if
     `survives_zone`.
     """
 

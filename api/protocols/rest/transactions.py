@@ -80,8 +80,8 @@ class TransactionHandler:
 
     @described("run_transaction", body=Transaction, returns=TransactionDone)
     async def post(self, request: NativeRequest) -> Response:
-        """Apply up to 100 operations together or not at all. Each needs the rights that it would need alone. An error
-        names its `operation`, counted from 0; a false condition is 412. Signature Version 4 is accepted too."""
+        """Apply up to 100 operations together or not at all. Each needs the permissions that it would need alone. An
+        error names its `operation`, counted from 0; a false condition is 412. Signature Version 4 is accepted too."""
         operations = await self._operations(request)
         steps: list[Step] = []
         notes = [Notes() for _ in operations]
@@ -141,7 +141,7 @@ def _result(operation: AnyOperation, step: Step, done: ObjectDone) -> OperationR
         return result
     result.version_id = done_version(done) if step.name.which is None else which_id(step.name.which)
     result.delete_marker = done.delete_marker
-    if not isinstance(step, Delete | Tag):  # their rights do not cover a read
+    if not isinstance(step, Delete | Tag):  # their permissions do not cover a read
         result.etag, result.size = done.etag, done.size
     return result
 

@@ -1,7 +1,7 @@
 """Serves the requests of people who have a link: an object, or the page of a folder.
 
 Only the bucket, the key and the headers of a download come from the visitor. They become a request of S3 in the name of
-the link's owner, so the owner's rights decide as they do for a presigned URL.
+the link's owner, so the owner's permissions decide as they do for a presigned URL.
 """
 
 from copy import replace
@@ -26,7 +26,7 @@ from cluster.text import human_bytes
 _PASSED = frozenset({*CONDITION_HEADERS, "if-range", "range", "origin", "referer", "user-agent"})
 
 _PRIVATE: Headers = (
-    ("cache-control", "private, no-cache"),  # a withdrawn link must end for caches too
+    ("cache-control", "private, no-cache"),  # a revoked link must end for caches too
     ("referrer-policy", "no-referrer"),
     ("x-robots-tag", "noindex"),
 )
@@ -49,8 +49,8 @@ _STYLE = (
 class Visits:
     """Answers the requests that have the token of a stored link in their query.
 
-    It looks the token up in `links`, and lets `s3` serve the object or the listing with the rights of the link's owner.
-    A request may name its bucket in the host, as in `BUCKET.DOMAIN`, if that domain is one of the `domains`.
+    It looks the token up in `links`, and lets `s3` serve the object or the listing with the permissions of the link's
+    owner. A request may name its bucket in the host, as in `BUCKET.DOMAIN`, if that domain is one of the `domains`.
     """
 
     def __init__(self, links: Links, s3: S3Dialect, domains: tuple[str, ...]) -> None:

@@ -1,7 +1,7 @@
 """Serves the website of a bucket.
 
-Each page is an anonymous GetObject of the S3 dialect, so rights, conditions, ranges and CORS are those of S3. The query
-is ignored. Unlike in the S3 API, a missing key that everybody might read gives 404 without the right to list.
+Each page is an anonymous GetObject of the S3 dialect, so permissions, conditions, ranges and CORS are those of S3. The
+query is ignored. Unlike in the S3 API, a missing key that everybody might read gives 404 without the right to list.
 Source: S3, 'Website endpoints'.
 """
 

@@ -13,7 +13,7 @@ from cluster.limits import MIB
 from cluster.memory import memory_budget
 
 DOCUMENTS_BYTES_MAX = 64 * MIB
-"""Of all documents that a process is reading (chosen: 8 of the largest)."""
+"""Of all documents that a process is reading (8 of the largest)."""
 
 _BYTES_MIN = 9 * MIB
 """One caller's share of this has room for the largest document."""

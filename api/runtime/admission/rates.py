@@ -20,12 +20,12 @@ from metaraft.protocol.iam.rates import Rates
 BURST_S = 1.0
 
 BACKLOG_S_MAX = 10.0
-"""A new transfer is refused if others already wait this long for their bytes (chosen: clients wait for a minute)."""
+"""A new transfer is refused if others already wait this long for their bytes (clients wait for a minute)."""
 
 REPORT_S = 0.25
 
 _KEPT_S = 10.0
-"""How long a process follows a limit after its own last use (chosen)."""
+"""How long a process follows a limit after its own last use."""
 
 _REACHED_MAX = 20
 

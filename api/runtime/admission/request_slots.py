@@ -26,22 +26,22 @@ from cluster.memory import memory_budget
 from metaraft.protocol.iam.rates import Rates
 
 WAIT_S = 5.0
-"""How long a request to the object port waits while the queue for places stands still (chosen: as for memory)."""
+"""How long a request to the object port waits while the queue for places stands still (as for memory)."""
 
 LOOK_UP_WAIT_S = 1.0
-"""How long a request waits until its credentials may be looked up (chosen)."""
+"""How long a request waits until its credentials may be looked up."""
 
 SHARED_S = 10.0
-"""Callers take turns for this long after a port has had two of them (chosen)."""
+"""Callers take turns for this long after a port has had two of them."""
 
 FREE_BYTES = 64 * KIB
-"""The turn that begins a request also covers this much of each body (chosen)."""
+"""The turn that begins a request also covers this much of each body."""
 
 LARGE_BYTES = 16 * KIB
-"""A request that holds a larger document in memory needs `take_large_place` (chosen)."""
+"""A request that holds a larger document in memory needs `take_large_place`."""
 
 LARGE_WAIT_S = 20.0
-"""How long a request waits for such a place (chosen)."""
+"""How long a request waits for such a place."""
 
 _CALLERS_MAX = 4096
 """Above this number, the turns of idle callers are forgotten."""

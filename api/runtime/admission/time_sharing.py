@@ -9,7 +9,7 @@ nor the number of requests that wait for disks and clients.
 import trio
 
 TURNS_PER_ROUND = 4
-"""More turns make the rounds longer, and fewer make the batches of reads and commits smaller (chosen)."""
+"""More turns make the rounds longer, and fewer make the batches of reads and commits smaller."""
 
 
 class Turns:

@@ -128,12 +128,13 @@ class Notes(msgspec.Struct):
     """The name of the user whose key is behind the request. `user` may be a display name, or a role's session."""
 
     def attempt(self, action: str, resource: str) -> None:
-        """Note what the request is about. The first call counts: later ones are for further rights that it needs."""
+        """Note what the request is about. The first call counts: later ones are for additional permissions that it
+        needs."""
         if not self.resource:
             self.action, self.resource = action, resource
 
     def decide(self, action: str, resource: str, decision: object, *, allowed: bool) -> None:
-        """Note a decision. One about a further right only counts if it refuses the request."""
+        """Note a decision. One about an additional right only counts if it refuses the request."""
         self.attempt(action, resource)
         if action == self.action and resource == self.resource:
             self.decision = decision
@@ -168,7 +169,7 @@ class Request(msgspec.Struct):
     edge: str = ""
     """The name of the authenticated edge that has sent the request."""
     claimed: tuple[str, ...] = ()
-    """Further addresses that the client may have, by headers that cannot be trusted
+    """Additional addresses that the client may have, by headers that cannot be trusted
     (`api.runtime.server.forwarded`)."""
 
 
@@ -190,7 +191,7 @@ class Response(msgspec.Struct, frozen=True):
     """Set by an edge to the id under which the origin has logged the request."""
 
     def with_headers(self, added: Headers) -> "Response":
-        """The same response with further headers."""
+        """The same response with additional headers."""
         return msgspec.structs.replace(self, headers=self.headers + added)
 
 

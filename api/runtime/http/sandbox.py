@@ -12,5 +12,5 @@ _PASSIVE = re.compile(r"application/pdf|(audio|video)/[a-z0-9.-]+")
 
 
 def sandbox_for(headers: Iterable[tuple[str, str]]) -> Headers:
-    """The further headers of a response that has these headers."""
+    """The additional headers of a response that has these headers."""
     return () if _PASSIVE.fullmatch(dict(headers).get("content-type", "")) else _SANDBOX

@@ -28,13 +28,13 @@ else:
     httpx2 = import_lazily("httpx2")
 
 CALL_S_MAX = 120.0
-"""The time for a call to a server that is never silent for long (chosen: the largest audit batch at 0.5 MB/s)."""
+"""The time for a call to a server that is never silent for long (the largest audit batch at 0.5 MB/s)."""
 
 RESPONSE_BYTES_MAX = 256 * KIB
-"""The size of a response's body (chosen: the key set of an issuer is the largest)."""
+"""The size of a response's body (the key set of an issuer is the largest)."""
 
 CONNECTIONS_MAX = 32
-"""Connections of one `Service` (chosen)."""
+"""Connections of one `Service`."""
 
 
 class Service(trio.abc.AsyncResource):

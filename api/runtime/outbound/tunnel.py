@@ -8,7 +8,7 @@ from cluster.limits import KIB
 from cluster.outside_proxy import Proxy, proxy_for
 
 HEAD_BYTES_MAX = 8 * KIB
-"""The size of the proxy's response (chosen)."""
+"""The size of the proxy's response."""
 
 _STATUS = re.compile(rb"HTTP/1\.[01] ([0-9]{3})\b")
 

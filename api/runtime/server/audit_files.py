@@ -32,10 +32,10 @@ FILES = 5
 """Files that are kept, the current one included."""
 
 WAIT_S = 2.0
-"""How long the other copies wait for a slow drive (chosen). That drive catches up later."""
+"""How long the other copies wait for a slow drive. That drive catches up later."""
 
 RETRY_S = 10.0
-"""The pause after an attempt to complete a copy, unless further lines arrive (chosen)."""
+"""The pause after an attempt to complete a copy, unless additional lines arrive."""
 
 _COMPARED_BYTES = 4 * KIB
 _LINE_START = b'{"time":"'

@@ -1,4 +1,4 @@
-"""The audit log: one JSON line for each request that was refused for lack of rights, or that may have changed
+"""The audit log: one JSON line for each request that was refused for lack of permissions, or that may have changed
 something. With `audit.reads` every other request gets a line too, except for the polls of monitors and edges.
 
 Lines go to a file, and to a webhook if one is configured. Each destination has its own queue and task, so it delays
@@ -32,11 +32,11 @@ from cluster.tasks import move_on_after_running
 from cluster.text import plural, printable_json
 
 QUEUE_MAX = 10_000
-"""Lines that wait for one destination (chosen: some seconds of the busiest process). Allowed reads may fill half of
+"""Lines that wait for one destination (some seconds of the busiest process). Allowed reads may fill half of
 the queue, so that they leave room for changes and refusals."""
 
 QUEUED_OBJECTS_MAX = 50_000
-"""Objects in all queued lines of one destination (chosen: 50 of the largest DeleteObjects, about 50 MiB with the
+"""Objects in all queued lines of one destination (50 of the largest DeleteObjects, about 50 MiB with the
 longest keys).
 """
 
@@ -55,10 +55,10 @@ WEBHOOK_S = 10.0
 RETRY = Backoff(0.5, 10.0)
 
 RETRY_AFTER_S_MAX = 60.0
-"""The longest pause that the webhook can ask for (chosen: the queue fills meanwhile)."""
+"""The longest pause that the webhook can ask for (the queue fills meanwhile)."""
 
 LOSS_SHOWN_S = 3600.0
-"""How long the status shows lost lines at least, after the destination works again (chosen)."""
+"""How long the status shows lost lines at least, after the destination works again."""
 
 _REJECTING = frozenset({400, 413, 422})
 _OF_EDGES = frozenset({"EdgeCall", "EdgePoll"})

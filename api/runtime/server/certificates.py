@@ -15,7 +15,7 @@ class Certificate:
     """A certificate and its key in files. Open connections keep the certificate they began with.
 
     Each handshake checks the files. While certificate and key do not match, because only one was replaced so far, the
-    former pair stays in use. Raises Refused (BadKeys) if the first pair is unusable.
+    previous pair stays in use. Raises Refused (BadKeys) if the first pair is unusable.
     """
 
     def __init__(self, certificate: str, key: str, *, is_main: bool = True) -> None:
@@ -47,7 +47,8 @@ class Certificate:
 
 
 def _in_subfolders(main: Path) -> dict[str, Certificate]:
-    """MinIO's folder of certificates has a subfolder for each further pair. Returns these pairs by their DNS names."""
+    """MinIO's folder of certificates has a subfolder for each additional pair. Returns these pairs by their DNS
+    names."""
     found: dict[str, Certificate] = {}
     for file in sorted(main.parent.glob("[!.]*/public.crt")) if main.name == "public.crt" else ():
         from cryptography import x509  # each API process would keep it in memory

@@ -57,10 +57,10 @@ _HEAD_READ_BYTES = 32 * 1024
 """Size of a read while waiting for a head: enough for the head and a small body."""
 
 _BATCH_MIN = 6
-"""With fewer connections, batches are too small to pay for their further passes of the event loop (chosen)."""
+"""With fewer connections, batches are too small to pay for their additional passes of the event loop."""
 
 _STEP_S = 0.0003
-"""A process that has waited in between needs longer from one connection to the request of the next (chosen)."""
+"""A process that has waited in between needs longer from one connection to the request of the next."""
 
 _CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
 _BODILESS = frozenset({204, 304})
@@ -136,7 +136,7 @@ class Connection:
         self._scope.cancel()
 
     def shed(self) -> bool:
-        """Count this connection as a surplus one that closes, unless its client has sent a further request.
+        """Count this connection as a surplus one that closes, unless its client has sent an additional request.
         A new connection may be about to close anyway, so it counts only if all must close."""
         is_shed = (self._is_reused or self.connections.surplus == math.inf) and not self._has_input()
         self.connections.surplus -= is_shed
@@ -175,7 +175,7 @@ class Connection:
         if not exchange.close:
             return not self.stopping.is_set()
         # Closing with unread bytes would reset the connection, and the response could be lost (RFC 9112 9.6).
-        # A client that has asked for the close sends no further request.
+        # A client that has asked for the close sends no additional request.
         if not exchange.body_read or (self.scheme == "http" and (head.keep_alive or self._has_input())):
             await lingering_close(self._stream)
         return False
@@ -315,7 +315,7 @@ class _Exchange:
         buffer = self._connection.buffer
         while True:
             data = chunked.take(buffer)
-            # Each further piece would cost a timer, and SDKs send even a small body in several chunks.
+            # Each additional piece would cost a timer, and SDKs send even a small body in several chunks.
             while buffer and len(data) + len(buffer) <= _HEAD_READ_BYTES and (more := chunked.take(buffer)):
                 data += more
             self.body_read = chunked.done

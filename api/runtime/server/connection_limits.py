@@ -48,7 +48,7 @@ LINGER_S = 2.0
 """How long the rest of an unread body is discarded before the connection closes, so that the response arrives."""
 
 STALL_S = 1.0
-"""A client that reads nothing for this long is stalled (chosen: well below the 5 s that other requests wait for
+"""A client that reads nothing for this long is stalled (well below the 5 s that other requests wait for
 memory).
 """
 

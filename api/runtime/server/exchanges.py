@@ -52,7 +52,7 @@ class Exchange(Protocol):
         """Set the head of the response, which the next call sends. `length` is its Content-Length, if it has one."""
 
     async def send_late(self, headers: Headers) -> None:
-        """Send the head so far with further headers, and leave it open. Raises ClientGone."""
+        """Send the head so far with additional headers, and leave it open. Raises ClientGone."""
 
     async def send(self, data: Buffer, *, more: bool, take_back: TakeBack | None = None) -> int:
         """Send a piece of the response's body. Raises ClientGone.

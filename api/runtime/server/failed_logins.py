@@ -1,7 +1,7 @@
 """Slows down clients that guess keys.
 
-After some failed authentications, the response to each further failure from the same address is delayed. Requests that
-succeed are never delayed, so other clients behind the same proxy are not affected.
+After some failed authentications, the response to each additional failure from the same address is delayed. Requests
+that succeed are never delayed, so other clients behind the same proxy are not affected.
 """
 
 from collections import OrderedDict
@@ -25,7 +25,7 @@ ADDRESSES_MAX = 10_000
 """Addresses that are remembered; the one whose last failure is oldest is forgotten first."""
 
 WAITING_MAX = 100
-"""Responses that may be delayed at the same time, because each holds a connection. Further ones are not delayed."""
+"""Responses that may be delayed at the same time, because each holds a connection. Additional ones are not delayed."""
 
 
 class FailedLogins:

@@ -3,8 +3,8 @@
 * The headers of a proxy name the client only if the connection comes from a configured proxy (`s3.trusted_proxies`):
   anybody else could choose the address that policies and logs see.
 * Each proxy appends the address that it was called from, so the client is the last address that is not a proxy's.
-* The other addresses in these headers are **claimed**. They can take rights away, and never give any. Otherwise a proxy
-  that nobody has configured would lend its own address to the whole world.
+* The other addresses in these headers are **claimed**. They can take permissions away, and never give any. Otherwise a
+  proxy that nobody has configured would lend its own address to the whole world.
 * What a public address claims is ignored, as in Amazon S3: the proxy of an office names the office's workstations.
 """
 
@@ -17,7 +17,7 @@ from typing import NamedTuple
 from api.runtime.http.networks import CLIENT_HEADERS, is_public
 
 _HOPS_MAX = 16
-"""Addresses that are read from the end of one header (chosen)."""
+"""Addresses that are read from the end of one header."""
 
 _ADDRESS_CHARACTERS_MAX = 64
 _UNKNOWN = "unknown"

@@ -1,6 +1,6 @@
 """Restarts an API process while its ports stay open.
 
-The process executes itself anew and inherits its listening sockets. New connections wait in their queues meanwhile, so
+The process executes itself again and inherits its listening sockets. New connections wait in their queues meanwhile, so
 the next request of a script is not refused, and meets the new settings. The first API process of a server
 inherits its object port from the supervisor in the same way (`cluster.ports.EarlyPort`).
 

@@ -19,7 +19,7 @@ _HARD_SHARE = 0.9
 """Share of `shutdown_s` after which the process exits even if something hangs, before the supervisor kills it."""
 
 _LOG_S = 0.2
-"""How long that exit waits for its line in the log, whose drive may be what hangs (chosen)."""
+"""How long that exit waits for its line in the log, whose drive may be what hangs."""
 
 
 def tune_process() -> None:

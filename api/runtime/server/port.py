@@ -129,7 +129,7 @@ class ObjectPort:
         """`audit` is called with each request that has ended, its status and its error code.
 
         `origin` takes the address and scheme of the connection and the headers.
-        `admit` returns the request that is handled and logged. `polled` has further paths that monitors read
+        `admit` returns the request that is handled and logged. `polled` has additional paths that monitors read
         constantly; their successes are not logged. `counters` are those of the process. `spans` gets a span for every
         request.
         """

@@ -16,10 +16,10 @@ from cluster.limits import Limits, Timings
 from cluster.log import get_logger
 
 REQUESTS_MIN = 32
-"""The lowest limit, unless `requests_in_flight_max` is lower still (chosen: enough to commit in batches)."""
+"""The lowest limit, unless `requests_in_flight_max` is lower still (enough to commit in batches)."""
 
 SLOW_SHARE = 0.2
-"""A read is slow if it takes this share of `timings.metadata_deadline_s` (chosen: a request needs several reads)."""
+"""A read is slow if it takes this share of `timings.metadata_deadline_s` (a request needs several reads)."""
 
 PROBE_S = 0.5
 

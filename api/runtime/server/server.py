@@ -31,7 +31,7 @@ from cluster.rpc.streams import tcp_connection
 from cluster.tasks import cancel_after
 
 _ACCEPTS_MAX = 64
-"""Connections accepted before other tasks run again (chosen). With one at a time, the last of 64 connections to a busy
+"""Connections accepted before other tasks run again. With one at a time, the last of 64 connections to a busy
 process would wait for half a second."""
 
 _ACCEPT_PAUSE_S = 0.1
@@ -66,7 +66,7 @@ async def serve(
 ) -> None:
     """Serve until `stopping`; then open requests have `graceful_s` to complete, and idle connections close.
 
-    `open_later` returns a further listener, whenever that is due.
+    `open_later` returns an additional listener, whenever that is due.
     """
     context = WorkerContext(None)
 

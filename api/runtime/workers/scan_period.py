@@ -6,13 +6,13 @@ from cluster.limits import Timings
 from metaraft.protocol.model import RepairProgress
 
 HORIZONS = 4
-"""The shortest pause between routine counts, in multiples of `timings.horizon_s` (chosen, as for orphans)."""
+"""The shortest pause between routine counts, in multiples of `timings.horizon_s` (as for orphans)."""
 
 REST = 19
-"""The pause after a long count, as a multiple of its duration: counts take a twentieth of the time (chosen)."""
+"""The pause after a long count, as a multiple of its duration: counts take a twentieth of the time."""
 
 CHUNK_S_MAX = 0.02
-"""A count that takes longer for each chunk has mostly waited, which does not put off the next count (chosen: two seeks
+"""A count that takes longer for each chunk has mostly waited, which does not put off the next count (two seeks
 of a busy disk)."""
 
 

@@ -1,4 +1,4 @@
-"""The last success and the last error of each worker. They are kept in memory, and begin anew with each lease."""
+"""The last success and the last error of each worker. They are kept in memory, and begin again with each lease."""
 
 from typing import Literal
 
@@ -8,13 +8,13 @@ import trio
 from cluster.waits import Pressure
 
 FAILING_S = 10.0
-"""A worker is failing once its errors in a row span this time (chosen: longer than an election or a restart)."""
+"""A worker is failing once its errors in a row span this time (longer than an election or a restart)."""
 
 STUCK_S = 300.0
-"""A worker is stuck after this time without progress (chosen: ten times the deadline of a call to a disk)."""
+"""A worker is stuck after this time without progress (ten times the deadline of a call to a disk)."""
 
 UNKNOWN_PROXY_S = 86400.0
-"""How long the status names an unknown proxy after its last request (chosen)."""
+"""How long the status names an unknown proxy after its last request."""
 
 _ERROR_CHARACTERS_MAX = 300
 

@@ -16,10 +16,10 @@ from metaraft.protocol.commands.steward import ReserveTime
 from metaraft.protocol.slices import ALL_SLICES, Share
 
 SLEEP_PER_STEP = 3.0
-"""Sleep after a step, in multiples of its duration (chosen). The steward works at most a quarter of the time."""
+"""Sleep after a step, in multiples of its duration. The steward works at most a quarter of the time."""
 
 RESERVED_S = 0.25
-"""The shortest span of a common rate that a steward reserves (chosen: four commands a second for each busy rate)."""
+"""The shortest span of a common rate that a steward reserves (four commands a second for each busy rate)."""
 
 
 @asynccontextmanager

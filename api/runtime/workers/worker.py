@@ -22,7 +22,7 @@ from cluster.limits import Timings
 from cluster.log import get_logger
 
 QUIET_S = 20.0
-"""An endless step has recovered after this time without an error (chosen: its tasks retry more often)."""
+"""An endless step has recovered after this time without an error (its tasks retry more often)."""
 
 _POLL_S_MIN = 0.5
 """A shorter wait is a pause within work, which an idle process does not extend."""

@@ -2,7 +2,7 @@
 
 Each host has an X25519 key, `recipient.secret`, which never leaves it. Each revision of the files is encrypted with
 a new random key (AES-256-GCM). That key is wrapped for each recipient, under a key that HKDF-SHA256 derives from an
-exchange with an ephemeral key. So nothing that a host had before it was withdrawn helps it to open a later revision,
+exchange with an ephemeral key. So nothing that a host had before it was revoked helps it to open a later revision,
 and the log and backups open with no file but a host's own key.
 """
 

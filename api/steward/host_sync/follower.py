@@ -43,13 +43,13 @@ ROUND_S = 1.0
 """Pause between two rounds. A round in which nothing has changed costs one small query."""
 
 COMPARE_S, IDLE_COMPARE_S = 10.0, 110.0
-"""How often the files of the host are compared with the shared ones while nothing changes (chosen)."""
+"""How often the files of the host are compared with the shared ones while nothing changes."""
 
 SURVEY_S = 5.0
-"""Pause between two surveys, while a host is missing in the registry (chosen)."""
+"""Pause between two surveys, while a host is missing in the registry."""
 
 FIRST_ROUND_S = 2.0
-"""How long a starting process waits for the keys that were replaced while its host was down (chosen)."""
+"""How long a starting process waits for the keys that were replaced while its host was down."""
 
 _log = get_logger("identity")
 

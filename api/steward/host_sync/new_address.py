@@ -54,7 +54,7 @@ async def _publish_disks(config: Config, meta: Metadata, change: AddressChange) 
 
 
 def _zones_of_host(disks: Collection[Disk], change: AddressChange) -> set[str]:
-    """The zones that are named after a former address of the host, and have only its disks."""
+    """The zones that are named after a previous address of the host, and have only its disks."""
     return {disk.zone for disk in disks if disk.zone in change.former} - {
         disk.zone for disk in disks if disk.node not in change.nodes
     }

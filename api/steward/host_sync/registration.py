@@ -19,10 +19,10 @@ from metaraft.protocol.node_keys import NODE_KEYS_LEVEL, HostState, SharedFiles
 from metaraft.protocol.queries.node_keys import GetNodeKeys
 
 ATTEMPTS = 20
-"""How often a change is tried while other hosts commit theirs first (chosen)."""
+"""How often a change is tried while other hosts commit theirs first."""
 
 _AUTHORITY_S = 10.0
-"""How long a command waits for the CA's key, on a host that has just joined (chosen)."""
+"""How long a command waits for the CA's key, on a host that has just joined."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,14 +112,14 @@ async def register_keys(config: Config, meta: Metadata, host: str, certificates:
 
 
 async def withdraw_host(config: Config, meta: Metadata, addresses: Collection[str], chunkds: Collection[str]) -> bool:
-    """Withdraw all keys of the host that has these addresses and chunk daemons. Returns whether that locks the host
+    """Revoke all keys of the host that has these addresses and chunk daemons. Returns whether that locks the host
     out, which needs an enforced registry. Raises TrilithError."""
     registry = await change_registry(config, meta, lambda before: without_hosts(before, addresses, chunkds))
     return registry is not None and registry.enforced
 
 
 def rotation_advice() -> str:
-    """What the operator should do after a host's keys were withdrawn."""
+    """What the operator should do after a host's keys were revoked."""
     return (
         "The host still has the secrets that it was given. Unless you erase its drives, replace them, on any host:\n"
         "  the root key:     trilith key rotate-root --revoke\n"

@@ -20,13 +20,13 @@ from cluster.config import Config
 
 GATHER_S = 10.0
 """How long the first restart waits for all processes to notice the change, which takes them about four seconds. Only a
-process that has noticed it misses one that fails to come back (chosen)."""
+process that has noticed it misses one that fails to come back."""
 
 STEADY_S = 2.0
-"""How long a new process serves before it counts as healthy, so that load balancers use it again (chosen)."""
+"""How long a new process serves before it counts as healthy, so that load balancers use it again."""
 
 STALLED_S = 120.0
-"""The restarts are stalled if no process has become healthy for this long (chosen: several times a slow restart)."""
+"""The restarts are stalled if no process has become healthy for this long (several times a slow restart)."""
 
 ROUND_S = 0.5
 

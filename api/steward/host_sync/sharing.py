@@ -38,7 +38,7 @@ from metaraft.protocol.node_keys import HostState, SharedFiles
 APPLIED_FILE = "shared.json"
 
 RENEWAL_CHECK_S = 3600.0
-"""How often an API process looks at the dates of the certificate for clients (chosen)."""
+"""How often an API process looks at the dates of the certificate for clients."""
 
 
 class _Applied(msgspec.Struct, frozen=True):

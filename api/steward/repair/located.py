@@ -38,7 +38,7 @@ class LocatedFile:
         return {disk_id for disk_id, ids in found.items() if self.file.chunk_id in ids} - self.there
 
     def add(self, disk_ids: Iterable[bytes], *, made: bool) -> None:
-        """Note that further disks have it."""
+        """Note that additional disks have it."""
         for disk_id in disk_ids:
             self.there.add(disk_id)
             self.confirmed.add(disk_id)

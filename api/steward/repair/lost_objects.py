@@ -30,7 +30,7 @@ NAMED_MAX = 5
 """Each poll of a daemon carries the names."""
 
 REST_PER_SEARCH = 10
-"""The rest before the same chunks are searched for again, in multiples of the search's duration (chosen)."""
+"""The rest before the same chunks are searched for again, in multiples of the search's duration."""
 
 _REFERENCES = 1000
 

@@ -30,10 +30,10 @@ from metaraft.protocol.scans import SliceScan, Tally
 from metaraft.protocol.slices import SLICES, Share
 
 REPORT_S = 10.0
-"""How often progress is reported (chosen)."""
+"""How often progress is reported."""
 
 _POLLS = Backoff(0.1, 1.0)
-"""The pauses between reads of the slices' progress (chosen)."""
+"""The pauses between reads of the slices' progress."""
 
 
 class Progress:

@@ -66,22 +66,22 @@ from metaraft.protocol.scans import Tally
 from metaraft.protocol.slices import Share
 
 POLL_S = 2.0
-"""How often the steward checks if there is something to repair (chosen)."""
+"""How often the steward checks if there is something to repair."""
 
 PAUSE_S = 30.0
-"""Shortest pause before something that failed is tried again (chosen)."""
+"""Shortest pause before something that failed is tried again."""
 
 SETTLE_S = 5.0
-"""After this time late replicas have arrived, and were reported (chosen)."""
+"""After this time late replicas have arrived, and were reported."""
 
 DRAINING_S = 300.0
-"""Interval of the checks while a disk is draining (chosen).
+"""Interval of the checks while a disk is draining.
 
 Uploads that began before the drain may still store chunks on that disk.
 """
 
 SAMPLE_PAGE_MAX = 200
-"""Files in each page of the sample that estimates a backlog (chosen: an error of a few per cent)."""
+"""Files in each page of the sample that estimates a backlog (an error of a few per cent)."""
 
 _log = get_logger("steward")
 
@@ -329,7 +329,7 @@ class Reconciler:
 
     def _begin(self, last: RepairProgress, disks: DiskSet, *, is_continued: bool) -> None:
         """Set the progress at the start of an attempt. The findings of the last count stay until the next one, because
-        commands rely on them. Only the draining disks must be counted anew after a change."""
+        commands rely on them. Only the draining disks must be counted again after a change."""
         self._progress.now = replace(last, step="counting")
         if not is_continued:
             now_ms = self._meta.client.state_time_ms
@@ -343,7 +343,7 @@ class Reconciler:
         # Without a known cause, a few rows with too few holders belong to new chunks whose last replicas are late.
         ignored = 0 if disks.absent or space.under_replicated is not None else scanner.REMEMBERED_MAX
         short, made_max = Scan("restoring", "short", failures=disks.failures), math.inf
-        # A search without slices begins anew after a second failure, where its sample shows only the second disk.
+        # A search without slices begins again after a second failure, where its sample shows only the second disk.
         is_repeated = space.repair is not None and (space.repair.step, space.repair.scan) == ("restoring", None)
         while sample := await self._sample_work(short, disks, ignored):
             failed, before = disks.absent.union(*(chunk.removed for chunk in sample)), self._progress.now.made
@@ -419,8 +419,8 @@ class Reconciler:
                 await self._replicas.restore(await read_rows(self._meta, scheme, chunk_ids), disks, progress.note_made)
 
     async def _end_early(self, found: Tally, disks: DiskSet) -> bool:
-        """End the repair of a large cluster without further passes, if the last count has named all its work, and that
-        work is done. Returns whether it has."""
+        """End the repair of a large cluster without additional passes, if the last count has named all its work, and
+        that work is done. Returns whether it has."""
         has_other_work = found.moving or found.surplus or found.lost or found.fragile or disks.draining
         if has_other_work or self._unanswered or found.chunks <= scanner.SAMPLED_MAX or not _names_all(found):
             return False
@@ -479,7 +479,7 @@ class Reconciler:
 
     def _missed(self, found: Tally, running: Set[tuple[str, bytes, int]]) -> tuple[str, ...]:
         """The daemons that did not answer a count, although they were `running` before it and have run since. Any
-        other daemon is known to be down, and its return causes a further count."""
+        other daemon is known to be down, and its return causes an additional count."""
         return tuple(sorted(name for name, disk_id, _ in running & self._running() if disk_id in found.unanswered))
 
     def _running(self) -> set[tuple[str, bytes, int]]:

@@ -47,23 +47,23 @@ from metaraft.protocol.commands.chunks import Ack, AddHolders, StoredChunk
 from metaraft.protocol.queries.chunks import GetSpace, ListedChunk
 
 CALLS_PER_DISK = 4
-"""Calls in progress that read from one disk, and also calls that write to it (chosen)."""
+"""Calls in progress that read from one disk, and also calls that write to it."""
 
 BATCHED_BYTES_MAX = 256 * KIB
 """Chunks up to this size are copied in batches, which take one call and one sync."""
 
 DECODED_MIN, DECODED_MAX = 4, 32
-"""Stripes that are decoded at the same time: one for two disks, within these bounds (chosen). Beside them, twice as
+"""Stripes that are decoded at the same time: one for two disks, within these bounds. Beside them, twice as
 many stripes of up to `SMALL_STRIPE_BYTES` are decoded."""
 
 SMALL_STRIPE_BYTES = 2 * MIB
 
 COMMIT_S = 1.0
-"""How often new files are committed, and later calls get a newer revision (chosen). An acknowledgement is void once the
+"""How often new files are committed, and later calls get a newer revision. An acknowledgement is void once the
 horizon has passed its revision, which takes three minutes while a disk is nearly full (`timings.horizon_full_s`)."""
 
 OVERLOADED_RETRIES = 2
-"""Further tries of a copy that a busy daemon has refused (chosen)."""
+"""Additional tries of a copy that a busy daemon has refused."""
 
 _TRANSIENT = ("NotConnected", "Overloaded", "ShuttingDown")
 """Errors that end a copy at once, and that the source may have caused."""
@@ -135,7 +135,7 @@ type OnMade = Callable[[Sequence[int]], Awaitable[object]]
 @dataclass(slots=True)
 class _Copy:
     """One replica to make, with the `sources` that are left to try for its `target`. The copies of one task share the
-    iterator of further `targets`."""
+    iterator of additional `targets`."""
 
     task: CopyTask
     targets: Iterator[bytes]

@@ -34,7 +34,7 @@ from metaraft.protocol.model import Scheme, SpaceInfo
 from metaraft.protocol.queries.chunks import ListedChunk
 
 _TRIES = 2
-"""Calls to a daemon for one page (chosen). A single lost response should not make a whole count incomplete."""
+"""Calls to a daemon for one page. A single lost response should not make a whole count incomplete."""
 
 _DROPPED_MAX = 1000
 """Replicas in one command."""

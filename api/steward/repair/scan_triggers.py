@@ -27,7 +27,7 @@ from api.runtime.workers.throttle import SLEEP_PER_STEP
 from chunkd.protocol.messages import NodeStatus
 
 CHUNK_S_MAX = 0.001
-"""A count that takes longer for each chunk has mostly waited, which does not put off the next count (chosen)."""
+"""A count that takes longer for each chunk has mostly waited, which does not put off the next count."""
 
 
 class CountTriggers:

@@ -4,8 +4,8 @@ Rules:
 * The work on several pages overlaps, so that no disk waits for the slowest copy of a page. The number of chunks in
   progress grows with the disks.
 * A cursor passes a page only when the work on that page and on all earlier pages is committed.
-* After a second failure, a further search runs ahead for the chunks that lack two files or more. It may have twice as
-  many chunks in progress, and no other batch begins while it has any. It stores no cursor.
+* After a second failure, an additional search runs ahead for the chunks that lack two files or more. It may have twice
+  as many chunks in progress, and no other batch begins while it has any. It stores no cursor.
 * Unless the scan asks for all placements, they are computed only for the first chunks, which are a random sample, and
   for the chunks whose rows or disks show a fault.
 """
@@ -38,26 +38,26 @@ PAGE_MAX = 1000
 
 BATCH_CHUNKS = 100
 """Chunks that move together, so that their surplus files are dropped soon. Pages with fewer chunks to work on are
-joined while the disks are busy, so that they share their commits (chosen)."""
+joined while the disks are busy, so that they share their commits."""
 
 BATCH_BYTES = 64 * MIB
-"""The size of a batch on few disks (chosen). A chunk that a daemon reports waits for the batches in progress."""
+"""The size of a batch on few disks. A chunk that a daemon reports waits for the batches in progress."""
 
 CHUNKS_PER_DISK = 16
 BATCHES_MIN = 4
-"""A further batch begins unless both limits of the work in progress are reached (chosen)."""
+"""An additional batch begins unless both limits of the work in progress are reached."""
 
 REMEMBERED_MAX = 10_000
 """The most chunks whose ids a count keeps, for each number of spare files."""
 
 SAMPLED_MAX = 10_000
-"""The chunks whose placement each scan computes (chosen)."""
+"""The chunks whose placement each scan computes."""
 
 HEAD_START_S = 2.0
-"""The time that the search after a second failure has to itself (chosen)."""
+"""The time that the search after a second failure has to itself."""
 
 READ_S_MAX = 0.01
-"""A longer read of a page has mostly waited, and does not lengthen the pause before the next read (chosen)."""
+"""A longer read of a page has mostly waited, and does not lengthen the pause before the next read."""
 
 
 def query_of(scan: Scan, disks: DiskSet) -> ListChunks:
@@ -167,7 +167,7 @@ class Scanner:
         return min(size, BATCH_CHUNKS) if self._scan.step == "moving" else size
 
     async def _admit(self, batch: Sequence[ListedChunk], *, is_urgent: bool) -> list[ListedChunk]:
-        """Wait until a further batch may begin, and return its chunks that are not in progress already. Other
+        """Wait until an additional batch may begin, and return its chunks that are not in progress already. Other
         batches wait for the urgent ones, which they would overtake in the queues of the disks and the ceiling."""
         windows = 2 if is_urgent else 1
         chunks_max = windows * CHUNKS_PER_DISK * len(self._disks.places)

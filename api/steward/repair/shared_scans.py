@@ -23,7 +23,7 @@ from metaraft.protocol.scans import SliceScan
 from metaraft.protocol.slices import Share
 
 SAVE_S = 5.0
-"""How often a steward stores the progress of its slices (chosen)."""
+"""How often a steward stores the progress of its slices."""
 
 _SAVED_MAX = 16
 """Slices in one command, which keeps it below 1 MiB with the longest lists of short chunks."""

@@ -13,7 +13,7 @@ from api.steward.repair.replica_plan import ChunkPlan, DiskSet, ReplicaPlan
 from metaraft.protocol.model import Coded
 
 CHOICES_MIN = 4
-"""With fewer disks to choose from, the second copy of each file is not worth the gain (chosen)."""
+"""With fewer disks to choose from, the second copy of each file is not worth the gain."""
 
 
 def plan_spread(one: Located, disks: DiskSet, roomy: Set[bytes]) -> ChunkPlan | None:

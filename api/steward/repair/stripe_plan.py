@@ -5,7 +5,7 @@
 * A stripe belongs on its first k+m eligible disks, its **home**. Any fragment may be on any of them, so a fragment that
   has a disk of its own there never moves.
 * Each other fragment goes to a free disk of the home. It is copied if a disk has it, and otherwise decoded.
-* If the stripe would then not survive the loss of a zone, fragments are **doubled**: disks get further ones until it
+* If the stripe would then not survive the loss of a zone, fragments are **doubled**: disks get additional ones until it
   does. That needs more space than the scheme, so it leaves out the disks that are nearly full.
 * Nothing is dropped before each fragment has a disk of its own. Then all other files are surplus, unless the stripe
   would not be durable without them.
@@ -36,7 +36,7 @@ def plan_chunk(one: Located, disks: DiskSet, able: Set[bytes], nearly_full: Set[
 def plan_stripe(
     stripe: ListedChunk, there: Sequence[Set[bytes]], disks: DiskSet, able: Set[bytes], nearly_full: Set[bytes]
 ) -> ChunkPlan:
-    """Plan the fragments of a stripe. `there` has the disks of each; those in `able` can take a further one."""
+    """Plan the fragments of a stripe. `there` has the disks of each; those in `able` can take an additional one."""
     scheme = stripe.scheme
     assert isinstance(scheme, Coded), "only coded chunks have fragments"
     counting = [set(some & disks.zones.by_disk.keys() - disks.absent) for some in there]

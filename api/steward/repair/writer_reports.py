@@ -16,7 +16,7 @@ from cluster.errors import TrilithError
 from cluster.limits import Timings
 
 TRIES = 3
-"""Attempts to copy a chunk, `timings.reconnect_s` apart (chosen). After these the chunk waits for a full scan."""
+"""Attempts to copy a chunk, `timings.reconnect_s` apart. After these the chunk waits for a full scan."""
 
 type Restore = Callable[[Sequence[bytes]], Awaitable[Work]]
 """Restores the chunks with these ids."""

@@ -2,7 +2,7 @@
 
 No trial creates an object, because the target's key may not delete a version, and its bucket may lock each one. A trial
 begins an upload and aborts it, or sends a byte with a wrong MD5. It uses a key near the one in question, since the
-rights may be limited to a prefix.
+permissions may be limited to a prefix.
 
 Each `lack_of_` function returns why the target lacks a feature, or an empty text. It raises other errors of the target.
 """
@@ -32,7 +32,7 @@ from metaraft.protocol.encryption import EncryptionMode
 from metaraft.protocol.targets import Target
 
 LACK_S = 30.0
-"""How long a lack is remembered. The operator may remove it at the target meanwhile (chosen)."""
+"""How long a lack is remembered. The operator may remove it at the target meanwhile."""
 
 NAME = "trilith-test"
 BYTE = b"t"
@@ -47,7 +47,7 @@ ODD_KEYS = {
 """What stores on file systems change in a key: how to recognize it, and an example."""
 
 _SHIELD_S = 10.0
-"""How long a cancel waits for the beginning or the abort of an upload (chosen)."""
+"""How long a cancel waits for the beginning or the abort of an upload."""
 
 _PLAIN = re.compile(r"(?:[\w=-][\w .=-]*/?)*")
 _MERGES = "it stores such a key under another name"

@@ -9,7 +9,7 @@ from cluster.errors import OutcomeUnknown, TrilithError
 
 SIZE = 48
 WAIT_S = 0.1
-"""A batch is committed when it has `SIZE` items, or when no item was added for that long (chosen)."""
+"""A batch is committed when it has `SIZE` items, or when no item was added for that long."""
 
 
 @dataclass(slots=True)

@@ -24,7 +24,7 @@ ORIGIN = f"{METADATA}trilith-origin"
 """Has the origin of a replica in another store."""
 
 EQUAL_PART_BYTES = 64 * MIB
-"""The least size of the parts of an object that is cut anew (chosen)."""
+"""The least size of the parts of an object that is cut again."""
 
 _METADATA_BYTES_MAX = 2 * KIB
 """S3's limit for user metadata. MinIO also counts the prefix of each name."""

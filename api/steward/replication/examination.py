@@ -21,10 +21,10 @@ from metaraft.protocol.replication import Route
 from metaraft.protocol.targets import Target
 
 EXAMINATION_S = 60.0
-"""The time for all trials. It is less than a command waits for a response (chosen)."""
+"""The time for all trials. It is less than a command waits for a response."""
 
 RULE_S = 10.0
-"""The same for a new rule, whose request waits meanwhile (chosen)."""
+"""The same for a new rule, whose request waits meanwhile."""
 
 _LOSS_OF = {"tags": "tags", "SSE-S3": "encryption", "SSE-KMS": "encryption", "lock": "lock"}
 

@@ -43,16 +43,16 @@ from metaraft.protocol.queries.targets import GetTarget
 from metaraft.protocol.replication import VERIFYING_LEVEL, Delivery, Link, Route, Waiting, route_of
 
 PROBE_S_MAX = 10.0
-"""The longest backoff for a target that cannot be used, and how often a busy one is checked (chosen)."""
+"""The longest backoff for a target that cannot be used, and how often a busy one is checked."""
 
 IDLE_PROBE_S = 60.0
-"""How often the target of a link without a backlog is checked (chosen)."""
+"""How often the target of a link without a backlog is checked."""
 
 RETRY_S_MAX = 60.0
-"""The longest backoff for keys that have failed (chosen)."""
+"""The longest backoff for keys that have failed."""
 
 _FRESH_S = 5.0
-"""A version that has waited longer for a connection is read again, because it may have been deleted (chosen)."""
+"""A version that has waited longer for a connection is read again, because it may have been deleted."""
 
 _RECHECK_S = 2.0
 """How long a steward that stops waits to report a request that may be late."""
@@ -126,7 +126,7 @@ class LinkSender:
             await self._cluster.meta.commit(checked)
 
     async def _check(self, link: Link) -> None:
-        """A target that was restored or set up anew works, but lacks the replica that it got last."""
+        """A target that was restored or set up again works, but lacks the replica that it got last."""
         if is_usable := await self._probe():
             await self._read_settings(self._open_remote(), self._checked_turn)
             if self._cluster.tends(link) and await self._has_lost(link):
@@ -331,7 +331,7 @@ class LinkSender:
 
 
 def _still_waits(waiting: Waiting, delivery: Delivery | None) -> bool:
-    """Whether a version is as the backlog has listed it. One that is to be sent anew may have to follow an older
+    """Whether a version is as the backlog has listed it. One that is to be sent again may have to follow an older
     one."""
     if delivery is None or delivery.state in ("completed", "superseded"):
         return False

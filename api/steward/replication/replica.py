@@ -27,10 +27,10 @@ from metaraft.protocol.queries.objects import ObjectFound
 from metaraft.protocol.replication import Delivery, VersionOrigin
 
 _PAGES_MAX = 100
-"""Pages of one key's versions that are searched for a replica (chosen)."""
+"""Pages of one key's versions that are searched for a replica."""
 
 _CLOCKS_MS = 2000
-"""By how much a Last-Modified at another site may seem too early: it has whole seconds, and clocks differ (chosen)."""
+"""By how much a Last-Modified at another site may seem too early: it has whole seconds, and clocks differ."""
 
 
 class Replica:

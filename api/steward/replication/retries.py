@@ -7,7 +7,7 @@ from cluster.backoff import Backoff
 from metaraft.protocol.replication import Waiting
 
 KEYS_MAX = 10_000
-"""Keys of a link that have a backoff of their own. Further keys share one (chosen)."""
+"""Keys of a link that have a backoff of their own. Additional keys share one."""
 
 _UPLOAD_PAUSES = (1 / 12, 1.0, 9.0)
 """The pauses after uploads that were in vain, which repeat, in multiples of the longest backoff. If that is a minute,
@@ -45,7 +45,7 @@ class Retries:
         if waiting.key not in self._keys and len(self._keys) >= KEYS_MAX:
             self.others_at = now + _SHARED_PAUSE * longest_s
             return bool(waiting.error)
-        earlier = len(_UPLOAD_PAUSES) - 1 if waiting.failed else 0  # a former steward may have made them
+        earlier = len(_UPLOAD_PAUSES) - 1 if waiting.failed else 0  # a previous steward may have made them
         failures = self._keys[waiting.key] = self._of(waiting) or _Failures(waiting.revision, now, uploads=earlier)
         failures.attempts += 1
         pause_s = self._backoff.after(failures.attempts)

@@ -31,22 +31,22 @@ from cluster.tasks import open_tasks
 from metaraft.protocol.targets import Target
 
 PARALLEL = 16
-"""Keys that are sent to one target at once (chosen: 300 small objects a second across 50 ms)."""
+"""Keys that are sent to one target at once (300 small objects a second across 50 ms)."""
 
 WINDOW = 128
-"""Keys in progress for one target. Most wait for a connection, or for their batch of commits (chosen)."""
+"""Keys in progress for one target. Most wait for a connection, or for their batch of commits."""
 
 PARTS_PARALLEL = 8
-"""Parts that are sent to one target at once, besides one for each key (chosen)."""
+"""Parts that are sent to one target at once, besides one for each key."""
 
 RETRY_AFTER_S_MAX = 600.0
-"""The longest pause that a target can ask for (chosen)."""
+"""The longest pause that a target can ask for."""
 
 SILENCE_S = 30.0
-"""The longest silence on a connection (chosen)."""
+"""The longest silence on a connection."""
 
 RESPONSE_BYTES_MAX = 4 * MIB
-"""The longest response is a list of 1,000 parts, with some 300 KB (chosen)."""
+"""The longest response is a list of 1,000 parts, with some 300 KB."""
 
 ID_CHARACTERS_MAX = 1024
 """The id of a version or an upload at the target, which is stored with the version. S3's limit for a version's id."""

@@ -46,10 +46,10 @@ _ASK_FIRST_BYTES = MIB
 
 _NEW_KEYS_MIN = 32
 _GUESS_BYTES_MAX = 128 * KIB
-"""After that many new keys in a row, another store gets versions up to this size without a HEAD (chosen)."""
+"""After that many new keys in a row, another store gets versions up to this size without a HEAD."""
 
 _CONFIRMED_MAX = 1000
-"""Kinds of descriptions that are remembered for a target (chosen)."""
+"""Kinds of descriptions that are remembered for a target."""
 
 
 class Transfer:
@@ -89,7 +89,7 @@ class Transfer:
         return 0 if self._replica.is_marker else writer.aborted + (writer.has_written or writer.has_lost_parts)
 
     async def run(self) -> Delivery | None:
-        """The version's new state, or None if it must be sent anew. Raises the errors of the target and of reading."""
+        """The version's new state, or None if it must be sent again. Raises the errors of the target and of reading."""
         if self._version.encryption is not None and self._version.encryption.mode == "customer":
             return Delivery(self.delivery.link, "failed")  # only its client has the key
         await check_key(self._remote, self._key)

@@ -34,10 +34,10 @@ from metaraft.protocol.queries.replication import GetReplication, ListBacklog
 from metaraft.protocol.replication import Difference, DifferenceKind, Link, Position, Route, Verification, route_of
 
 PAGE = 100
-"""Versions or keys in one step (chosen)."""
+"""Versions or keys in one step."""
 
 READ_BYTES_MAX = GIB
-"""A step that reads ends with the version that exceeds this, so that a new steward repeats little (chosen)."""
+"""A step that reads ends with the version that exceeds this, so that a new steward repeats little."""
 
 PARALLEL = 8
 """Versions that are compared at once. The target's other connections stay free for the backlog."""

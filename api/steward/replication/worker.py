@@ -39,19 +39,19 @@ else:  # the S3 client takes megabytes, and most clusters replicate nothing
     remotes = import_lazily("api.steward.replication.target")
 
 POLL_S = 0.25
-"""How often the steward reads the links (chosen). It bounds the delay of a version in an idle link."""
+"""How often the steward reads the links. It bounds the delay of a version in an idle link."""
 
 IDLE_POLL_S = 0.5
 """The same while the cluster has no links. It bounds the delay of the first link."""
 
 QUIET_S = 10.0
-"""After this time without a backlog or a change of any link, all stewards together poll as often as one (chosen)."""
+"""After this time without a backlog or a change of any link, all stewards together poll as often as one."""
 
 RETRY_S = 2.0
-"""The pause after an error (chosen)."""
+"""The pause after an error."""
 
 SLEEP_PER_STEP = 1.0
-"""The search for existing versions works half of the time (chosen)."""
+"""The search for existing versions works half of the time."""
 
 _log = get_logger("steward")
 

@@ -106,7 +106,7 @@ class Writer:
         if own_class and _CLASS not in headers and (_CLASS, own_class) not in remote.lacks:
             with suppress_refused("InvalidStorageClass"):
                 return await send(pieces, headers | {_CLASS: own_class}, guard)
-            if not remote.is_trilith:  # a Trilith can get further classes, and refuses before the content
+            if not remote.is_trilith:  # a Trilith can get additional classes, and refuses before the content
                 remote.lacks.add((_CLASS, own_class))
         return await send(pieces, headers, guard)
 
@@ -191,7 +191,7 @@ class Writer:
                 return response.get("x-amz-version-id", NULL)
 
     async def _find_lacks(self, algorithm: ChecksumAlgorithm | None) -> None:
-        """Try the optional headers with one byte, so that a refusal for another reason costs no further upload."""
+        """Try the optional headers with one byte, so that a refusal for another reason costs no additional upload."""
         trials = [(name, (name, value)) for name, value in (("if-none-match", "*"), ("if-match", '"0"'))]
         if algorithm is not None:
             digester = Digester([algorithm])

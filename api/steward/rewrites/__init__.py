@@ -1,1 +1,1 @@
-"""Stores the content of existing versions anew: encrypted, or under another scheme."""
+"""Stores the content of existing versions again: encrypted, or under another scheme."""

@@ -15,10 +15,10 @@ from metaraft.protocol.rewrites import file_bytes
 from metaraft.protocol.zones import Zones
 
 FREE_SHARE = 0.5
-"""The share of the free space that the new files of one version may take (chosen)."""
+"""The share of the free space that the new files of one version may take."""
 
 GARBAGE_SHARE = 0.25
-"""The share of the free space that rewrites may write while old files wait for their deletion (chosen)."""
+"""The share of the free space that rewrites may write while old files wait for their deletion."""
 
 
 class Room:

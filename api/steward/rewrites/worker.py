@@ -33,19 +33,19 @@ from metaraft.protocol.rewrites import RewriteProgress
 from metaraft.protocol.slices import Share
 
 POLL_S = 2.0
-"""How often a steward looks for queued versions (chosen). While there are none, all stewards together look that
+"""How often a steward looks for queued versions. While there are none, all stewards together look that
 often."""
 
 OBSTACLE_S_MAX = 30.0
-"""The longest pause of a bucket after an obstacle (chosen)."""
+"""The longest pause of a bucket after an obstacle."""
 
 FAILED_S_MAX = 600.0
-"""The longest time between two attempts on a failed version (chosen: an attempt may read gigabytes in vain)."""
+"""The longest time between two attempts on a failed version (an attempt may read gigabytes in vain)."""
 
 SMALL_BYTES = MIB
 SMALL_AT_ONCE = 16
 LARGE_AT_ONCE = 2
-"""Versions in progress (chosen). Small ones cost mostly commits, and large ones take buffers."""
+"""Versions in progress. Small ones cost mostly commits, and large ones take buffers."""
 
 _OVERTAKEN = frozenset(
     {

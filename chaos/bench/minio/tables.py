@@ -55,7 +55,7 @@ def run(folder: Path, table: Table, client: Path, profiler: Profiler | None, don
             rounds = [[measure(client, store, name, table.seconds) for store in stores] for _ in range(table.rounds)]
             ours, *others = map(Speed.median_of, zip(*rounds, strict=True))
             row = Row(WORKLOADS[name].title, WORKLOADS[name].clients, ours, others)
-            if profiler is not None:  # in a further round, because sampling slows the servers
+            if profiler is not None:  # in an additional round, because sampling slows the servers
                 pids = [pid for servers in trilith.roles().values() for pid in servers.pids]
                 measure(client, trilith, name, table.seconds, profiler.recording(pids))
                 row.causes = profiler.shares()

@@ -10,7 +10,7 @@ from metaraft.protocol.model import Coded
 CHUNK_BYTES = 1000
 
 CONTENTS = 1000
-"""Chunks that objects are made of (chosen: many lose their last reference, and are stored again later)."""
+"""Chunks that objects are made of (many lose their last reference, and are stored again later)."""
 
 _DATA = {name_chunk(data)[0]: data for data in (Random(n).randbytes(CHUNK_BYTES) for n in range(CONTENTS + 200))}
 

@@ -19,7 +19,7 @@ COMMIT_S_MAX = 5.0
 """A command that was sent is applied within this time, or refused as too late."""
 
 RELIED_ON_S = 30.0
-"""How long such a replica stays good (chosen: longer than the steward works on a page of chunks)."""
+"""How long such a replica stays good (longer than the steward works on a page of chunks)."""
 
 
 class _Upload:

@@ -10,7 +10,7 @@ from chaos.sim.chunks.daemon import Daemon, Disk
 from chaos.sim.chunks.world import TIMINGS, Process
 
 INTERVAL_S = 1.0
-"""Mean time between two faults (chosen)."""
+"""Mean time between two faults."""
 
 SCRUB_S = 60.0
 """Within this time after the last fault each daemon verifies its replicas: until then the steward meets corrupt

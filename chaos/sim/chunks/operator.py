@@ -33,7 +33,7 @@ NODES_MAX = 8
 RETRY_S = 5.0
 
 MISTAKE_S = 60.0
-"""The time until a mistaken drain is cancelled (chosen: the steward has moved replicas by then)."""
+"""The time until a mistaken drain is cancelled (the steward has moved replicas by then)."""
 
 
 class Operator:

@@ -34,7 +34,7 @@ NAME_BYTES = 8
 _APPLIED_KEY = bytes([Kind.LOCAL]) + b"applied"
 
 UNSYNCED_MAX = 40
-"""Transactions that a power cut may undo: older ones have long been written (chosen)."""
+"""Transactions that a power cut may undo: older ones have long been written."""
 
 type _Changes = list[tuple[bytes, bytes | None, bytes | None]]
 

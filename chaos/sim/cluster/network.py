@@ -34,10 +34,10 @@ REPEATED_MAX = 8
 """Frames of a broken connection that may arrive twice."""
 
 NOTICE_S = 4.0
-"""Mean time until a silent connection is closed (chosen: keepalives, a send queue that stalls)."""
+"""Mean time until a silent connection is closed (keepalives, a send queue that stalls)."""
 
 STALE_S = 0.4
-"""Mean delay of what still arrives from a broken connection (chosen: about an election timeout)."""
+"""Mean delay of what still arrives from a broken connection (about an election timeout)."""
 
 
 class Host(Protocol):

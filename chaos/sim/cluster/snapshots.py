@@ -22,7 +22,7 @@ from metaraft.snapshot.log_retention import LogRetention
 from metaraft.snapshot.snapshot_file import SnapshotInfo
 
 MAKE_S, VERIFY_S, LEAVE_S = 0.2, 0.1, 0.03
-"""Mean times to make a snapshot, to verify one, and for a process to exit after it has marked one (chosen: longer than
+"""Mean times to make a snapshot, to verify one, and for a process to exit after it has marked one (longer than
 in fact, for the most part, so that others act in the meantime)."""
 
 PIECES = 4

@@ -10,7 +10,7 @@ import msgspec
 from metaraft.raft.messages import AppendEntries, AppendResponse, PreVote, PreVoteResponse, RequestVote, VoteResponse
 
 LAST = 150
-"""Events kept to be printed after a violation (chosen: some virtual seconds)."""
+"""Events kept to be printed after a violation (some virtual seconds)."""
 
 _CUT = re.compile(r"(?<=[^']{40})[^']{20,}'")
 """The rest of long text or bytes, which is not printed."""

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from chaos.sim.cluster.transcript import Transcript
 
 START_S = 1000.0
-"""The monotonic clock when a world begins (chosen: not 0, which could be taken for an unset field)."""
+"""The monotonic clock when a world begins (not 0, which could be taken for an unset field)."""
 
 EPOCH_MS = 1_700_000_000_000
 """The wall clock at that time."""

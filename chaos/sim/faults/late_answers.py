@@ -8,7 +8,7 @@ report the outcome of its clients' commands as unknown; they can reach no other 
 from chaos.sim.faults.scenario import Scenario
 
 ALONE_S = 2.5
-"""How long the clients reach no other member (chosen: until calls with a timeout of 3 s have given up)."""
+"""How long the clients reach no other member (until calls with a timeout of 3 s have given up)."""
 
 
 class LateAnswers(Scenario):

@@ -34,7 +34,7 @@ class Scenario(ABC):
         self.rest = [slot for slot in cluster.slots if slot != leader]
         self.clients = [client.host for client in cluster.clients]
         self.abandoned = False
-        """Faults have ended: no further step is made."""
+        """Faults have ended: no additional step is made."""
         self._end = end
 
     @abstractmethod

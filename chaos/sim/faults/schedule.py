@@ -15,19 +15,19 @@ from chaos.sim.faults.slow_leader import SlowLeader
 from chaos.sim.faults.stale_reads import StaleReads
 
 KINDS_MAX = 8
-"""Kinds of faults in one seed: few, so that each occurs often enough to coincide with itself (chosen)."""
+"""Kinds of faults in one seed: few, so that each occurs often enough to coincide with itself."""
 
 LEADER_CHANCE = 0.3
 """How often a fault is aimed at the leader."""
 
 FAULT_S = 1.5
-"""Mean duration of a fault (chosen: around the election timeouts)."""
+"""Mean duration of a fault (around the election timeouts)."""
 
 AWAY_S = 2.0
 """Minimum length of a long absence: a log is cut once a second."""
 
 SCENARIO_S_MAX = 20.0
-"""How long a scenario may go on after the last fault (chosen: each has a few steps of at most some seconds)."""
+"""How long a scenario may go on after the last fault (each has a few steps of at most some seconds)."""
 
 type Inject = Callable[[Faults], bool]
 """Injects a fault; False: it does not apply now."""

@@ -47,7 +47,7 @@ class ClockedWorld(World):
         return self.leader.stamp(trio.current_time(), self.wall_ms)
 
     def restart_members(self) -> None:
-        """All members start anew, so the leader knows only its log and its wall clock."""
+        """All members start again, so the leader knows only its log and its wall clock."""
         floor_ms, self.leader = self.now_ms, StateClock()
         self.leader.lead(floor_ms, trio.current_time(), self.wall_ms)
 

@@ -1,7 +1,7 @@
 """A drive: a real folder in memory, and what a power cut would take back.
 
 The guarantees are the same as in `chaos.crash.file_model`:
-* Bytes and size of a file are durable after its sync. Until then each sector may keep its former bytes.
+* Bytes and size of a file are durable after its sync. Until then each sector may keep its previous bytes.
 * A name is durable after the sync of its folder. Until then each change of a name may be lost, unless a change that is
   kept builds on it. A rename is atomic.
 * After a failed sync the bytes stay readable while they are cached, but no later sync makes them durable, unless their

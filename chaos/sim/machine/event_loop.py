@@ -19,7 +19,7 @@ PASS_S = 5e-6
 """The virtual time of one pass through an event loop. So the clock also advances while a loop never waits."""
 
 YIELD_SHARE = 0.1
-"""How often a loop that has more work lets other threads run first (chosen: a switch costs as much as a pass)."""
+"""How often a loop that has more work lets other threads run first (a switch costs as much as a pass)."""
 
 
 class Poller:
@@ -90,7 +90,7 @@ def _end_of(file: Any) -> End:
 
 @contextmanager
 def _open_signal_receiver(*numbers: int) -> Iterator[trio.MemoryReceiveChannel[int]]:
-    """As in trio, a signal that nobody has taken goes to the former handler."""
+    """As in trio, a signal that nobody has taken goes to the previous handler."""
     sender, receiver = trio.open_memory_channel[int](math.inf)
     process, token = WORLD.process, trio.lowlevel.current_trio_token()
     before, is_open = dict(process.handlers), True

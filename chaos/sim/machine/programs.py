@@ -93,7 +93,7 @@ class Program:
         module = importlib.import_module(self._words[0])
         if hasattr(module, "__path__"):
             module = importlib.import_module(f"{module.__name__}.__main__")
-        # Only the last block runs, and not the whole module anew, so that replacements in the module stay.
+        # Only the last block runs, and not the whole module again, so that replacements in the module stay.
         _, block = Path(str(module.__file__)).read_text("utf-8").split('\nif __name__ == "__main__":')
         try:
             exec(f"if True:{block}", vars(module))  # noqa: S102 - our own modules

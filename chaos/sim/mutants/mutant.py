@@ -21,7 +21,7 @@ class Mutant(NamedTuple):
     attribute: str
     faulty: Faulty
     also: tuple[tuple[Any, str, Faulty], ...] = ()
-    """Further replacements, where more than one rule prevents the fault."""
+    """Additional replacements, where more than one rule prevents the fault."""
     simulate: Callable[[int], Outcome] = simulate
     """The simulator that must find it."""
 

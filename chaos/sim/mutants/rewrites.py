@@ -69,6 +69,6 @@ def _(*_: Any) -> None:
 
 @_rewrite_mutant("counts a moved version twice", classes, "count_member", "classes: their counts are exact")
 def _(original: Any, counters: Any, stored: Any, sign: int) -> None:
-    """a transition does not take a version out of the counts of its former class"""
+    """a transition does not take a version out of the counts of its previous class"""
     if sign > 0:
         original(counters, stored, sign)

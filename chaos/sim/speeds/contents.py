@@ -48,7 +48,8 @@ def spread[T](random: Random, hosts: Sequence[Sequence[T]], count: int, first: T
 
 
 class PaddedRows(WatchedRows):
-    """Rows among which a scan finds further chunk rows that take no memory. `scanned` counts the rows of all scans."""
+    """Rows among which a scan finds additional chunk rows that take no memory. `scanned` counts the rows of all
+    scans."""
 
     def __init__(self) -> None:
         super().__init__()

@@ -12,7 +12,7 @@ from chaos.sim.whole.cluster import Cluster, Server
 from chaos.sim.whole.transcript import name_of
 
 START_S_MAX = 60.0
-"""How long the fork may take to accept a command (chosen)."""
+"""How long the fork may take to accept a command."""
 
 _AHEAD_S = 600.0  # so that the fork seems to have run after the original
 

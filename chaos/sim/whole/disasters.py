@@ -15,7 +15,7 @@ MIRROR_S = 2.0
 """Twice the time by which a mirror may be behind."""
 
 START_S = 5.0
-"""The time that a server gets to mend itself and to elect its leader (chosen)."""
+"""The time that a server gets to repair itself and to elect its leader."""
 
 
 def backup(cluster: Cluster) -> None:

@@ -277,7 +277,7 @@ class Faults:
             self.emptied()
 
     def growth(self) -> None:
-        """Give the server further drives, and restart it. Often cut the power while it takes them."""
+        """Give the server additional drives, and restart it. Often cut the power while it takes them."""
         server = self._servers[0]
         if spare := self._spare_drives():
             self._note("growth", _names(new := spare[: self._rng.choice((1, 1, 2, 3))]))

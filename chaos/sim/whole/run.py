@@ -61,13 +61,13 @@ from chaos.sim.whole.transcript import Transcript
 from cluster.process import allow_open_files
 
 INTERVAL_S = 0.3
-"""The time between two operations of a client (chosen)."""
+"""The time between two operations of a client."""
 
 FALSE_OK_S = 20.0
-"""How long the status may say `ok` while the drives lack a replica (chosen: twice the steward's lease)."""
+"""How long the status may say `ok` while the drives lack a replica (twice the steward's lease)."""
 
 HEALED_S_MAX = 120.0
-"""How long the cluster may take to heal (chosen: four times the interval of the scrub)."""
+"""How long the cluster may take to heal (four times the interval of the scrub)."""
 
 VIRTUAL_S_MAX = 4 * RECOVERED_S_MAX
 

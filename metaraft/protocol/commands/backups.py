@@ -11,7 +11,7 @@ import msgspec
 from metaraft.protocol.command_and_query import Command, Done
 
 DESTINATIONS_MAX = 16
-"""Recorded destinations. A further one replaces the record of one without a schedule (chosen)."""
+"""Recorded destinations. An additional one replaces the record of one without a schedule."""
 
 DESTINATION_BYTES_MAX = 1024
 
@@ -21,16 +21,16 @@ TEXT_CHARACTERS_MAX = 1000
 """Longer texts of a run are cut."""
 
 HOLD_MS = 300_000
-"""State time without a report after which a run is abandoned (chosen): longer than a restart of all members."""
+"""State time without a report after which a run is abandoned: longer than a restart of all members."""
 
 RETRY_MS = 60_000
 RETRY_MS_MAX = 3_600_000
-"""The backoff after a failed run of a schedule doubles between these values (chosen)."""
+"""The backoff after a failed run of a schedule doubles between these values."""
 
 
 class BackupProgress(msgspec.Struct, frozen=True, array_like=True):
     """A run has handled `done_bytes` of the `total_bytes` of its state, which is 0 while unknown. It had to send
-    `sent_bytes` of them. No disk could serve `lost_chunks`. In the destination it has mended `mended_files`, and has
+    `sent_bytes` of them. No disk could serve `lost_chunks`. In the destination it has repaired `mended_files`, and has
     left `damaged_runs` that cannot be restored in full."""
 
     done_bytes: int = 0
@@ -47,7 +47,7 @@ class BackupRun(msgspec.Struct, frozen=True, array_like=True):
     """A run, which is named by the `revision` of its start. `renewed_ms` is state time, and the other times are dates.
 
     A failed run has an error's `code` and `message`. At `outdated_ms`, an object in a backup of the metadata alone was
-    first stored anew, so that this backup names chunks that become garbage.
+    first stored again, so that this backup names chunks that become garbage.
     """
 
     revision: int

@@ -5,12 +5,12 @@ import msgspec
 from metaraft.protocol.command_and_query import Command, Done
 
 EDGES_MAX = 200
-"""Edges of a cluster. One query returns them all, and each commits a report every few seconds (chosen)."""
+"""Edges of a cluster. One query returns them all, and each commits a report every few seconds."""
 
 EDGE_NAME_BYTES_MAX = 64
 
 CACHE_CONTROL_BYTES_MAX = 256
-"""A bucket's default Cache-Control, which each read of an object returns with the bucket's row (chosen)."""
+"""A bucket's default Cache-Control, which each read of an object returns with the bucket's row."""
 
 
 class EdgeReport(msgspec.Struct, frozen=True, array_like=True):

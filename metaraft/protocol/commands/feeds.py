@@ -5,7 +5,7 @@ from metaraft.protocol.feed import Progress, Subscriber, SubscriptionId
 from metaraft.protocol.results import Trimmed
 
 TRIMMED_MAX = 2000
-"""Changes that one command deletes, which bounds the time to apply it (chosen)."""
+"""Changes that one command deletes, which bounds the time to apply it."""
 
 
 class SwitchFeed(Command[Done], frozen=True, tag="switch_feed"):

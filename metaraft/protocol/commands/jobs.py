@@ -5,7 +5,7 @@ from metaraft.protocol.commands.buckets import CreateBucket
 from metaraft.protocol.jobs import JobDone, JobState, Scope, Skip, Starter, Step
 
 STEPS_MAX = 250
-"""Keys of one command, which bounds the time that other writes wait for it (chosen)."""
+"""Keys of one command, which bounds the time that other writes wait for it."""
 
 
 class StartJob(Command[JobDone], frozen=True, tag="start_job"):

@@ -14,13 +14,13 @@ RULES_BYTES_MAX = 960 * KIB
 """The encoded rules of a bucket. They fit into one command, and leave 980 bytes for each of S3's 1,000 rules."""
 
 EXPIRIES_MAX = 250
-"""Expiries in one command, which bounds the time to apply it (chosen)."""
+"""Expiries in one command, which bounds the time to apply it."""
 
 RANGES_LEVEL = 6
 """Below this level the holder of the steward's lease does all scans alone."""
 
 RANGES_MAX = 16
-"""The ranges of one scan. Each command of the scan rewrites the cursors of all of them (chosen)."""
+"""The ranges of one scan. Each command of the scan rewrites the cursors of all of them."""
 
 NEWER_VERSIONS_MAX = 100
 """The most noncurrent versions that a rule may keep (S3: NewerNoncurrentVersions). Apply counts them for an expiry."""

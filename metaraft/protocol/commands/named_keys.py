@@ -8,16 +8,16 @@ from metaraft.protocol.named_keys import KeyVersion, NamedKey, VaultKey, Wrapped
 from metaraft.protocol.results import ObjectDone
 
 NAMED_KEYS_MAX = 10_000
-"""Named keys of a cluster (chosen: one for each bucket)."""
+"""Named keys of a cluster (one for each bucket)."""
 
 KEY_VERSIONS_MAX = 16
-"""Versions of one key that are in use (chosen)."""
+"""Versions of one key that are in use."""
 
 KEY_USERS_MAX = 100
-"""Users that one key lists (chosen)."""
+"""Users that one key lists."""
 
 REWRAPS_MAX = 256
-"""Wrapped keys in one command, which bounds the time to apply it (chosen)."""
+"""Wrapped keys in one command, which bounds the time to apply it."""
 
 
 class AddNamedKey(Command[Done], frozen=True, tag="add_named_key"):

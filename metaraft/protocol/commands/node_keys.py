@@ -8,7 +8,7 @@ from metaraft.protocol.node_keys import NODE_KEYS_LEVEL, HostState, SharedFiles
 
 
 class SetRegistry(Command[Done], frozen=True, tag="set_register"):
-    """Replace the registry by its next revision, and forget the states of hosts whose keys it withdraws.
+    """Replace the registry by its next revision, and forget the states of hosts whose keys it revokes.
 
     Refused: TrustChanged if another revision came first; InvalidArgument.
     """

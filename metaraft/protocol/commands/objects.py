@@ -15,7 +15,7 @@ from metaraft.protocol.replication import VersionOrigin
 from metaraft.protocol.results import ObjectDone, ObjectsDeleted
 
 DELETIONS_MAX = 250
-"""Deletions in one command, which bounds the time to apply it (chosen)."""
+"""Deletions in one command, which bounds the time to apply it."""
 
 type ObjectAccess = tuple[str, Acl | None, dict[str, str]] | None
 """The properties of a version that authorization can depend on: owner, ACL and tags. None: there is no such version."""

@@ -12,7 +12,7 @@ RULES_BYTES_MAX = 960 * KIB
 """The encoded rules of a bucket. They fit into one command."""
 
 ROWS_MAX = 250
-"""Versions that one `AdvanceLink` examines, which bounds the time to apply it (chosen)."""
+"""Versions that one `AdvanceLink` examines, which bounds the time to apply it."""
 
 
 class SetReplication(Command[Done], frozen=True, tag="set_replication"):
@@ -45,7 +45,7 @@ class AdvanceLink(Command[Done], frozen=True, tag="advance_link"):
 class NoteDelivery(Command[Done], frozen=True, tag="note_delivery"):
     """Record an attempt to send a version of the backlog, which had the `turn` then. A version leaves the backlog
     unless it is still pending, there is an `error`, or it has another turn by now. If its replica `is_missing`, it
-    is sent anew. Refused: StaleSteward."""
+    is sent again. Refused: StaleSteward."""
 
     key: str
     revision: int
@@ -88,7 +88,7 @@ class NoteLinkError(Command[Done], frozen=True, tag="note_link_error"):
 
 
 class RecheckKey(Command[Done], frozen=True, tag="recheck_key"):
-    """Put the newest replicated version of a key back into the backlog. A former steward sends this command if one of
+    """Put the newest replicated version of a key back into the backlog. A previous steward sends this command if one of
     its requests may have reached the target late, so the command has no epoch."""
 
     link: int
@@ -140,7 +140,7 @@ class VerifyLinks(Command[Done], frozen=True, tag="verify_links"):
 
 
 class ReplicaRepair(msgspec.Struct, frozen=True, array_like=True):
-    """A version to send anew. With a `replica_id`, that replica only needs the version's tags and lock."""
+    """A version to send again. With a `replica_id`, that replica only needs the version's tags and lock."""
 
     key: str
     revision: int

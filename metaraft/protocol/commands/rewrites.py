@@ -1,4 +1,4 @@
-"""Commands that store the content of a queued version anew. `metaraft.state.rewrites` has the rules.
+"""Commands that store the content of a queued version again. `metaraft.state.rewrites` has the rules.
 
 They name the version by its key and revision. Refused: NoSuchBucket, StaleSteward; NotQueued if the version is gone,
 rewritten, or has another goal by now.
@@ -34,7 +34,7 @@ class EncryptExisting(Command[Done], frozen=True, tag="encrypt_existing"):
 class StagePart(Command[Done], frozen=True, tag="stage_part"):
     """Add the references of the part `number`, from its reference `start` on, to the draft `attempt` of a version.
 
-    Parts are staged in order. A `start` of 0 begins the part anew, and the first part under a new `attempt` begins a
+    Parts are staged in order. A `start` of 0 begins the part again, and the first part under a new `attempt` begins a
     new draft. A draft that encrypts has an `encryption`, and encrypted new chunks come with the `seal` of their part.
     `compress` and `decompress` repeat the goal; with either, `offset` is the position of the references in their part.
     Any other draft repeats the version's references; it needs no `chunks` for a part that has the `scheme` already.

@@ -3,7 +3,7 @@
 from metaraft.protocol.command_and_query import Command, Done
 
 SIGN_OUTS_MAX = 100
-"""Ended sessions of one owner that are stored (chosen). A further one also ends that owner's oldest sessions."""
+"""Ended sessions of one owner that are stored. An additional one also ends that owner's oldest sessions."""
 
 ID_BYTES = 16
 

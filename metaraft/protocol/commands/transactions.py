@@ -7,10 +7,10 @@ from metaraft.protocol.model import Which
 from metaraft.protocol.results import ObjectDone, Transacted
 
 OPERATIONS_MAX = 100
-"""Operations of one transaction (chosen: DynamoDB allows as many)."""
+"""Operations of one transaction (DynamoDB allows as many)."""
 
 PIECES_MAX = 10_000
-"""Full chunks and parts in the objects that one transaction writes, which bounds the time to apply it (chosen: one
+"""Full chunks and parts in the objects that one transaction writes, which bounds the time to apply it (one
 upload has at most as many parts)."""
 
 
@@ -69,7 +69,7 @@ class Transact(Command[Transacted], frozen=True, tag="transact"):
     Each operation takes its own revisions, and all have one time. If one fails, none has an effect, and the result is
     its error with its number as the detail `operation`. An upload that is already completed gives NoSuchUpload.
 
-    A PutObject may stand for a copy that stores its bytes anew. `copies` then has a check of the copy's source, under
+    A PutObject may stand for a copy that stores its bytes again. `copies` then has a check of the copy's source, under
     the number of the operation, and feeds record a copy.
 
     `request` is a digest of what the client asked for. The result repeats it, and a refusal has it as the detail

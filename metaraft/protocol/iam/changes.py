@@ -37,7 +37,7 @@ from blake3 import blake3
 from metaraft.protocol.iam.model import Entity
 
 CHANGES_MAX = 1024
-"""The latest changes that are kept (chosen: about as many as one API process has requests in progress). This limit and
+"""The latest changes that are kept (about as many as one API process has requests in progress). This limit and
 the hash of a subject are part of the storage format."""
 
 type Subject = int

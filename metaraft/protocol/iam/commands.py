@@ -44,7 +44,7 @@ class RemoveUser(Command[Done], frozen=True, tag="remove_user"):
 
 class JoinAccount(Command[Done], frozen=True, tag="join_account"):
     """Replace a root user by an IAM user of `account` with the id `canonical_id`, and the same name and access keys.
-    The former account ends as with RemoveUser. Refused: NoSuchUser, BadUser (it is an IAM user), UserExists,
+    The previous account ends as with RemoveUser. Refused: NoSuchUser, BadUser (it is an IAM user), UserExists,
     DeleteConflict."""
 
     name: str
@@ -281,7 +281,7 @@ class ChangeAccessKey(Command[Done], frozen=True, tag="change_access_key"):
 
 class ReportKeyUse(Command[Done], frozen=True, tag="report_key_use"):
     """Store the last use of up to 1,000 access keys. A key is ignored if it does not exist or has a later use stored.
-    The command changes no rights, so the access revision stays. Refused: BadCommand."""
+    The command changes no permissions, so the access revision stays. Refused: BadCommand."""
 
     uses: dict[str, KeyUse]
 
@@ -291,7 +291,7 @@ class ReportKeyUse(Command[Done], frozen=True, tag="report_key_use"):
 class ReplaceSealedSecrets(Command[Done], frozen=True, tag="replace_sealed_secrets"):
     """Store new encryptions of up to 1,000 secret keys. `secrets` maps each access key to its present and its new
     sealed secret. A key is ignored if it does not exist or has another sealed secret than the present one. The command
-    changes no rights, so the access revision stays. Refused: BadCommand."""
+    changes no permissions, so the access revision stays. Refused: BadCommand."""
 
     secrets: dict[str, tuple[bytes, bytes]]
 

@@ -179,7 +179,7 @@ class AccessKey(msgspec.Struct, frozen=True, array_like=True):
 
     The API refuses the key while it is not `active`, and from `expires_ms` on (0: the key never expires). If `policy`
     is not empty, that policy document must allow each request too. `used` is the last reported use of the key.
-    A key with `external` has the rights of that user of a directory or an issuer. The API defines the text.
+    A key with `external` has the permissions of that user of a directory or an issuer. The API defines the text.
     """
 
     access_key: str

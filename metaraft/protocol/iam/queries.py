@@ -113,7 +113,7 @@ class GetIdentity(Query[IdentityFound], frozen=True, tag="get_identity"):
 
 
 class GetRoleIdentity(Query[RoleIdentityFound], frozen=True, tag="get_role_identity"):
-    """What a role may do, by its unique id: a session does not get the rights of a later role of the same name.
+    """What a role may do, by its unique id: a session does not get the permissions of a later role of the same name.
     Refused: NoSuchEntity."""
 
     role_id: str

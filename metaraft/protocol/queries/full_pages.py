@@ -11,7 +11,7 @@ type Listing = ListObjects | ListVersions | ListUploads | DiffBucket
 type Page = ObjectsFound | VersionsFound | UploadsFound | DiffFound
 
 FILL_S_MAX = 5.0
-"""A page that is not full after this time is returned short, with its marker (chosen)."""
+"""A page that is not full after this time is returned short, with its marker."""
 
 
 class FillPage(Query[Page], frozen=True, tag="fill_page"):

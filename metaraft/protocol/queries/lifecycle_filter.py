@@ -5,7 +5,7 @@ from typing import Annotated, Literal
 import msgspec
 
 CONDITIONS_MAX = 16
-"""A key that is not too young is compared with each condition (chosen)."""
+"""A key that is not too young is compared with each condition."""
 
 ALWAYS_MS = 2**63 - 1
 """Later than every date."""
@@ -34,7 +34,7 @@ class Condition(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Sieve(msgspec.Struct, frozen=True, array_like=True):
-    """A key passes with all its versions if it meets one of the `conditions`. Further keys may pass too. A page ends
+    """A key passes with all its versions if it meets one of the `conditions`. Additional keys may pass too. A page ends
     when about `skipped_max` rows were left out."""
 
     conditions: Annotated[tuple[Condition, ...], msgspec.Meta(max_length=CONDITIONS_MAX)]

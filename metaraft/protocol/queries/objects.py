@@ -67,7 +67,7 @@ class ListedVersion(msgspec.Struct, frozen=True, array_like=True):
 
 class VersionsFound(msgspec.Struct, frozen=True, tag="versions_found"):
     """One page of versions. `next_after` is where to continue: the (key, revision) of the last entry or row read, or
-    (prefix, None) after a common prefix. It is None at the end. A sieve has `skipped` this many rows."""
+    (prefix, None) after a common prefix. It is None at the end. A filter has `skipped` this many rows."""
 
     bucket: Bucket
     versions: tuple[ListedVersion, ...]
@@ -110,8 +110,8 @@ class GetObject(Query[ObjectFound], frozen=True, tag="get_object"):
     For an `Assembled` version the result also has parts. If `part` is set, it has the part with that number, if that
     part exists. Otherwise, with `with_holders`, it has the first parts that a read from `offset` needs; a negative
     offset counts from the end. These parts have up to 32 chunks together, but there is at least one part if `offset` is
-    below the version's size. `GetParts` returns further parts. With a `length`, parts, holders and stripes cover only
-    this many bytes from `offset` on.
+    below the version's size. `GetParts` returns additional parts. With a `length`, parts, holders and stripes cover
+    only this many bytes from `offset` on.
 
     A delete marker is returned as a version with the body `DeleteMarker`, even if it is the current version. Refused:
     NoSuchBucket; NoSuchKey, or NoSuchVersion for `which`. A null version cannot be named by its revision.

@@ -1,4 +1,4 @@
-"""Counts references, usage and quotas anew, from the versions and uploads that a salvage has kept."""
+"""Counts references, usage and quotas again, from the versions and uploads that a salvage has kept."""
 
 from collections import defaultdict
 from collections.abc import Mapping

@@ -55,7 +55,7 @@ _KIND_IN_BUCKET: dict[type, Kind] = {
 
 
 def is_upkeep(command: object) -> bool:
-    """Whether clients see the same objects and rights without this command, or the steward does its work again."""
+    """Whether clients see the same objects and permissions without this command, or the steward does its work again."""
     is_stewards = bool(getattr(command, "epoch", 0)) and not isinstance(command, jobs.AdvanceJob)
     return is_stewards or isinstance(command, iam.ReportKeyUse)
 

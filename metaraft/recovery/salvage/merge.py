@@ -173,7 +173,7 @@ class _Merge:
         return is_whole
 
     def _add_outdated(self, rows: Draft) -> None:
-        """Add the newest row that any page has for each further key in the gaps."""
+        """Add the newest row that any page has for each additional key in the gaps."""
         for file in self._files if rows.gaps else ():
             for transaction, row in any_rows(file, rows.gaps):
                 age, best = transaction.to_bytes(8), rows.get(SCRATCH + row.key)

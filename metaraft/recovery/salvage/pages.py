@@ -24,7 +24,7 @@ _POLYNOMIAL = 0x82F63B78  # of CRC32C, reflected
 _SECTOR = bytes(512)
 
 _VALUE_BYTES_MAX = 64 * MIB
-"""A larger size is damage (chosen: far above any row)."""
+"""A larger size is damage (far above any row)."""
 
 _CORRECTED_BYTES_MAX = 64 * KIB
 """The longer a row is, the likelier other damage looks like one flipped bit: 1 in 8,000 at this size."""

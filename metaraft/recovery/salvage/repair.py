@@ -19,7 +19,7 @@ from metaraft.state.counters import Counters
 _SPACE_KEY = space_key(DEFAULT_SPACE)
 
 _BUCKET_IDS_SKIPPED = 1 << 20
-"""If the next id is lost, this many ids may belong to deleted buckets (chosen)."""
+"""If the next id is lost, this many ids may belong to deleted buckets."""
 
 
 def provide_state(rows: Draft, around: Surroundings) -> None:

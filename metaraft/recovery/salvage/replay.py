@@ -75,7 +75,7 @@ class _WatchedRows:
     def get(self, key: bytes) -> bytes | None:
         if key in self._rows.gaps:
             if key[0] in _SUMS:
-                return _LARGE_SUM  # anything can be subtracted, and it is counted anew later
+                return _LARGE_SUM  # anything can be subtracted, and it is counted again later
             self.unknown.add(key[0])
         return self._rows.get(key)
 

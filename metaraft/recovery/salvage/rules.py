@@ -8,11 +8,12 @@ from metaraft.rows.schema import Kind
 
 class Loss(enum.Enum):
     COUNTED = enum.auto()
-    """Bookkeeping. It is made again or starts anew, and a command that succeeds without it has done the right thing."""
+    """Bookkeeping. It is made again or starts again, and a command that succeeds without it has done the right
+    thing."""
     INDEXED = enum.auto()
     """It follows from other rows and is made again, but commands decide by it."""
     DROPPED = enum.auto()
-    """It exists only here. A doubtful row is dropped, because it may grant or do what was withdrawn."""
+    """It exists only here. A doubtful row is dropped, because it may grant or do what was revoked."""
     GUARDED = enum.auto()
     """It exists only here. A doubtful row is used, and what depends on it is closed or set aside."""
 
@@ -75,12 +76,12 @@ RULES: dict[Kind, Rule] = {
     Kind.LIFECYCLE_TOTALS: _COUNTED,
     Kind.INVENTORY: Rule(Loss.DROPPED, "inventories"),
     Kind.INVENTORY_DUE: _COUNTED,
-    Kind.REPORT_FILE: _COUNTED,  # running reports start anew
+    Kind.REPORT_FILE: _COUNTED,  # running reports start again
     Kind.REPLICATION: _GUARDED,  # it is removed from a bucket whose rules or links are not certain
     Kind.BACKLOG: _COUNTED,
     Kind.SUBSCRIPTION: Rule(Loss.DROPPED, "notifications"),
     Kind.FEED: _COUNTED,
-    Kind.CHANGE: _COUNTED,  # the feed starts anew, which its readers notice
+    Kind.CHANGE: _COUNTED,  # the feed starts again, which its readers notice
     Kind.JOB: Rule(Loss.DROPPED, "running jobs"),  # the others fail
     Kind.ENDED_JOB: _COUNTED,
     # `metaraft.recovery.salvage.objects`
@@ -96,7 +97,7 @@ RULES: dict[Kind, Rule] = {
     Kind.FORMER: Rule(Loss.DROPPED, "former tags and ACLs in snapshots and history"),
     Kind.SNAPSHOT: Rule(Loss.DROPPED, "snapshots"),
     Kind.TIMELINE: Rule(Loss.DROPPED, "schedules of snapshots"),
-    Kind.TICK: Rule(Loss.DROPPED),  # the history starts anew
+    Kind.TICK: Rule(Loss.DROPPED),  # the history starts again
     Kind.LABEL: _INDEXED,
     Kind.ENDED: _COUNTED,
     Kind.KEPT: _COUNTED,
@@ -109,7 +110,7 @@ RULES: dict[Kind, Rule] = {
     Kind.OWNER_USAGE: _COUNTED,
     Kind.SAVING: _COUNTED,
     Kind.TWIN: _COUNTED,  # twins count in full
-    Kind.CONVERSION: _COUNTED,  # conversions and rewrites start anew
+    Kind.CONVERSION: _COUNTED,  # conversions and rewrites start again
     Kind.REWRITE: _COUNTED,
     Kind.REWRITE_PROGRESS: _COUNTED,
 }

@@ -1,4 +1,4 @@
-"""Keys and lookups of ended versions, and of the former attributes of a version. Pure reads.
+"""Keys and lookups of ended versions, and of the previous attributes of a version. Pure reads.
 
 A version is in a VERSION row or in a PAST row, never in both. It existed at the revision R if its `revision` is at most
 R, and it is in a VERSION row or `ended` after R.

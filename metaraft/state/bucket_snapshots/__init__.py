@@ -1,4 +1,4 @@
-"""Preserves former versions for a bucket's snapshots and its history. Pure: see `metaraft.state.machine`.
+"""Preserves previous versions for a bucket's snapshots and its history. Pure: see `metaraft.state.machine`.
 
 Rules (docs/internals/bucket-snapshots.md has the reasons, and `metaraft.rows.bucket_snapshots` the rows):
 * A version is **covered** if a snapshot was taken while it existed, or if it ended within the history.

@@ -20,12 +20,12 @@ from metaraft.rows.encoding import encode_row
 from metaraft.state.counters import Counters
 
 ERAS_MAX = 16
-"""How often the date may go back within a history before the history loses its oldest part (chosen)."""
+"""How often the date may go back within a history before the history loses its oldest part."""
 
 
 def set_history(counters: Counters, bucket: Bucket, command: SetHistory) -> Result:
     """Set the length of the history. A history that is turned on begins now, and a longer one does not reach further
-    back than the former one did."""
+    back than the previous one did."""
     if not 0 <= command.history_ms <= HISTORY_MS_MAX:
         return refused("InvalidArgument", f"a history lasts at most {HISTORY_MS_MAX // 86_400_000} days")
     if command.history_ms == bucket.history_ms:

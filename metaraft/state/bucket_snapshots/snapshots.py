@@ -27,7 +27,7 @@ from metaraft.state.bucket_snapshots.history import put_timeline, with_sweep
 from metaraft.state.counters import Counters
 
 REMOVALS_MAX = 8
-"""Snapshots that one command removes for a schedule, which bounds the time to apply it (chosen)."""
+"""Snapshots that one command removes for a schedule, which bounds the time to apply it."""
 
 _UNITS = (("d", 86_400), ("h", 3600), ("m", 60), ("s", 1))
 

@@ -40,7 +40,7 @@ from metaraft.state.versions import Found, place_of, release_version
 
 BATCH_ROWS = 250
 """Ended versions and changes that one command examines, and ticks that it deletes. This bounds the time to apply it
-(chosen, as for lifecycle)."""
+(as for lifecycle)."""
 
 _decode_version = msgspec.msgpack.Decoder(Version).decode
 

@@ -29,13 +29,13 @@ from metaraft.state.iam.writer import (
 )
 
 USER_KEYS_MAX = 100
-"""Access keys of one user (chosen). The number is bounded because a listing of users includes all their keys."""
+"""Access keys of one user. The number is bounded because a listing of users includes all their keys."""
 
 ACCESS_KEY_BYTES_MAX = 128
 """IAM's AccessKey: AccessKeyId has 16 to 128 characters."""
 
 SEALED_SECRET_BYTES_MAX = 1024
-"""Far longer than a sealed secret key of 128 characters (chosen)."""
+"""Far longer than a sealed secret key of 128 characters."""
 
 KEYS_CHANGED_MAX = 1000
 """The most keys whose last use or encryption one command may change."""

@@ -43,7 +43,7 @@ from metaraft.state.iam.documents import invalid_document, invalid_policy
 from metaraft.state.iam.writer import Writer, changed, find, invalid_name, no_such_entity, put_entity, unchanged
 
 INLINE_POLICIES_MAX = 100
-"""Inline policies of one user, group or role (chosen: one command may have to delete them all)."""
+"""Inline policies of one user, group or role (one command may have to delete them all)."""
 
 # ---- finding
 

@@ -37,7 +37,7 @@ from metaraft.state.iam.writer import (
 )
 
 USERS_MAX = 10_000
-"""Users of a cluster (chosen). A constant, because configuration must not affect how entries are applied."""
+"""Users of a cluster. A constant, because configuration must not affect how entries are applied."""
 
 DISPLAY_NAME_BYTES_MAX = 256
 EMAIL_BYTES_MAX = 254

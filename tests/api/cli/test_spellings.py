@@ -15,7 +15,7 @@ ROOT = Path(__file__).parents[3]
 _COMMAND = re.compile(r"(`|\$ |)(?<![\w/.:-])trilith ([a-z][^`|;&#()<\n]*)")
 
 OF_EARLIER_RELEASES = {
-    "docs/upgrade.md": ["snapshot save"],  # before the upgrade, the former program runs
+    "docs/upgrade.md": ["snapshot save"],  # before the upgrade, the previous program runs
 }
 
 

@@ -1,8 +1,8 @@
 """The operator port answers and logs a broad table of requests exactly as release bb3c8c7 did.
 
 `responses.json` has each distinct outcome (status, headers in order, body, line of the request log, line of the audit
-log) with the requests that have it. Values that differ between runs are masked. After an intended change, write it anew
-with `TRILITH_RECORD=1` and read the difference.
+log) with the requests that have it. Values that differ between runs are masked. After an intended change, write it
+again with `TRILITH_RECORD=1` and read the difference.
 """
 
 import base64
@@ -45,7 +45,7 @@ CALLS = """
 
 
 class Case(NamedTuple):
-    """Requests with each of some methods. `variant` describes the body or the further header lines."""
+    """Requests with each of some methods. `variant` describes the body or the additional header lines."""
 
     caller: str
     methods: str

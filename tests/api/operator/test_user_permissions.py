@@ -1,4 +1,4 @@
-"""Users and keys with rights on buckets, on the operator port of a whole cluster."""
+"""Users and keys with permissions on buckets, on the operator port of a whole cluster."""
 
 from itertools import chain, repeat
 from types import SimpleNamespace
@@ -136,7 +136,7 @@ async def test_invalid_rights_are_refused_and_add_nothing() -> None:
             ({"buckets": ["/x"], "rights": ["read"]}, 404, "NoSuchBucket"),
             ({"buckets": ["default", "anns"], "rights": ["read"]}, 400, "InvalidArgument"),
             ({"buckets": ["default/" + "x" * 2000], "rights": ["read"]}, 400, "InvalidArgument"),
-            ({"grants": []}, 400, "InvalidArgument"),  # must not mean all rights
+            ({"grants": []}, 400, "InvalidArgument"),  # must not mean all permissions
             ({"expires": "tomorrow"}, 400, "InvalidArgument"),
             ({"expires": "2020-01-01"}, 400, "InvalidArgument"),
         ):

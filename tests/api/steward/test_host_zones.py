@@ -7,7 +7,7 @@ from metaraft.protocol.model import Coded, Disk, Replicated, Scheme
 
 
 def grown(first: int, *others: int, pool: int = 0) -> list[Disk]:
-    """The disks of a machine that began alone, and those of further hosts. `pool` is that of the first host's disks
+    """The disks of a machine that began alone, and those of additional hosts. `pool` is that of the first host's disks
     after its third."""
     hosts = [f"10.0.0.{host}" for host, count in enumerate((first, *others), 1) for _ in range(count)]
     return [

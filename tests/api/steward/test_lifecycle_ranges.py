@@ -1,4 +1,4 @@
-"""A large scan: the sieve hides nothing that is due, costs little, and the stewards divide the rest."""
+"""A large scan: the filter hides nothing that is due, costs little, and the stewards divide the rest."""
 
 import itertools
 import sys

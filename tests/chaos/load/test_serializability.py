@@ -10,7 +10,7 @@ from chaos.load.serializability import FIRST, Transaction, contradiction, happen
 
 
 def write(begin, end, **changes):
-    """Each change is the former and the new value; a single number is only checked."""
+    """Each change is the previous and the new value; a single number is only checked."""
     reads = {key: change[0] if isinstance(change, tuple) else change for key, change in changes.items()}
     writes = {key: change[1] for key, change in changes.items() if isinstance(change, tuple)}
     return Transaction("write", begin, end, reads, writes)

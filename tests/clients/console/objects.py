@@ -102,7 +102,7 @@ def drop_files(visitor: Visitor, folder: Path) -> None:
 
 
 def change_objects(visitor: Visitor, folder: Path) -> None:
-    """A second upload replaces nothing by itself. Former versions and deleted objects come back."""
+    """A second upload replaces nothing by itself. Previous versions and deleted objects come back."""
     page = visitor.page
     visitor.go("buckets/pictures/")
     choose(page, written(folder, "note.txt", b"second draft"))

@@ -29,7 +29,7 @@ def watch_cluster(visitor: Visitor) -> None:
     """The overview has figures, disks, the endpoint and charts. Only the page Cluster names processes."""
     page = visitor.page
     visitor.go("overview")
-    page.reload()  # otherwise it shows the former status until the new one is there
+    page.reload()  # otherwise it shows the previous status until the new one is there
     status = visitor.call("GET", "operator/status")
     visitor.see(
         "The cluster works" if any(one["severity"] == "advice" for one in status["findings"]) else "Everything works"

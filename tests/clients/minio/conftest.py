@@ -12,7 +12,7 @@ from tests.seeded import random_bytes
 
 @pytest.fixture(scope="module")
 def variables():
-    """Further variables for both servers. A test file may override this fixture."""
+    """Additional variables for both servers. A test file may override this fixture."""
     return {}
 
 

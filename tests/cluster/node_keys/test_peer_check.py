@@ -172,7 +172,7 @@ async def test_s31_a_host_that_missed_a_withdrawal_does_not_pass_the_withdrawn_h
         assert await member.calls(api) == await api.calls(daemon) == ""
         assert (api.check.current(), daemon.check.current()) == (forged, present)
         sibling = PeerCheck(api.folder, CLUSTER)
-        await until(lambda: sibling.current() == forged)  # a thread stores it, while further connections are served
+        await until(lambda: sibling.current() == forged)  # a thread stores it, while additional connections are served
         await api.check.adopt(present, forged=forged)
         assert sibling.current() == present
 

@@ -1,4 +1,4 @@
-"""The patience of calls while the members' disks are slow."""
+"""The timeout of calls while the members' disks are slow."""
 
 from random import Random
 

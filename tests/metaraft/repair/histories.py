@@ -107,7 +107,7 @@ def history_of(members=1):
 
 
 def started(root):
-    """Start each member as far as its files go. Returns their set hashes, and the last mending of the first."""
+    """Start each member as far as its files go. Returns their set hashes, and the last repair of the first."""
     config, hashes = load(root / FILE_NAME), set()
     with ExitStack() as running:
         for node in config.member:

@@ -1,4 +1,4 @@
-"""Mending and recovery take nothing from a fork, although it has the higher term and the longer log."""
+"""Repair and recovery take nothing from a fork, although it has the higher term and the longer log."""
 
 import shutil
 from types import SimpleNamespace

@@ -1,4 +1,4 @@
-"""A lone member as a real process: it keeps a mirror on its own drive, and mends what it finds while it runs."""
+"""A lone member as a real process: it keeps a mirror on its own drive, and repairs what it finds while it runs."""
 
 import os
 import shutil

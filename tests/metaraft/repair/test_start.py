@@ -1,4 +1,4 @@
-"""A start mends damaged and copied files, says what it cannot prove, and changes nothing if it would lose changes."""
+"""A start repairs damaged and copied files, says what it cannot prove, and changes nothing if it would lose changes."""
 
 import errno
 import itertools

@@ -23,7 +23,7 @@ COLD = tuple(map(disk_id, range(10, 16)))
 
 @pytest.fixture
 def metadata():
-    """Three disks of STANDARD in three zones, and six further disks in three other zones."""
+    """Three disks of STANDARD in three zones, and six additional disks in three other zones."""
     found = with_bucket(disks=3)
     for number in range(10, 16):
         found.do(RegisterDisk(disk(number)))

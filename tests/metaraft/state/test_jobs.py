@@ -376,7 +376,7 @@ def test_a_restored_object_and_its_source_count_once_until_both_are_gone(meta, d
     meta.do(DeleteObject("b", "k"))
     job = run(meta, restoring())
     assert (job.counts.created, used(meta)) == (1, 60)
-    assert meta.code(put("k", bytes(60))) == "QuotaExceeded"  # the snapshot still has the former content
+    assert meta.code(put("k", bytes(60))) == "QuotaExceeded"  # the snapshot still has the previous content
     steps = [[DeleteObject("b", "k")], [RemoveSnapshot("b", "good"), *[TendSnapshots("b")] * 3]]
     for commands, left in zip(steps if deletes_first else steps[::-1], (60, 0), strict=True):
         for command in commands:

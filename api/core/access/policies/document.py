@@ -177,4 +177,4 @@ def _require_unique_sids(statements: tuple[Statement, ...]) -> None:
 
 
 EVERYTHING = parse('{"Statement": {"Effect": "Allow", "Action": "*", "Resource": "*"}}', "identity")
-"""Allows every action: the rights of root."""
+"""Allows every action: the permissions of root."""

@@ -23,7 +23,7 @@ from api.core.access.policies.faults import PolicyFault, shown
 from api.core.access.policies.statements import Kind, Statement, require_applicable
 
 WARNINGS_MAX = 50
-"""Warnings about one policy (chosen: the search for a similar action takes milliseconds)."""
+"""Warnings about one policy (the search for a similar action takes milliseconds)."""
 
 _VARIABLE = re.compile(r"\$\{[^}]*\}")
 _MISPLACED_BUCKET = re.compile(r"arn:[^:]*:s3:(?!\**:\**:)")

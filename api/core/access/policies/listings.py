@@ -14,7 +14,7 @@ READS = frozenset(
 _OF_LISTINGS = ("s3:prefix", "s3:delimiter", "s3:max-keys")
 
 _FOLDERS_MAX = 16
-"""Folders above a key that are tried as the prefix, from the top (chosen): each costs a decision."""
+"""Folders above a key that are tried as the prefix, from the top: each costs a decision."""
 
 
 def decide_listing(

@@ -1,6 +1,6 @@
 """Policies that were written for MinIO. Pure.
 
-Such a policy is stored as it was given, with the further element `"Dialect": "MinIO"`. It is translated to the
+Such a policy is stored as it was given, with the additional element `"Dialect": "MinIO"`. It is translated to the
 statements of IAM when it is compiled, so decisions know only IAM's actions. A request that one of MinIO's own actions
 decides names that action in the condition key `CALL`.
 """
@@ -25,7 +25,7 @@ from cluster.text import decode_json
 from metaraft.protocol.iam.model import DIALECT
 
 OF_ROOT = "/keys-of-root/"
-"""The path of the users that stand for further keys of the root user. They have the policy `ADMINISTRATOR`."""
+"""The path of the users that stand for additional keys of the root user. They have the policy `ADMINISTRATOR`."""
 ADMINISTRATOR = "arn:aws:iam::aws:policy/ClusterAdministrator"
 
 type Json = dict[str, Any]
@@ -94,7 +94,7 @@ def is_administrator(document: Mapping[str, Any]) -> bool:
 
 
 def has_deny(document: Mapping[str, Any]) -> bool:
-    """Whether the policy has a Deny statement. A user who loses such a policy may gain rights."""
+    """Whether the policy has a Deny statement. A user who loses such a policy may gain permissions."""
     return any(not isinstance(one, dict) or one.get("Effect") != "Allow" for one in listed(document.get("Statement")))
 
 

@@ -20,7 +20,7 @@ COVERED = ON_VERSIONS | {
     "s3:GetBucketPolicy": "s3:GetBucketAcl s3:GetBucketWebsite",
     "s3:PutBucketPolicy": "s3:PutBucketAcl",
 }
-"""The further actions of S3 that an action covers in MinIO, on the same resources."""
+"""The additional actions of S3 that an action covers in MinIO, on the same resources."""
 
 ON_ALL_OBJECTS = {
     "s3:GetBucketPolicy": ("s3:GetObjectAcl", "s3:GetObjectVersionAcl"),

@@ -69,7 +69,7 @@ def imported_policy(document: bytes, bucket: str) -> tuple[bytes, list[str]]:
     statement has an effect in MinIO.
 
     MinIO asks a bucket policy only about anonymous requests. So the statements get a condition that limits them to
-    those requests. A policy that only makes something public stays as it is, because `mc anonymous` could not withdraw
+    those requests. A policy that only makes something public stays as it is, because `mc anonymous` could not revoke
     it otherwise. Such a policy gives users nothing that they cannot have without a signature.
     """
     if (policy := decoded_policy(document)) is None:
@@ -105,7 +105,7 @@ def _matched(patterns: list[str]) -> set[str]:
 
 
 def _granting_element(statement: Json) -> str:
-    """The element in which a further action would allow more."""
+    """The element in which an additional action would allow more."""
     return "Action" if statement.get("Effect") == "Allow" else "NotAction"
 
 
@@ -183,7 +183,7 @@ def _for_anonymous(given: Json) -> Json | None:
 
 
 def _with_actions_of_minio(given: Json) -> Json:
-    """A statement that bars all requests that its actions bar in MinIO, and grants no further ones."""
+    """A statement that bars all requests that its actions bar in MinIO, and grants no additional ones."""
     element = "NotAction" if _granting_element(given) == "Action" else "Action"
     if not (written := [*map(str, listed(given.get(element)))]):
         return _without_idle_actions(given)

@@ -7,7 +7,8 @@ from metaraft.protocol.queries.buckets import GetBucketSetting, ListBuckets
 from metaraft.protocol.queries.stripes import ListCodings
 
 CHOSEN = "scheme-chosen"
-"""The setting of a server's bucket whose owner has named its copies or its coding. A further drive changes neither."""
+"""The setting of a server's bucket whose owner has named its copies or its coding. An additional drive changes
+neither."""
 
 
 def parse_scheme(text: str) -> Scheme:

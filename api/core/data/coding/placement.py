@@ -18,7 +18,7 @@ from metaraft.protocol.model import FRAGMENTS_MAX, Coded, Disk, invalid_coding
 from metaraft.protocol.zones import ZONES_MIN, Zones
 
 _AUTOMATIC = (Coded(8, 3), Coded(8, 4), Coded(6, 3), Coded(4, 2), Coded(3, 2), Coded(2, 2), Coded(2, 1))
-"""What `auto` tries, in order (chosen). Each but the last survives two disks, and repair reads at most 8 fragments."""
+"""What `auto` tries, in order. Each but the last survives two disks, and repair reads at most 8 fragments."""
 
 
 def homes(chunk_id: bytes, scheme: Coded, placement: Placement[Disk]) -> list[bytes]:

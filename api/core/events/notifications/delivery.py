@@ -26,7 +26,7 @@ from metaraft.protocol.queries.targets import GetTarget
 from metaraft.protocol.targets import MessageFormat, Target
 
 PARALLEL = 32
-"""Events of one bucket that are on their way to one target (chosen)."""
+"""Events of one bucket that are on their way to one target."""
 
 
 @dataclass(slots=True)

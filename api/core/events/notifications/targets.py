@@ -33,7 +33,7 @@ from metaraft.protocol.queries.users import GetUser
 from metaraft.protocol.targets import ALL_ACCOUNTS, Target
 
 ALLOWED_MAX = 100
-"""Users that a target may name (chosen)."""
+"""Users that a target may name."""
 
 _ROOT = "root"
 

@@ -26,7 +26,7 @@ KINDS = {
     "redis": "redis",
     "rediss": "redis",
 }
-"""The kind of target for each scheme of a URL. A scheme with a further `s` uses TLS."""
+"""The kind of target for each scheme of a URL. A scheme with an additional `s` uses TLS."""
 
 
 @dataclass(frozen=True, slots=True)

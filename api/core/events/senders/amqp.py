@@ -33,7 +33,7 @@ _NAME_BYTES_MAX = 255
 _PERSISTENT = 2
 
 _FULL_QUEUE, _FULL_EXCHANGE = Backoff(0.25, 5.0), Backoff(5.0, 600.0)
-"""The pauses after a rejection (chosen)."""
+"""The pauses after a rejection."""
 
 
 def connect(destination: Destination) -> AbstractAsyncContextManager[Sender]:

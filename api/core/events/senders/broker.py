@@ -17,10 +17,10 @@ from cluster.errors import Refused, Unavailable
 from cluster.limits import BROKER_WAIT_S
 
 _PARALLEL_MAX = 1024
-"""Messages in progress to one target, of all its buckets (chosen)."""
+"""Messages in progress to one target, of all its buckets."""
 
 _SERVERS_IN_WAIT = 3
-"""Up to this many servers share `BROKER_WAIT_S` to accept a connection. Further ones get as long as these (chosen)."""
+"""Up to this many servers share `BROKER_WAIT_S` to accept a connection. Additional ones get as long as these."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -149,7 +149,7 @@ class _Publisher:
     async def disconnect(self) -> None:
         connection, self._connection = self._connection, None
         if connection is not None:
-            with contextlib.suppress(Exception):  # it is broken, or of no further use
+            with contextlib.suppress(Exception):  # it is broken, or of no additional use
                 await asyncio.wait_for(connection.close(), 1)
 
 

@@ -35,7 +35,7 @@ _SUBJECT = re.compile(r"[^\s.*>]+(\.[^\s.*>]+)*")
 _CREDENTIALS = re.compile(r"BEGIN NATS USER JWT-+\s+(\S+)\s.*\b(SU[A-Z2-7]{56})\b", re.DOTALL)
 _LOOKUP = "$JS.API.STREAM.NAMES"
 
-RETRY_S = 600.0  # chosen
+RETRY_S = 600.0
 
 
 def connect(destination: Destination) -> AbstractAsyncContextManager[Sender]:

@@ -20,7 +20,7 @@ _TIMEOUT_SHARE = 0.75
 """The share of the timeout that messages may spend in the target's queue."""
 
 _GROWTH_MIN = 0.05
-"""The growth for each timely success, so that a slow target with many workers also gets further messages."""
+"""The growth for each timely success, so that a slow target with many workers also gets additional messages."""
 
 _SPACING_S_MIN, _SPACING_S_MAX, _SPACING_KEPT = 0.005, 2.0, 0.95
 

@@ -34,25 +34,25 @@ from cluster.outside_proxy import proxy_for
 from cluster.text import human_seconds
 
 CONNECTIONS_MAX = 32
-"""The most requests in progress to one webhook (chosen: 1,000 events a second if it responds within 30 ms)."""
+"""The most requests in progress to one webhook (1,000 events a second if it responds within 30 ms)."""
 
 RESPONSE_S = 15.0
 """How long a webhook may take to respond. Standard Webhooks recommends 15 to 30 s."""
 
 RESPONSE_BYTES_MAX = 64 * KIB
-"""What is read of a response (chosen). A longer body only costs the connection."""
+"""What is read of a response. A longer body only costs the connection."""
 
 RETRY_AFTER_S_MAX = 3600.0
-"""The longest pause that a webhook can ask for (chosen)."""
+"""The longest pause that a webhook can ask for."""
 
 _RATE_LIMITED, _GONE = Backoff(0.25, 30.0), Backoff(60.0, 600.0)
-"""The pauses after the statuses 429 and 410, unless the response has Retry-After (chosen)."""
+"""The pauses after the statuses 429 and 410, unless the response has Retry-After."""
 
 _BODY_S = 1.0
-"""How long the body of a response may follow its status, if the connection is to be used again (chosen)."""
+"""How long the body of a response may follow its status, if the connection is to be used again."""
 
 _IDLE_S_MAX = 30.0
-"""An older idle connection is not used, because a firewall may have dropped it without notice (chosen)."""
+"""An older idle connection is not used, because a firewall may have dropped it without notice."""
 
 _SECRET_PREFIX = "whsec_"  # noqa: S105 - not a secret
 _VISIBLE = re.compile(r"[!-~]*")

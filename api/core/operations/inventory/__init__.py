@@ -1,1 +1,1 @@
-"""S3 Inventory: its configuration, the rights that a report needs, and the files of a report."""
+"""S3 Inventory: its configuration, the permissions that a report needs, and the files of a report."""

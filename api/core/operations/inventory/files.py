@@ -118,7 +118,8 @@ def md5_of(content: bytes) -> bytes:
 
 
 def data_name(report: Report, file: ReportFile) -> str:
-    """The name of a file of CSV. It depends on the content, so a former steward cannot replace it with other lines."""
+    """The name of a file of CSV. It depends on the content, so a previous steward cannot replace it with other
+    lines."""
     return f"data/{UUID(bytes=md5_of(report.revision.to_bytes(8) + file.md5), version=3)}.csv.gz"
 
 

@@ -45,7 +45,7 @@ class Inventories:
         raise Refused("NoSuchInventory", f"the bucket {bucket!r} has no inventory {name[:100]!r}")
 
     async def put(self, bucket: str, name: str, given: InventoryConfiguration, acting: Acting) -> None:
-        """Authorize the caller, and store an inventory whose reports get the caller's rights.
+        """Authorize the caller, and store an inventory whose reports get the caller's permissions.
 
         Raises Refused (AccessDenied, InvalidArgument, NotImplemented, TooManyConfigurations, LevelTooLow).
         """

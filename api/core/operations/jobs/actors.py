@@ -1,4 +1,4 @@
-"""The caller of a job, as the job's row has it, so that the steward can act with the rights of that caller.
+"""The caller of a job, as the job's row has it, so that the steward can act with the permissions of that caller.
 
 The row names the caller's credentials and has neither a secret nor a right. So each batch is decided by the rules in
 force, and a job fails when its credentials are removed, replaced or expired.

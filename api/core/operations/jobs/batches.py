@@ -1,7 +1,7 @@
 """Decides the next batch of a job: reads the keys that differ, and authorizes the change of each.
 
-A key needs the rights of the requests that would do the same: a copy with its tags, its ACL and its named key, and a
-delete. The plan of a job and the job itself both come from here, so they agree.
+A key needs the permissions of the requests that would do the same: a copy with its tags, its ACL and its named key, and
+a delete. The plan of a job and the job itself both come from here, so they agree.
 """
 
 from dataclasses import dataclass, field

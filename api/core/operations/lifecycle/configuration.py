@@ -24,7 +24,7 @@ RULES_MAX = 1000
 ID_CHARACTERS_MAX = 255
 
 DOCUMENT_BYTES_MAX = 4 * MIB
-"""Of the XML or JSON of a configuration: indented, and with every rule as large as can be stored (chosen)."""
+"""Of the XML or JSON of a configuration: indented, and with every rule as large as can be stored."""
 
 _TARGETS = [name for name, coldness in COLDNESS.items() if coldness]
 _DAYS_MAX = 2**31 - 1

@@ -28,13 +28,13 @@ from metaraft.protocol.queries.objects import ListedVersion, ListVersions
 from metaraft.protocol.queries.uploads import ListUploads
 
 STEP_ROWS = 500
-"""Rows that a step compares with the rules, which the leader reads in about 2 ms (chosen)."""
+"""Rows that a step compares with the rules, which the leader reads in about 2 ms."""
 
 SKIPPED_PER_ROW = 4
 """A query may also leave out this many times `STEP_ROWS`, which takes about as long (measured)."""
 
 STEP_QUERIES_MAX = 20
-"""Queries of a step, if few rows can be due, or the rules have many prefixes with few rows each (chosen)."""
+"""Queries of a step, if few rows can be due, or the rules have many prefixes with few rows each."""
 
 
 class Read(Protocol):

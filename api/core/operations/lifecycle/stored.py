@@ -13,7 +13,7 @@ from metaraft.protocol.commands.lifecycle import RULES_BYTES_MAX
 from metaraft.protocol.queries.lifecycle import GetLifecycle, LifecycleFound, LifecycleTotals, ListScans, ScansFound
 
 CACHE_BYTES_MAX = 8 * MIB
-"""Encoded rules in the cache of one process. Decoded, they take about ten times as much (chosen)."""
+"""Encoded rules in the cache of one process. Decoded, they take about ten times as much."""
 
 
 def encode(configuration: Configuration) -> bytes:

@@ -1,8 +1,8 @@
-"""Creates, lists, withdraws and opens links.
+"""Creates, lists, revokes and opens links.
 
 A link is a record in a setting of its bucket, so backups and `trilith check` treat it like the bucket's other settings.
 The record has no secret. The token in the URL is the link's id and a hash of the record, keyed by the secret of the
-access key that made the link. So a link ends with that secret, and each use has that key's rights of the moment.
+access key that made the link. So a link ends with that secret, and each use has that key's permissions of the moment.
 """
 
 import base64
@@ -35,7 +35,7 @@ LINK_SETTINGS = "links-"
 """Begins the names of the settings with the links."""
 
 OWN_LINKS_MAX = 1000
-"""The links of one user in one bucket, so that a reader cannot take all of the bucket's room (chosen)."""
+"""The links of one user in one bucket, so that a reader cannot take all of the bucket's room."""
 
 _TOKEN = re.compile(r"([0-9a-f]{12})[A-Za-z0-9_-]{24}")
 
@@ -148,7 +148,8 @@ class Links:
         return link_path(bucket, link.key, link.token(bucket, principal.secret)) if is_own else None
 
     async def open(self, bucket: str, token: str, call: Call) -> tuple[Link, Principal] | None:
-        """The link of a token, and the principal whose rights it has. None if the link has ended or never existed."""
+        """The link of a token, and the principal whose permissions it has. None if the link has ended or never
+        existed."""
         if (parsed := _TOKEN.fullmatch(token)) is None:
             return None
         stored: tuple[Link, ...] = ()

@@ -26,7 +26,7 @@ from metaraft.protocol.commands.objects import CopyObject, DeleteObject, SetTags
 from metaraft.protocol.commands.transactions import CheckObject, Operation, RenameObject, Transact
 
 CONCURRENT_STORES = 8
-"""Contents of one transaction that are stored at once (chosen: few, so that other requests do not wait)."""
+"""Contents of one transaction that are stored at once (few, so that other requests do not wait)."""
 
 
 @dataclass(slots=True)
@@ -123,7 +123,7 @@ class Plan:
         return RenameObject(bucket, old, new, step.source_condition, step.condition, source.revision, owner)
 
     async def _copy(self, number: int, step: Copy, source: Predicted, call: Call) -> CopyObject | None:
-        """A command that shares the chunks of the source; None if the copy has to store its bytes anew."""
+        """A command that shares the chunks of the source; None if the copy has to store its bytes again."""
         name, old, changes = step.name, step.source, step.new.description
         kept = source.properties.description
         described = replace(changes.metadata or kept, tags=kept.tags if changes.tags is None else changes.tags)

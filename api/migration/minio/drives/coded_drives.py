@@ -100,7 +100,7 @@ class _Set:
         self._size = len(folders)
 
     def is_blind(self, faults: int) -> bool:
-        """Whether an acknowledged write may be invisible if this many further drives cannot be read."""
+        """Whether an acknowledged write may be invisible if this many additional drives cannot be read."""
         return 2 * (len(self._complete) - faults) < self._size
 
     def folders(self) -> Iterator[tuple[str, bool]]:

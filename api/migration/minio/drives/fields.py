@@ -1,7 +1,7 @@
 """Decodes MinIO's JSON files strictly. Pure.
 
 MinIO's successors write to the same files, and add fields without changing the format's number. Such a field may
-withdraw a right or change a name, so a reader must not skip it.
+revoke a right or change a name, so a reader must not skip it.
 """
 
 from typing import Any

@@ -1,7 +1,7 @@
 """All changes that a move makes to MinIO's files: it closes the drives to MinIO, and removes keys. All block.
 
 MinIO refuses a drive whose `format.json` has an unknown version, and a running MinIO stops using that drive within a
-second (releases 2023-08 to 2026-02). A missing file would make MinIO format the drive anew.
+second (releases 2023-08 to 2026-02). A missing file would make MinIO format the drive again.
 
 Before keys are removed, each drive gets a journal that names them. A kill leaves a key on too few drives, or leaves
 data folders without their key. The next start therefore repeats the removals of the journal before it reads any key.

@@ -27,7 +27,7 @@ class Check(IntEnum):
 
     NONE = 0
     PARITY = 1
-    """Against one further shard. Only if they disagree, the hashes decide."""
+    """Against one additional shard. Only if they disagree, the hashes decide."""
     HASHES = 2
 
 

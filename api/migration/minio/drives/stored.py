@@ -35,7 +35,7 @@ class Part(NamedTuple):
 
 
 class Coding(NamedTuple):
-    """Each block of a part is cut into `data` shards, and has `parity` further shards."""
+    """Each block of a part is cut into `data` shards, and has `parity` additional shards."""
 
     data: int
     parity: int

@@ -147,7 +147,7 @@ def fingerprint(volume: Volume) -> str:
 
 
 def _unknown_sign_in(volume: Volume, plan: UserPlan) -> Iterator[tuple[str, str]]:
-    """The settings for sign-in that may give more rights here than in MinIO, each with the reason."""
+    """The settings for sign-in that may give more permissions here than in MinIO, each with the reason."""
     stored: dict[str, str] = {}
     with contextlib.suppress(Corrupt):  # the takeover names that loss
         stored = volume.config()

@@ -26,7 +26,7 @@ _DOCUMENTS = {
 """By S3's query parameter: the field in `.metadata.bin`, and the file of releases that had no `.metadata.bin`."""
 
 _OTHER_FIELDS = re.compile(r"Name|Created|LockEnabled|.*UpdatedAt|BucketTargets.*")
-"""The further fields in `.metadata.bin`. The setting `replication` names the targets."""
+"""The additional fields in `.metadata.bin`. The setting `replication` names the targets."""
 
 _OF_OLD_LOCK = {
     "object-lock": b"<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled></ObjectLockConfiguration>",
@@ -50,7 +50,7 @@ _ADDRESSES = (
 
 
 class BucketSettings(NamedTuple):
-    """`documents` has the settings that are set, by S3's query parameter. `unknown` names further settings."""
+    """`documents` has the settings that are set, by S3's query parameter. `unknown` names additional settings."""
 
     documents: dict[str, bytes]
     unknown: tuple[str, ...] = ()

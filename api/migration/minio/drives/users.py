@@ -241,8 +241,8 @@ def _mapping(file: _File) -> tuple[str, ...] | None:
 
 
 class _Kind(NamedTuple):
-    """A kind of file. `field` is its place in `Export`, and empty for a file that gives and takes no rights. `parse`
-    returns None for what is deleted, and raises ValueError or msgspec.DecodeError for what cannot be read."""
+    """A kind of file. `field` is its place in `Export`, and empty for a file that gives and takes no permissions.
+    `parse` returns None for what is deleted, and raises ValueError or msgspec.DecodeError for what cannot be read."""
 
     path: str
     field: str = ""

@@ -29,11 +29,11 @@ from cluster.text import human_bytes
 STOP_MINIO = "Stop MinIO, and start Trilith again"
 
 _FIRST_BATCH_BYTES, _BATCH_BYTES = 256 * MIB, 16 * GIB
-"""The first batch is small, so that a file system that frees nothing is noticed early (chosen)."""
+"""The first batch is small, so that a file system that frees nothing is noticed early."""
 
 _VERSION_BYTES, _BATCH_VERSIONS = 16 * KIB, 5000
 """The bytes that are added to each version's size for its metadata, and the most versions in a batch, which keeps the
-journal small (chosen)."""
+journal small."""
 
 _DISPENSABLE = ("checksums ", "the sizes of parts", "ETags ", "storage classes ", "the lack of ")
 """How the report begins the names of the features that a copy may lack although its original is removed. None of them

@@ -35,7 +35,7 @@ _START_BYTES, _ROW_BYTES, _ROW_COPIES = 64 * MIB, KIB, 4
 objects of 4 KiB, which took 111 MiB."""
 
 _BLOCK_BYTES, _FILE_BYTES = 64 * KIB, 8 * KIB
-"""Parity fragments are whole blocks, and each file takes some further space."""
+"""Parity fragments are whole blocks, and each file takes some additional space."""
 
 _BUCKETS_SHOWN = 20
 

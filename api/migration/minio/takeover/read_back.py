@@ -26,7 +26,7 @@ from metaraft.protocol.queries.chunks import ListReferences
 _QUERIES_AT_ONCE = 32
 _ROUNDS, _PAUSE_S = 6, 0.5
 """How often the chunks that lack a file are examined, and the first pause between two rounds, which then doubles. The
-last files of a chunk may arrive shortly after its commit (chosen)."""
+last files of a chunk may arrive shortly after its commit."""
 _MEMBERS_S, _POLL_S = 60.0, 0.05
 
 

@@ -99,7 +99,7 @@ from cluster.text import counted, human_bytes, plural
 
 _NAMES_MAX = 5  # in the configuration, for the status
 _LINE_S = 10.0
-_RETRIES, _RETRY_S = 5, 10.0  # chosen: a pause outlasts an election
+_RETRIES, _RETRY_S = 5, 10.0  # a pause outlasts an election
 _AUTO_ENCRYPTION = "s3.new_bucket_encryption"
 
 _AGAIN_S = 5
@@ -116,7 +116,7 @@ class _Copied(Refused):
 @dataclass
 class Takeover:
     """`spec` describes the server, and `given` has the folders of MinIO. `variables` has MinIO's variables. `create`
-    makes the cluster in open folders, and takes further fields of its configuration."""
+    makes the cluster in open folders, and takes additional fields of its configuration."""
 
     spec: HostSpec
     given: Sequence[Path]

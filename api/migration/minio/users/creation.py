@@ -2,7 +2,7 @@
 
 The users become IAM users in the account of the root key. That account also owns the buckets that the root key imports,
 just as all buckets in MinIO belong to one account. Each step can be repeated, and keys are created last. A name that
-this cluster uses for another user, group or policy is left out, because its rights would go to the wrong users.
+this cluster uses for another user, group or policy is left out, because its permissions would go to the wrong users.
 """
 
 import json

@@ -55,7 +55,7 @@ class ExportedGroup(msgspec.Struct, frozen=True):
 
 
 class ExportedKey(msgspec.Struct, frozen=True):
-    """A further access key (service account) of `parent`."""
+    """An additional access key (service account) of `parent`."""
 
     parent: str
     secret: str = msgspec.field(name="secretKey")

@@ -76,7 +76,7 @@ def _with_effective_dns(export: Export) -> tuple[Export, dict[str, str]]:
     export, and notes for the report.
 
     MinIO ignores such an attachment since 2024, and obeyed it before. If one of its policies may deny something, the
-    attachment is reported as unreadable, because the user may have more rights without it.
+    attachment is reported as unreadable, because the user may have more permissions without it.
     """
     misplaced = {dn: names for dn, names in export.user_policies.items() if "=" in dn and dn not in export.users}
     notes, unreadable = dict[str, str](), dict(export.unreadable)

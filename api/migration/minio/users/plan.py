@@ -1,9 +1,9 @@
 """Decides what MinIO's users, groups, policies and keys become in this cluster. Pure.
 
-* Nobody gets more rights than in MinIO. A user who would lack a policy with a Deny gets no keys.
+* Nobody gets more permissions than in MinIO. A user who would lack a policy with a Deny gets no keys.
 * A key whose user does not exist is dead in MinIO, unless that user is the current root user. It stays dead.
 * A token of OpenID Connect can name any policy. So a policy that is left out is `barred` if a token would get more
-  rights without it: because it may have a Deny, or because it replaces a built-in policy.
+  permissions without it: because it may have a Deny, or because it replaces a built-in policy.
 * Whatever works in MinIO and would not work here is a loss.
 """
 
@@ -94,7 +94,7 @@ class UserPlan:
 
     @property
     def barred(self) -> list[str]:
-        """The policies that are left out so far, and whose names must give a token no rights."""
+        """The policies that are left out so far, and whose names must give a token no permissions."""
         lost = (one for one in (*self.export.policies, *self._unreadable("policy ")) if f"policy {one}" in self.losses)
         return [name for name in lost if name in _BUILT_IN or self.may_deny(name)]
 
@@ -239,7 +239,7 @@ def _fields(access_key: str, secret_key: str) -> dict[str, Any]:
 
 
 def _policy_of(key: ExportedKey) -> Mapping[str, Any] | None:
-    """The policy that narrows a key; None if the key has all rights of its user. MinIO decides by the claims."""
+    """The policy that narrows a key; None if the key has all permissions of its user. MinIO decides by the claims."""
     claims, document = key.claims or {}, key.session_policy
     with contextlib.suppress(*UNDECODABLE, ValueError, TypeError):
         if encoded := claims.get("sessionPolicy"):

@@ -20,10 +20,10 @@ from metaraft.protocol.model import SpaceInfo
 FILE_NAME = "check.progress"
 
 SAVE_S = 30.0
-"""How often the progress is stored. A quicker check writes no file (chosen)."""
+"""How often the progress is stored. A quicker check writes no file."""
 
 PAUSED_S_MAX = 86_400.0
-"""A check that was interrupted longer ago is not continued, because its findings are too old (chosen)."""
+"""A check that was interrupted longer ago is not continued, because its findings are too old."""
 
 _DIGEST_BYTES = 32
 

@@ -27,7 +27,7 @@ from metaraft.protocol.check import WrongCounters
 from metaraft.protocol.queries.chunks import Reference
 
 NAMED_MAX = 100_000
-"""The most chunks, and the most objects, that the report lists (chosen: about 30 MB each). The counts include the
+"""The most chunks, and the most objects, that the report lists (about 30 MB each). The counts include the
 rest."""
 
 CHUNKS_OF_OBJECT_MAX = 10
@@ -67,7 +67,7 @@ class Report(msgspec.Struct):
       version or an upload references. `faults` lists the first faulty chunks.
     * `crowded` counts the chunks with several replicas on one host or drive. `faults` lists them too.
     * `wrong_zones` has the disks whose zones cause that.
-    * `beyond` counts further chunks that lack replicas but were not examined.
+    * `beyond` counts additional chunks that lack replicas but were not examined.
     * `silent` names the daemons that did not respond, so their replicas are unknown.
     * `unchecked` says what else could not be compared, and why.
     * `orphans_compared` is false while the steward moves replicas, and while a restored cluster is paused.

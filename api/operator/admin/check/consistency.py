@@ -24,10 +24,10 @@ from api.steward.repair.located import Located
 from metaraft.protocol.queries.chunks import Reference
 
 NAMED_MAX = 100_000
-"""The most objects that the report lists (chosen: about 30 MB). The counts include the rest."""
+"""The most objects that the report lists (about 30 MB). The counts include the rest."""
 
 LACKING_MAX = 1_000_000
-"""The most missing and thin chunks that are traced to objects (chosen: about 300 MB). The counts include the rest."""
+"""The most missing and thin chunks that are traced to objects (about 300 MB). The counts include the rest."""
 
 
 class Affected(msgspec.Struct, frozen=True):

@@ -33,7 +33,7 @@ from metaraft.protocol.queries.chunks import Reference
 from metaraft.protocol.queries.objects import GetObject
 
 _AT_ONCE = 100
-"""The number of objects that are deleted after one search of the disks (chosen)."""
+"""The number of objects that are deleted after one search of the disks."""
 
 _REFERENCES = 1000
 """The number of references that one `Dereference` command removes. This is the command's limit."""

@@ -20,7 +20,7 @@ from metaraft.protocol.queries.buckets import GetBucket
 from metaraft.protocol.queries.named_keys import ALL_VERSIONS, FindOutdatedKeys
 
 NAMED_MAX = 100_000
-"""The most versions and uploads that the result lists (chosen)."""
+"""The most versions and uploads that the result lists."""
 
 _CHECK = Principal("check", "root")
 

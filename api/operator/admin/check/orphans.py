@@ -21,7 +21,7 @@ from metaraft.protocol.model import COPIES_MAX, Replicated, SpaceInfo
 from metaraft.protocol.queries.chunks import FindOrphans, GetHolders
 
 INTERVALS = 2
-"""An orphan is old after this many intervals between the steward's sweeps of a disk (chosen)."""
+"""An orphan is old after this many intervals between the steward's sweeps of a disk."""
 
 NAMED_MAX = 1000
 """The most orphans that the report lists for one disk. The count includes the rest."""

@@ -35,7 +35,7 @@ from metaraft.protocol.queries.buckets import GetBucket
 from metaraft.protocol.queries.chunks import GetSpace, ListChunks, ListedChunk, ListReferences
 
 REMEMBERED_MAX = 1_000_000
-"""The most chunks that are remembered (chosen: about 200 MB). Further corrupt chunks are only counted, and a further
+"""The most chunks that are remembered (about 200 MB). Additional corrupt chunks are only counted, and an additional
 chunk that several objects under a prefix share may be verified twice."""
 
 _AHEAD_PAGES = 20

@@ -48,14 +48,14 @@ from metaraft.protocol.redundancy import redundancy
 from metaraft.protocol.slices import SLICES, SLICES_LEVEL
 
 RECHECKS = 2
-"""How many times a difference is checked again, each time after a pause of `SETTLE_S` (chosen)."""
+"""How many times a difference is checked again, each time after a pause of `SETTLE_S`."""
 
 FAULTS_MAX = 1_000_000
-"""The most chunks with differences that are examined (chosen: about 300 MB). The rest are only counted."""
+"""The most chunks with differences that are examined (about 300 MB). The rest are only counted."""
 
 
 ENDANGERED_MAX = 100_000
-"""The most endangered chunks that are traced to their objects (chosen). The count includes the rest."""
+"""The most endangered chunks that are traced to their objects. The count includes the rest."""
 
 AT_ONCE = 4
 """Slices or disks that are compared at the same time. Each is throttled, so together they take about one core."""
@@ -66,7 +66,7 @@ class Fault(msgspec.Struct, frozen=True):
 
     * `good` is the number of its good replicas, and `required` the number that its bucket requires.
     * `missing` and `corrupt` name the daemons that have no good replica although the chunk's row lists their disks.
-      Only the first 1,000 corrupt replicas of each daemon are known, and further ones count as missing.
+      Only the first 1,000 corrupt replicas of each daemon are known, and additional ones count as missing.
     * `unregistered` names the daemons with a replica that the row does not list.
     * `readable` means that too few replicas are good, but the corrupt ones have enough valid blocks.
     * `crowded` names the daemons whose replicas are on one host or drive, and `shared` says which of the two.
@@ -267,7 +267,7 @@ class ReplicaCheck:
         return faults
 
     def _begin(self, space: SpaceInfo) -> Scanned:
-        """The bookmark to continue at. The scan begins anew if the disks have changed, or if a daemon is back whose
+        """The bookmark to continue at. The scan begins again if the disks have changed, or if a daemon is back whose
         replicas the interrupted scan has left out."""
         new = Scanned(space.revision, disks_in(space), failed=self.failed_disks())
         old = self._bookmarks.load("replicas", Scanned)

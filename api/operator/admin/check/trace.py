@@ -18,7 +18,7 @@ type OnObject = Callable[[Reference, set[Place]], object]
 identifies the object: its `chunk_ids` may be just a part of the object's chunks."""
 
 _HITS_MAX = 100_000
-"""The bookmark stays where it is once it has this number of references (chosen: about 20 MB)."""
+"""The bookmark stays where it is once it has this number of references (about 20 MB)."""
 
 
 class _Traced(msgspec.Struct):

@@ -17,7 +17,7 @@ from metaraft.protocol.commands.disks import ChangeDisk
 from metaraft.protocol.model import Disk, SpaceInfo
 
 COUNT_S = 600.0
-"""How long a daemon may take to sum up the sizes of its files (chosen)."""
+"""How long a daemon may take to sum up the sizes of its files."""
 
 
 _ADVICE = "Add a disk first, or use --force"

@@ -21,7 +21,7 @@ from metaraft.protocol.messages import Method, decode_members
 from metaraft.protocol.model import Disk, Scheme, SpaceInfo
 
 _MEMBERSHIP_S = 5.0
-"""Timeout of a request for the membership (chosen)."""
+"""Timeout of a request for the membership."""
 
 
 _HOSTS_MIN = 3
@@ -30,7 +30,7 @@ _HOSTS_MIN = 3
 
 class MemberPlace(msgspec.Struct, frozen=True):
     """A metadata member. `up`: it responds; `votes`: it has caught up; `joining`: it is not counted yet.
-    `retired` has its former incarnations."""
+    `retired` has its previous incarnations."""
 
     name: str
     address: Address

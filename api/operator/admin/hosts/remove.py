@@ -1,12 +1,12 @@
 """Takes a host out of the cluster, whether it runs or is lost.
 
-Each run plans anew from what the metadata has, so a repeated command continues an interrupted one. The steps:
+Each run plans again from what the metadata has, so a repeated command continues an interrupted one. The steps:
 
 1. Begin to drain the host's disks.
 2. Add a member on another host, which the steward of that host creates (`api.steward.new_members`). Then remove the
    host's member.
 3. Remove each disk when it is drained or does not respond, with the checks of `trilith disk remove`.
-4. Withdraw the host's keys.
+4. Revoke the host's keys.
 """
 
 from collections.abc import Awaitable, Callable, Sequence
@@ -86,7 +86,7 @@ async def apply_host_removal(
     earlier = removed.keys() - {disk.disk_id for disk in plan.disks}
     if not lose_chunks and (restored := await restore_if_needed(admin.meta, sorted(earlier))) is not None:
         raise last_replicas(removed[restored])
-    # Without the disks that are withdrawn already, the keys of a successor that never finished joining go too.
+    # Without the disks that are revoked already, the keys of a successor that never finished joining go too.
     counting = {entry.key.name for entry in (await read_registry(admin.config, admin.meta.client)).active}
     return await withdraw_host(
         admin.config, admin.meta.client, [plan.host, *plan.members], counting.intersection(plan.chunkds)

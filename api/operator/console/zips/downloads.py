@@ -153,7 +153,7 @@ class Zips:
 
 @dataclass(frozen=True, slots=True)
 class _Reader:
-    """Reads a selection with the rights of a request. Each call to the REST API has `deadline_s`."""
+    """Reads a selection with the permissions of a request. Each call to the REST API has `deadline_s`."""
 
     rest_api: Handler
     entries_max: int

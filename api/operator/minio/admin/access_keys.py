@@ -1,6 +1,6 @@
-"""`mc admin accesskey` and `mc admin user svcacct`. A service account of MinIO is a further access key of a user.
+"""`mc admin accesskey` and `mc admin user svcacct`. A service account of MinIO is an additional access key of a user.
 
-The root key cannot have further keys. So each of its service accounts belongs to a separate administrator, which has
+The root key cannot have additional keys. So each of its service accounts belongs to a separate administrator, which has
 the name of the access key and the path `OF_ROOT`. The name of a service account is stored in brackets before its
 description.
 """
@@ -255,8 +255,8 @@ def _note_duration(admin: AdminRequest, expires_ms: int) -> None:
 
 
 async def _policy(admin: AdminRequest, document: dict[str, Any] | None, if_bare: str | None = None) -> str | None:
-    """With an empty document, a key has all rights of its user. `if_bare` is the result for a document with a
-    version and no statements: in MinIO it gives a new key no rights, and does not change an existing key."""
+    """With an empty document, a key has all permissions of its user. `if_bare` is the result for a document with a
+    version and no statements: in MinIO it gives a new key no permissions, and does not change an existing key."""
     if document is None:
         return None
     if not any(document.values()):

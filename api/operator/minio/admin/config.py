@@ -44,7 +44,7 @@ from cluster.node_keys.host_keys import reloaded
 APPLIED = (("x-minio-config-applied", "true"),)
 """Tells `mc` that the change needs no restart."""
 
-_STORED_BYTES_MAX = 64 * KIB  # chosen: some hundred sections
+_STORED_BYTES_MAX = 64 * KIB  # some hundred sections
 _SERVICE = re.compile(rf"{PREFIX}((NOTIFY|IDENTITY|LAMBDA|LOGGER)_[A-Z]+_ENABLE.*|IDENTITY_PLUGIN_URL)")
 _FILE_KEY = re.compile(r"client_(tls_)?(cert|key)|cert_authority|user_credentials")
 _PREFIXES = {"site": ("SITE", "REGION"), "region": ("SITE", "REGION"), "compression": ("COMPRESS",)}
@@ -130,7 +130,7 @@ def _translate(
         return {name: value for name, value in variables.items() if name.startswith(prefixes)}
 
     given = within(handed_over().variables)
-    # The files of a former target may be gone, and only its name is needed.
+    # The files of a previous target may be gone, and only its name is needed.
     without_files = {name: value for name, value in within(before).items() if not _FILE_KEY.search(name.lower())}
     old, new = Variables(given, without_files), Variables(given, within(after))
     values: dict[str, Any] = dict.fromkeys(old_values := given_settings(old)) | given_settings(new)

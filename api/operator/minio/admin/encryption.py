@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from api.core.data.buffers import BufferPool
 
 WAITING_MAX = 32
-"""Requests that wait for a key derivation (chosen). One runs at a time, because it takes 64 MiB."""
+"""Requests that wait for a key derivation. One runs at a time, because it takes 64 MiB."""
 
 _ROOM_WAIT_S = 20.0
 _ARGON2_BYTES = 64 * MIB

@@ -43,7 +43,7 @@ _WITHOUT_SERIES = re.compile(
     r"/(audit|bucket|debug|ilm|logger|notification|replication|scanner|cluster/(config|iam)|system/(cpu|memory|network))"
     r"(/.*)?"
 )
-"""Further paths of version 3. They are served, so that their jobs stay up."""
+"""Additional paths of version 3. They are served, so that their jobs stay up."""
 
 _COUNTERS = re.compile(r"s3_(traffic|requests_(?!inflight|waiting))|node_process_cpu")
 

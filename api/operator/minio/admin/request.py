@@ -75,7 +75,7 @@ class AdminRequest:
         return self.query[name][0]
 
     def count_as(self, action: str) -> None:
-        """Let a further action of MinIO allow or deny the call."""
+        """Let an additional action of MinIO allow or deny the call."""
         self.facts = {**self.facts, CALL: (*self.facts[CALL], action)}
 
     def enables(self) -> bool:
@@ -116,7 +116,7 @@ class AdminRequest:
         await self.parts.authorizer.administrators.require(action, self.call, self.context)
 
     async def read[A](self, query: Query[A]) -> A:
-        """Run a query, without checking the rights of the caller."""
+        """Run a query, without checking the permissions of the caller."""
         return await self.call.read(self.parts.iam.meta, query)
 
     async def find(self, kind: EntityKind, name: str) -> EntityFound | None:

@@ -29,10 +29,10 @@ from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.queries.buckets import GetUsage, ListBuckets
 
 CACHE_S = 2.0
-"""Scrapes within this time share a reading, so that public scrapes cannot keep the cluster busy (chosen)."""
+"""Scrapes within this time share a reading, so that public scrapes cannot keep the cluster busy."""
 
 BUCKETS_MAX = 1000
-"""The buckets that have series of their own (chosen; each costs a query)."""
+"""The buckets that have series of their own (each costs a query)."""
 
 _HEADERS = (("content-type", "text/plain; version=0.0.4; charset=utf-8"), ("cache-control", "no-store"))
 _DIGESTS = {"HS256": "sha256", "HS384": "sha384", "HS512": "sha512"}

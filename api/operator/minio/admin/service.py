@@ -21,7 +21,7 @@ from cluster.process import find_process
 from cluster.work_folder import PID_FILE, RUN_NAME
 
 _SIGNAL_S = 0.3
-"""Time for other processes to act on a signal, before the caller's next request reaches them (chosen)."""
+"""Time for other processes to act on a signal, before the caller's next request reaches them."""
 
 
 async def restart_apis(config: Config) -> None:
@@ -50,7 +50,7 @@ async def _service(admin: AdminRequest) -> object:
 
 
 def _has_changed_files() -> bool:
-    """Whether `trilith server` must start anew to read its file of variables. Raises Refused (BadConfig)."""
+    """Whether `trilith server` must start again to read its file of variables. Raises Refused (BadConfig)."""
     changed = [file for file, version in handed_over().files.items() if file_version(Path(file)) != version]
     for file in changed:
         if not os.access(file, os.R_OK):

@@ -65,7 +65,7 @@ def _kafka(fields: _Fields) -> Target:
 
 def _nats(fields: _Fields) -> Target:
     scheme = "natss" if fields.is_on("TLS") or fields.text("CERT_AUTHORITY") or fields.text("CLIENT_CERT") else "nats"
-    # A plain message would be lost unnoticed where the readers use the former NATS Streaming.
+    # A plain message would be lost unnoticed where the readers use the previous NATS Streaming.
     query = "" if fields.is_on("JETSTREAM") or fields.is_on("STREAMING") else "?jetstream=off"
     return {
         "url": f"{scheme}://{fields.text('ADDRESS')}/{quote(fields.text('SUBJECT'))}{query}",

@@ -37,7 +37,7 @@ def _owner(request: IamRequest) -> Entity:
 
 async def _authorize(request: IamRequest, owner: Entity, access_key: str = "", *, gives: bool = False) -> None:
     """Raises Refused (AccessDenied); NoSuchEntity if the access key is another user's. `gives`: somebody gets the
-    rights of the user. Who may not do this learns neither whether the user exists nor whether the key does."""
+    permissions of the user. Who may not do this learns neither whether the user exists nor whether the key does."""
     is_other = False
 
     async def find() -> Resource:
@@ -66,7 +66,7 @@ async def _authorize(request: IamRequest, owner: Entity, access_key: str = "", *
 
 
 async def _rights_of_external(request: IamRequest, stand_in: Entity) -> Sequence[Policy]:
-    """What a key of an external user gives beyond the caller's rights. Its groups may have any policy."""
+    """What a key of an external user gives beyond the caller's permissions. Its groups may have any policy."""
     principal = await request.services.gate.caller(request.call)
     is_limited = principal.caller.key_policy is not None or principal.caller.session_policies
     return () if principal.external and principal.user_name == stand_in.name and not is_limited else ALL_RIGHTS
@@ -158,7 +158,7 @@ async def update_access_key(request: IamRequest) -> None:
 
 async def change_key(request: IamRequest, owner: Entity, change: ChangeAccessKey) -> None:
     """Authorize and commit a change. Whoever activates a key, or changes its secret, policy or expiry, may give
-    somebody the rights of its user."""
+    somebody the permissions of its user."""
     renews = (change.sealed_secret, change.policy, change.expires_ms) != (None, None, None)
     gives = renews or bool(change.active)
     await _authorize(request, owner, change.access_key, gives=gives)

@@ -41,7 +41,7 @@ async def delete_inline(kind: EntityKind, request: IamRequest) -> None:
     entity, name = request.entity(kind), request.text("PolicyName")
 
     async def given(_found: EntityFound) -> Sequence[Policy]:
-        if (kind, name) == ("user", DISABLED):  # the user gets its own rights back
+        if (kind, name) == ("user", DISABLED):  # the user gets its own permissions back
             return await request.services.gate.policies_of(entity, request.call)
         return await _freed(request, entity, name)
 

@@ -75,7 +75,7 @@ async def update_role(request: IamRequest) -> str:
 
 
 async def update_trust_policy(request: IamRequest) -> None:
-    """UpdateAssumeRolePolicy. Whom it names gets the rights of the role."""
+    """UpdateAssumeRolePolicy. Whom it names gets the permissions of the role."""
     entity, policy = request.entity("role"), await request.policy("PolicyDocument", "trust")
 
     async def given(_found: EntityFound) -> Sequence[Policy]:

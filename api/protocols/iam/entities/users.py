@@ -42,7 +42,7 @@ async def create_user(request: IamRequest) -> str:
 
 async def first_boundary(request: IamRequest) -> Entity | None:
     """The permissions boundary that a new user or role is to have. It is set by a second command: until then the user
-    or role has no rights. Raises Refused (NoSuchEntity)."""
+    or role has no permissions. Raises Refused (NoSuchEntity)."""
     if "PermissionsBoundary" not in request.given:
         return None
     policy = parse_policy_arn(request.given["PermissionsBoundary"], request.account)

@@ -1,1 +1,1 @@
-"""The rights of the users of the LDAP directory and of issuers (`api.core.access.external`)."""
+"""The permissions of the users of the LDAP directory and of issuers (`api.core.access.external`)."""

@@ -70,12 +70,12 @@ class Rights:
         return names
 
     def rest_on(self, kind: EntityKind, name: str) -> Entity:
-        """Note that a change of an entity, or its creation, voids these rights."""
+        """Note that a change of an entity, or its creation, voids these permissions."""
         self.subjects.add(entity_subject(entity := Entity(kind, self.account, name)))
         return entity
 
     async def _document(self, owner: Entity, inline: str = "") -> Policy | None:
-        """None if the policy was deleted meanwhile. Its subject then voids these rights."""
+        """None if the policy was deleted meanwhile. Its subject then voids these permissions."""
         self.subjects.add(entity_subject(owner))
         with suppress_refused("NoSuchEntity"):
             found = await self.meta.read(GetPolicyDocument(owner, inline), deadline=self.deadline)

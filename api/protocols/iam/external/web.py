@@ -14,17 +14,17 @@ from metaraft.protocol.iam.commands import ChangeAccessKey
 from metaraft.protocol.iam.queries import ListAccessKeys
 
 _USUAL_BYTES_MAX = 1200
-"""Of more claims, a session keeps only those that its policies use, so that it fits into a cookie (chosen)."""
+"""Of more claims, a session keeps only those that its policies use, so that it fits into a cookie."""
 
 _USER_BYTES_MAX = 4096
-"""Each request carries the user in its session token (chosen)."""
+"""Each request carries the user in its session token."""
 
 
 async def sign_in(rights: Rights, config: OidcConfig, claims: tuple[Claim, ...]) -> WebUser:
     """The user for a new session. Raises Refused (AccessDenied), Unavailable.
 
-    Only a sign-in shows that the issuer has changed a user's rights. The user's access keys then follow, and after a
-    refusal they have no rights.
+    Only a sign-in shows that the issuer has changed a user's permissions. The user's access keys then follow, and after
+    a refusal they have no permissions.
     """
     try:
         user = await _admit(rights, config, claims)

@@ -23,7 +23,7 @@ from cluster.outside_tls import outside_context
 from cluster.typed_files import read_secret
 
 SILENCE_S = 5.0
-"""How long a server may take to connect, and to answer one request (chosen)."""
+"""How long a server may take to connect, and to answer one request."""
 
 NAME_CHARACTERS_MAX = 256
 PASSWORD_CHARACTERS_MAX = 1024

@@ -30,15 +30,15 @@ from metaraft.protocol.client import AccessMetadata
 ACTION = "AssumeRoleWithLDAPIdentity"
 
 RECHECK_S = 300.0
-"""How long a user's groups are used before they are read again (chosen)."""
+"""How long a user's groups are used before they are read again."""
 
 CALLS_MAX = 8
-"""Sign-ins at a time, and as many look-ups (chosen). Anybody can cause sign-ins, so the two have separate limits."""
+"""Sign-ins at a time, and as many look-ups. Anybody can cause sign-ins, so the two have separate limits."""
 
 _SIGN_IN_S = 4 * SILENCE_S
 _LOOK_UP_S = 2.0  # how long a request waits for a look-up; a later answer counts for later requests
 _RETRY_S = 15.0  # between look-ups of a user about whom the directory has not answered yet
-_WATCHED_GROUPS_MAX = 32  # a new stand-in for a further group takes effect when the keyring's cache expires
+_WATCHED_GROUPS_MAX = 32  # a new stand-in for an additional group takes effect when the keyring's cache expires
 _UNUSABLE = "the LDAP directory cannot be used; the log has the reason as ldap_unavailable"
 _DURATION_S = 3600
 
@@ -56,7 +56,7 @@ class _Known:
 
 
 class LdapUsers:
-    """Signs users in, and finds the rights of their sessions. `account` is root's."""
+    """Signs users in, and finds the permissions of their sessions. `account` is root's."""
 
     def __init__(self, config: Config, meta: AccessMetadata, account: str) -> None:
         self.is_configured = bool(config.ldap.urls)
@@ -108,7 +108,7 @@ class LdapUsers:
         return user
 
     async def add_rights(self, rights: Rights, user: LdapUser, issued_s: int) -> None:
-        """The present rights of a user who has signed in at `issued_s`, which is 0 for an access key.
+        """The present permissions of a user who has signed in at `issued_s`, which is 0 for an access key.
 
         Raises Refused (InvalidCredentials, AccessDenied), Unavailable.
         """

@@ -1,8 +1,8 @@
 """Decides who may do what in IAM.
 
 Each action is decided by the policies in force, for the ARN of the entity that it is about, and in the caller's own
-account alone. What gives rights to somebody is refused if the caller does not have them itself (`rights`), unless it
-was delegated within a permissions boundary. The call's reads and commits confirm a decision, as for buckets
+account alone. What gives permissions to somebody is refused if the caller does not have them itself (`rights`), unless
+it was delegated within a permissions boundary. The call's reads and commits confirm a decision, as for buckets
 (`api.core.access.authorization_state`).
 """
 
@@ -38,8 +38,8 @@ BOUNDARY = "iam:permissionsboundary"
 
 @dataclass(frozen=True, slots=True)
 class Resource:
-    """What an action is about: its ARN, and the condition keys that it has. `given`: policies whose rights somebody
-    gets by the action."""
+    """What an action is about: its ARN, and the condition keys that it has. `given`: policies whose permissions
+    somebody gets by the action."""
 
     arn: str
     facts: Facts
@@ -137,7 +137,7 @@ def _require(caller: Caller, action: str, resource: Resource, facts: Facts, call
 
 
 def _is_delegated(caller: Caller, action: str, arn: str, facts: Facts) -> bool:
-    """Whether the caller may give rights to a user or role because of that particular permissions boundary.
+    """Whether the caller may give permissions to a user or role because of that particular permissions boundary.
 
     Whoever wrote that condition has chosen the boundary as the limit of what the caller may give (IAM User Guide,
     'Delegating responsibility to others using permissions boundaries'). A condition that similar names meet too is no

@@ -1,6 +1,7 @@
 """What every user may do with its own keys under `s3.like_minio`. Pure.
 
-These rights count as one more identity policy. So a Deny, a permissions boundary and the policy of a key limit them.
+These permissions count as one more identity policy. So a Deny, a permissions boundary and the policy of a key limit
+them.
 """
 
 import json
@@ -20,11 +21,13 @@ _DOCUMENT = json.dumps(
 
 _OF_EVERY_KEY = {"admin:CreateServiceAccount", "admin:ListServiceAccounts", "admin:RemoveServiceAccount"}
 _OF_MAIN_KEY = _OF_EVERY_KEY | {"admin:CreateUser", "admin:GetUser"}
-"""The key with the user's name may also change its secret. That key has these rights in IAM and the console too."""
+"""The key with the user's name may also change its secret. That key has these permissions in IAM and the console
+too."""
 
 
 def with_own_keys(principal: Principal, facts: Facts) -> Caller:
-    """The caller with these rights, if they cover the request. As in MinIO, a user without any policy lacks them."""
+    """The caller with these permissions, if they cover the request. As in MinIO, a user without any policy lacks
+    them."""
     caller, calls = principal.caller, {*facts.get(CALL, ())}
     is_main_key = principal.access_key == caller.facts.get("aws:username")
     is_covered = calls <= _OF_MAIN_KEY if is_main_key else calls & _OF_EVERY_KEY

@@ -18,7 +18,7 @@ from api.core.access.policies.patterns import Glob, Wildcard, split_arn, tokens
 from api.core.access.policies.statements import Statement, resource_types
 
 COMPARISONS_MAX = 10_000
-"""Patterns that are compared in full for one decision, about 0.1 s (chosen). Beyond that it is a refusal."""
+"""Patterns that are compared in full for one decision, about 0.1 s. Beyond that it is a refusal."""
 
 _VARIABLE = re.compile(r"\$\{[^}]*\}")
 _MANY, _ONE = "\x00", "\x01"  # the wildcards of a pattern that another one is compared with
@@ -41,9 +41,9 @@ def freed_by(*policies: Policy) -> list[Policy]:
 
 
 def exceeds(caller: Caller, given: Iterable[Policy], *, delegated: bool = False) -> bool:
-    """Whether the policies allow what the caller may not do. `delegated`: the caller may give rights that its user or
-    role lacks, so only the limits of its access key and its session count. The actions of administrators are
-    never delegated."""
+    """Whether the policies allow what the caller may not do. `delegated`: the caller may give permissions that its user
+    or role lacks, so only the limits of its access key and its session count. The actions of administrators are never
+    delegated."""
     given = list(given)
     if delegated and any(each.allows and each.actions & CLUSTER_ACTIONS for one in given for each in one.statements):
         delegated = False

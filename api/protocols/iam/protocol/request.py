@@ -189,7 +189,7 @@ class IamRequest:
         facts: Facts | None = None,
     ) -> None:
         """Raises Refused (AccessDenied) if the caller may not do this with an entity. `gives` returns the policies
-        whose rights somebody gets by it."""
+        whose permissions somebody gets by it."""
         await self.decide(partial(self.resource, entity, gives, facts))
 
     async def resource(

@@ -19,7 +19,7 @@ KEY_CHARACTERS_MAX = 128
 VALUE_CHARACTERS_MAX = 256
 
 TAGS_BYTES_MAX = 4096
-"""Keys and values together (chosen: the session token has them, and proxies limit a header to 8 KiB)."""
+"""Keys and values together (the session token has them, and proxies limit a header to 8 KiB)."""
 
 _SOURCE_IDENTITY = re.compile(r"[A-Za-z0-9_+=,.@-]{2,256}")
 _TAGS_CLAIM = "https://aws.amazon.com/tags"

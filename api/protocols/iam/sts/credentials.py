@@ -34,7 +34,7 @@ async def get_caller_identity(request: IamRequest) -> str:
 
 
 async def get_session_token(request: IamRequest) -> str:
-    """GetSessionToken: credentials with the same rights. No policy need allow it, but one may deny it."""
+    """GetSessionToken: credentials with the same permissions. No policy need allow it, but one may deny it."""
     most = ROOT_SESSION_S_MAX if request.caller.kind == "root" else USER_SESSION_S_MAX
     duration_s = request.number("DurationSeconds", min(_DURATION_S, most), DURATION_S_MIN, USER_SESSION_S_MAX)
     require_own_session(request, "sts:GetSessionToken")
@@ -42,7 +42,8 @@ async def get_session_token(request: IamRequest) -> str:
 
 
 async def get_federation_token(request: IamRequest) -> str:
-    """GetFederationToken: credentials for somebody else, with the rights that the request names and the caller has."""
+    """GetFederationToken: credentials for somebody else, with the permissions that the request names and the caller
+    has."""
     name = session_name("Name", request.text("Name"))
     duration_s = request.number("DurationSeconds", _DURATION_S, DURATION_S_MIN, USER_SESSION_S_MAX)
     _require_long_term(request)

@@ -24,7 +24,7 @@ _SIGNATURES = JWSRegistry(algorithms=_ALGORITHMS, strict_check_header=False)
 _SIGNATURES.max_header_length = _SIGNATURES.max_payload_length  # a chain in `x5c` exceeds the library's 512 bytes
 
 _LEEWAY_S = 60
-"""Largest difference between the clocks of issuer and server (chosen)."""
+"""Largest difference between the clocks of issuer and server."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -28,16 +28,16 @@ if TYPE_CHECKING:
     from api.protocols.iam.sts.tokens import Identity
 
 TOKEN_CHARACTERS_MAX = 100_000
-"""AWS allows 20,000, which is too little for the ids of 400 groups. This has room for as many DNs (chosen)."""
+"""AWS allows 20,000, which is too little for the ids of 400 groups. This has room for as many DNs."""
 
 KEYS_S = 3600.0
-"""How long an issuer's keys are used before they are read again (chosen)."""
+"""How long an issuer's keys are used before they are read again."""
 
 NEW_KEYS_S = 60.0
-"""Between two reads because of tokens with unknown keys, and after one that failed (chosen)."""
+"""Between two reads because of tokens with unknown keys, and after one that failed."""
 
 FETCH_S = 5.0
-"""How long an issuer may be silent (chosen)."""
+"""How long an issuer may be silent."""
 
 _BEARER_TOKEN = re.compile(rb"[!-~]+")
 

@@ -1,4 +1,5 @@
-"""AssumeRole as MinIO has it: temporary credentials with the caller's own rights, limited by the session's policies.
+"""AssumeRole as MinIO has it: temporary credentials with the caller's own permissions, limited by the session's
+policies.
 
 MinIO's SDKs send no role. AWS's SDKs need one, so their users make one up.
 """
@@ -31,7 +32,7 @@ async def names_no_role(request: IamRequest, accounts: Accounts, *, like_minio: 
     """Whether `RoleArn` is missing or made up. An ARN with the number of an account or the name of one of the caller's
     roles is mistyped instead. Without `like_minio`, only an ARN that mentions neither IAM nor a role is made up."""
     given = request.given.get("RoleArn", "").strip()
-    if not given:  # without a policy, a forgotten role would give all rights of the caller
+    if not given:  # without a policy, a forgotten role would give all permissions of the caller
         return like_minio or bool(request.given.get("Policy"))
     if not like_minio and (not given.startswith("arn:") or ":iam:" in given or "role/" in given):
         return False
@@ -59,7 +60,8 @@ async def assume_own_rights(request: IamRequest) -> str:
     if (await requested_attributes(request)).actions:  # a session's tag would override a tag of the user
         raise invalid("Tags and SourceIdentity need a role")
     policies = await own_session_policies(request, request.account, like_minio=True)
-    # Some rights of a root rest on no policy. So its limited session is a federated user, which lacks those rights.
+    # Some permissions of a root rest on no policy. So its limited session is a federated user, which lacks those
+    # permissions.
     name = "root" if policies and request.caller.kind == "root" else ""
     user = element("AssumedRoleId", str(request.caller.facts["aws:userid"])) + element("Arn", request.caller.arn)
     return await credentials(request, duration_s, name=name, policies=policies) + group("AssumedRoleUser", user)

@@ -13,7 +13,7 @@ from api.runtime.http.messages import Request
 from api.runtime.http.networks import CLIENT_HEADERS
 
 _ATTEMPTS_MAX = 16
-"""Each attempt costs a signature, and anybody can send a wrong one (chosen)."""
+"""Each attempt costs a signature, and anybody can send a wrong one."""
 
 _USUAL = {
     "accept-encoding": ("identity", "gzip"),  # the SDK for Go signs it, and Cloudflare replaces it
@@ -32,7 +32,7 @@ def before_proxies(request: Request, signed: Sequence[str]) -> Iterator[Request]
 
 
 def proxy_hint(request: Request, signed: Sequence[str]) -> str:
-    """A further sentence for the message about a wrong signature; empty if nothing points to a proxy."""
+    """An additional sentence for the message about a wrong signature; empty if nothing points to a proxy."""
     if missing := [name for name in signed if name not in request.headers]:
         return f" These signed headers have not arrived, perhaps because of a proxy: {', '.join(missing)[:200]}."
     if not _is_forwarded(request):

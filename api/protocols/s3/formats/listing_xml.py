@@ -48,7 +48,7 @@ def objects_v1(
 def objects_v2(
     request: S3Request, parameters: ListParameters, page: ObjectsFound, next_token: str | None, added: Sequence[str]
 ) -> bytes:
-    """`ListBucketResult` of ListObjectsV2. `added` is empty, or has further elements for each entry."""
+    """`ListBucketResult` of ListObjectsV2. `added` is empty, or has additional elements for each entry."""
     query = request.query
     owner = _owner_cache(request.call.principal) if query.get("fetch-owner") == "true" else lambda _: ""
     inner = [

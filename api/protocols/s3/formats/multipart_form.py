@@ -25,7 +25,7 @@ BEFORE_FILE_BYTES_MAX = 20 * KIB
 """Everything before the first byte of the file (S3: 20 KB of form data and boundaries)."""
 
 AFTER_FILE_BYTES_MAX = MIB
-"""Everything after the file, which is ignored (chosen: enough for other fields of a web page)."""
+"""Everything after the file, which is ignored (enough for other fields of a web page)."""
 
 FIELDS_MAX = 100
 

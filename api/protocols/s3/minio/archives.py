@@ -15,10 +15,10 @@ from cluster.limits import KIB, MIB
 from cluster.memory import memory_budget
 
 ARCHIVE_BYTES_MAX = 128 * MIB
-"""The size of an archive, both as it is sent and after decompression (chosen)."""
+"""The size of an archive, both as it is sent and after decompression."""
 
 MEMBERS_MAX = 10_000
-"""Files and folders in one archive (chosen: they must be stored in the minute that SDKs wait)."""
+"""Files and folders in one archive (they must be stored in the minute that SDKs wait)."""
 
 _EXTENDED_BYTES_MAX = 16 * KIB
 _RECORDS_MAX = 100

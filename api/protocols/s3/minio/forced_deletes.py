@@ -20,7 +20,7 @@ from cluster.errors import Refused, Unavailable
 from metaraft.protocol.model import Which
 
 VERSIONS_MAX = 20_000
-"""How many versions a forced delete may remove (chosen). The request's line in the audit log names each version,
+"""How many versions a forced delete may remove. The request's line in the audit log names each version,
 and that line must fit into the queue of the audit log."""
 
 

@@ -41,10 +41,10 @@ from cluster.errors import Refused, TrilithError
 from cluster.limits import KIB
 
 CONCURRENT_PUTS = 64
-"""Files of one archive that are stored at once (chosen: small files then share the syncs of disks and metadata)."""
+"""Files of one archive that are stored at once (small files then share the syncs of disks and metadata)."""
 
 CONCURRENT_LARGE_PUTS = 16
-"""How many of these files may need the buffer of a whole chunk (chosen: too few to delay other requests)."""
+"""How many of these files may need the buffer of a whole chunk (too few to delay other requests)."""
 
 _OPTION = "x-amz-meta-minio-snowball-"
 _RECORD = "minio.metadata."

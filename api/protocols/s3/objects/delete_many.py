@@ -47,7 +47,7 @@ KEYS_MAX = 1000
 """The most entries in one request (S3: DeleteObjects)."""
 
 CONCURRENT_DELETES = 16
-"""Entries of one request that wait for a read or a commit of their own at once (chosen: too few to delay other
+"""Entries of one request that wait for a read or a commit of their own at once (too few to delay other
 requests)."""
 
 

@@ -17,7 +17,7 @@ from api.runtime.http.tags import OBJECT_TAGS_MAX
 from cluster.limits import KIB
 
 TAGGING_BYTES_MAX = 64 * KIB
-"""The largest body (chosen).
+"""The largest body.
 
 Ten tags with keys of 128 and values of 256 characters take 40 KiB as character references.
 """

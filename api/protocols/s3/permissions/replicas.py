@@ -1,7 +1,7 @@
 """Authorizes the requests by which another cluster writes replicas.
 
 A replica is not replicated further, and its origin decides which later replicas are refused. So such a request needs a
-right of its own, besides the rights of the same request without an origin.
+right of its own, besides the permissions of the same request without an origin.
 """
 
 from api.core.access.authorizer import Authorizer

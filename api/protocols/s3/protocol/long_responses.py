@@ -22,14 +22,14 @@ from cluster.containment import contain
 from cluster.errors import OutcomeUnknown, TrilithError
 
 BEGIN_S = 10.0
-"""Errors within this time keep their status. Clients time out after 60 s without data, or later (chosen)."""
+"""Errors within this time keep their status. Clients time out after 60 s without data, or later."""
 
 HEAD_S = 45.0
 """Some clients limit the time until the last header, whatever arrives: nginx as a proxy and minio-go 60 s, undici
 300 s."""
 
 KEEPALIVE_S = 5.0
-"""Interval of the header lines or spaces (chosen). Python's http.client accepts at most 100 headers."""
+"""Interval of the header lines or spaces. Python's http.client accepts at most 100 headers."""
 
 _XML = ("content-type", "application/xml")
 _KEEPALIVE: Headers = (("x-in-progress", "1"),)

@@ -55,8 +55,8 @@ class EnclosedPayload(WholeBody):
 
 
 class S3Request(msgspec.Struct, frozen=True):
-    """An authenticated and authorized request. `query` has the decoded parameters; `context` is for further decisions
-    about it. `like_minio` is the cluster's setting of that name."""
+    """An authenticated and authorized request. `query` has the decoded parameters; `context` is for additional
+    decisions about it. `like_minio` is the cluster's setting of that name."""
 
     request: Request
     operation: Operation

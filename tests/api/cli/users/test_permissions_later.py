@@ -1,4 +1,4 @@
-"""A user is created first, and gets rights, groups and policies later."""
+"""A user is created first, and gets permissions, groups and policies later."""
 
 import json
 from contextlib import asynccontextmanager

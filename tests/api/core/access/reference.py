@@ -336,7 +336,7 @@ def match(pattern, text):
 
 
 def like_arn(pattern, arn, variables):
-    """[resource] "a wildcard cannot span segments". The last of six segments has all further colons."""
+    """[resource] "a wildcard cannot span segments". The last of six segments has all additional colons."""
     if pattern == "*":
         return True
     characters = substitute(pattern, variables)

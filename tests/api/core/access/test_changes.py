@@ -94,7 +94,7 @@ def prepared(level: int = 3) -> LaggingMetadata:
 
 
 def random_change(draw: Random) -> Command:
-    """Any kind of change, on few names. Most leave rights, so that there are decisions to void."""
+    """Any kind of change, on few names. Most leave permissions, so that there are decisions to void."""
     name, group, bucket, yes = draw.choice(USERS), draw.choice(GROUPS), draw.choice(BUCKETS), draw.random() < 0.6
     managed, text = entity("policy", draw.choice(POLICIES)), draw.choice((ALLOW, ALLOW, ALLOW, TAGGED, DENY))
     person = draw.choice((entity("user", name), entity("role", "web")))
@@ -304,5 +304,5 @@ async def test_1000_buckets_and_1000_users_are_created_beside_uploads_with_one_c
     assert Counter(map(type, meta.commits)) == {CreateBucket: 1000, iam.CreateUser: 1000, Touch: 1000}
     asked = Counter(map(type, meta.queries))
     assert asked[GetSpace] == 0
-    assert asked[GetIdentity] == 1000  # IAM reads its caller anew for each request
+    assert asked[GetIdentity] == 1000  # IAM reads its caller again for each request
     assert asked[GetBucketAccess] <= 64  # once, when the cached rules are older than the known changes

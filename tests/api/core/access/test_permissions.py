@@ -1,4 +1,4 @@
-"""Rights in a few words: what their policy allows, and how it is recognized again."""
+"""Permissions in a few words: what their policy allows, and how it is recognized again."""
 
 import pytest
 from hypothesis import given
@@ -26,7 +26,7 @@ NEEDED = {
     "s3:PutBucketPolicy": set[str](),
     "s3:DeleteBucket": set[str](),
 }
-"""The rights that allow an action; `all` allows each."""
+"""The permissions that allow an action; `all` allows each."""
 
 
 def rights_on(places, rights) -> Rights:

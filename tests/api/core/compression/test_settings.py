@@ -1,4 +1,4 @@
-"""The commands, rights and defaults of compression."""
+"""The commands, permissions and defaults of compression."""
 
 import json
 

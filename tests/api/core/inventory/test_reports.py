@@ -1,4 +1,5 @@
-"""A report shows one state of its bucket in S3's format, whichever steward makes it, and needs its user's rights."""
+"""A report shows one state of its bucket in S3's format, whichever steward makes it, and needs its user's
+permissions."""
 
 import base64
 import hashlib

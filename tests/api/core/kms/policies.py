@@ -1,4 +1,4 @@
-"""Rights and policy statements for the users of named keys."""
+"""Permissions and policy statements for the users of named keys."""
 
 OF_ROOT = {"buckets": ["default"], "rights": ["read", "write"]}
 

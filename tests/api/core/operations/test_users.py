@@ -96,7 +96,7 @@ async def test_removing_a_user_removes_its_keys_but_not_its_buckets() -> None:
         assert (again.status, again.json["code"]) == (
             409,
             "UserExists",
-        )  # a new user must not get the buckets of a former one
+        )  # a new user must not get the buckets of a previous one
 
 
 async def test_users_are_listed_in_pages() -> None:

@@ -1,4 +1,4 @@
-"""A backup finds and mends its own damage, and finds a way out of the faults of its destination."""
+"""A backup finds and repairs its own damage, and finds a way out of the faults of its destination."""
 
 import errno
 import shutil
@@ -42,7 +42,7 @@ async def scheduled_run(site, keep=0):
 
 
 def make_unreadable(file, patch):
-    """As a bad sector does, until the file is written anew."""
+    """As a bad sector does, until the file is written again."""
     content, read = (file.stat().st_ino, file.stat().st_mtime_ns), FolderStore.read
 
     def fail(store, name, *span):

@@ -1,4 +1,5 @@
-"""The console's gate: the rights of the key, protection against other sites, and no active content on its origin."""
+"""The console's gate: the permissions of the key, protection against other sites, and no active content on its
+origin."""
 
 from urllib.parse import urlsplit
 

@@ -12,7 +12,7 @@ WITHIN = ["iam:CreateUser", "iam:*UserPolicy", "iam:*UserPermissionsBoundary"]
 
 
 async def delegate(operator: str = "StringEquals", pattern: str = "ARN") -> tuple[LocalIam, Signer, str]:
-    """A user without rights in S3, whose own boundary names that of the users it may manage; and that ARN."""
+    """A user without permissions in S3, whose own boundary names that of the users it may manage; and that ARN."""
     iam = LocalIam()
     made = await iam.done("CreatePolicy", PolicyName="staff", Path="/limits/", PolicyDocument=document("s3:*"))
     staff = made.value("CreatePolicyResult", "Policy", "Arn")

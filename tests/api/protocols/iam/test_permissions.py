@@ -1,4 +1,4 @@
-"""Nobody gives rights beyond his own by changing policies and keys, whatever his policies are."""
+"""Nobody gives permissions beyond his own by changing policies and keys, whatever his policies are."""
 
 import json
 

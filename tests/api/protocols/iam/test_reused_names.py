@@ -1,4 +1,4 @@
-"""A user or role that gets the name of a former one does not get what policies granted to that one."""
+"""A user or role that gets the name of a previous one does not get what policies granted to that one."""
 
 import json
 

@@ -1,4 +1,5 @@
-"""Users, access keys, groups, roles and policies by an SDK: what it writes it reads again, and rights take effect."""
+"""Users, access keys, groups, roles and policies by an SDK: what it writes it reads again, and permissions take
+effect."""
 
 import pytest
 import trio

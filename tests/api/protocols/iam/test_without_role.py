@@ -1,4 +1,4 @@
-"""AssumeRole without a role gives at most the caller's rights, and never stands in for a mistyped role."""
+"""AssumeRole without a role gives at most the caller's permissions, and never stands in for a mistyped role."""
 
 from urllib.parse import urlencode
 

@@ -55,7 +55,7 @@ class Composed(LocalDialect):
         self.dialect = S3Dialect(replace(parts, authentication=self._authentication, handlers=handlers))
 
     def another_process(self) -> "Composed":
-        """The dialect of a further API process of the cluster. It learns of changes only from its own reads."""
+        """The dialect of an additional API process of the cluster. It learns of changes only from its own reads."""
         meta = LaggingMetadata()
         meta.state = self.do.meta.state
         return Composed(LocalOperations(self.do.disks, meta), self._limits, self._answers)

@@ -1,4 +1,4 @@
-"""A link gives nothing outside its object or folder, and ends with its owner's rights. Public folders."""
+"""A link gives nothing outside its object or folder, and ends with its owner's permissions. Public folders."""
 
 import json
 import re

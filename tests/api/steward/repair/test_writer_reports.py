@@ -28,7 +28,7 @@ from tests.seeded import random_bytes
 async def repairing(
     root: Path, monkeypatch: pytest.MonkeyPatch, **shape: Any
 ) -> AsyncGenerator[tuple[LocalOperations, list[int]]]:
-    """A store whose steward has done its first count, and the results of further counts."""
+    """A store whose steward has done its first count, and the results of additional counts."""
     for name, value in {"SETTLE_S": 0.0, "POLL_S": 0.02, "PAUSE_S": 3600.0}.items():
         monkeypatch.setattr(reconciler, name, value)
     counts: list[int] = []
@@ -151,7 +151,7 @@ async def test_chunks_without_a_disk_are_counted_and_restored_when_the_daemon_re
     async with repairing(tmp_path, monkeypatch) as (o, counts):
         await stop_daemon(o, 0)
         await o.put("k", random_bytes(DATA_BYTES))
-        await until(lambda: len(counts) >= 2)  # before and after a pass; the stop may cause further counts
+        await until(lambda: len(counts) >= 2)  # before and after a pass; the stop may cause additional counts
         assert set(counts) == {1}
         await o.disks.start(0)
         await settled(o)

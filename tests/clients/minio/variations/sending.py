@@ -46,7 +46,7 @@ class Sent:
     shows: str = ""
 
     def but(self, headers=None, query="", **fields):
-        """The same request with further headers and parameters, or with other fields."""
+        """The same request with additional headers and parameters, or with other fields."""
         target = self.target + ("&" if "?" in self.target else "?") + query if query else self.target
         return replace(self, **{"headers": self.headers | (headers or {}), "target": target, **fields})
 

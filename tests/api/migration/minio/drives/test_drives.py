@@ -56,7 +56,7 @@ def copied(drives, folder, *patterns):
 
 
 def edit(drives, key="plain/a", **fields):
-    """Change the newest version of a key. Maps get further entries."""
+    """Change the newest version of a key. Maps get additional entries."""
     for file in (drive / key / "xl.meta" for drive in drives):
         items, inline = unpack_xl_meta(file.read_bytes())
         for name, value in fields.items():

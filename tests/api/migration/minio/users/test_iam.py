@@ -1,4 +1,4 @@
-"""Users of a MinIO cluster are created with the same keys and rights."""
+"""Users of a MinIO cluster are created with the same keys and permissions."""
 
 import json
 import zipfile

@@ -1,4 +1,4 @@
-"""The calls of `mc admin` change IAM, within the rights of their caller."""
+"""The calls of `mc admin` change IAM, within the permissions of their caller."""
 
 import hashlib
 import json

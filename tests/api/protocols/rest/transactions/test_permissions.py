@@ -1,4 +1,4 @@
-"""Who may run a transaction: signatures, and the rights for each operation."""
+"""Who may run a transaction: signatures, and the permissions for each operation."""
 
 import base64
 import hashlib
@@ -15,8 +15,8 @@ PUT = op("put", "anns/new", text="x")
 
 
 async def allow(on, *statements, denied=""):
-    """Give Bob rights in Ann's bucket: each statement is actions, a pattern of keys, and optionally a condition.
-    He is `denied` one further action."""
+    """Give Bob permissions in Ann's bucket: each statement is actions, a pattern of keys, and optionally a condition.
+    He is `denied` one additional action."""
     written = [
         {
             "Effect": "Allow",

@@ -1,4 +1,4 @@
-"""Object lock through S3 and REST: what is stored, what is refused with which error, and which rights it needs."""
+"""Object lock through S3 and REST: what is stored, what is refused with which error, and which permissions it needs."""
 
 import json
 from collections.abc import AsyncIterator

@@ -1,4 +1,4 @@
-"""Rights that S3 gives without a grant, and buckets that start with ACLs."""
+"""Permissions that S3 gives without a grant, and buckets that start with ACLs."""
 
 from cluster.config import S3Config
 from tests.api.protocols.s3.example_requests import OWNERSHIP

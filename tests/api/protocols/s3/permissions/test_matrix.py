@@ -1,8 +1,8 @@
 """Who may do what: each operation of the table, by six callers, on a bucket with seven settings.
 
-The expected rights are written by hand from AWS's documentation: S3 User Guide, 'Required permissions for Amazon S3 API
-operations', 'Mapping of ACL permissions and access policy permissions' and 'Blocking public access'. Requests are
-signed and go through the whole cluster. Bodies of changes are mostly invalid, so an allowed one changes nothing.
+The expected permissions are written by hand from AWS's documentation: S3 User Guide, 'Required permissions for Amazon
+S3 API operations', 'Mapping of ACL permissions and access policy permissions' and 'Blocking public access'. Requests
+are signed and go through the whole cluster. Bodies of changes are mostly invalid, so an allowed one changes nothing.
 """
 
 import json
@@ -50,7 +50,7 @@ NEEDED = {
 }
 """All other operations need X: only the owner and root have it."""
 
-# ---- who has these rights
+# ---- who has these permissions
 
 ALL = L + V + U + G + P + D + S + K + X
 READER, WRITER = L + G, P + D
