@@ -1,1 +1,1 @@
-"""Work on the files of one host: the supervisor that runs its roles, local administration, backup and recovery."""
+"""Code that works on the files of one host: the supervisor, local administration, backup and recovery."""

@@ -1,4 +1,7 @@
-"""`python -m api.host SPEC`: runs a host that another process has started, such as `trilith up --detach`."""
+"""Entry point of `python -m api.host SPEC`, which runs the supervisor of a host in the background.
+
+Another process, such as `trilith up --detach`, starts this module.
+"""
 
 import os
 import sys
@@ -10,8 +13,11 @@ from cluster.linux import report_refused_calls_as_missing
 
 
 def line_of_any_release(spec: HostSpec) -> list[str]:
-    """The command line of `trilith up` that runs the existing host again. Release 0.3 and earlier lack this module, so
-    the supervisor executes that line when another release is installed."""
+    """Return the `trilith up` command line that starts this existing host again, in any release.
+
+    Release 0.3 and earlier lack this module, so the supervisor executes this command line after another release has
+    been installed.
+    """
     values = {
         "listen": spec.listen,
         "port": spec.port,
@@ -30,5 +36,5 @@ if __name__ == "__main__":
     with reporting_errors():
         given = HostSpec.decode(sys.argv[1])
         sys.orig_argv = line_of_any_release(given)
-        os.environ.pop(APPLY_VARIABLE, None)  # only the spec says what to apply, also after such an execution
+        os.environ.pop(APPLY_VARIABLE, None)  # the spec alone selects the file to apply, also after a re-exec
         run(given)

@@ -1,4 +1,4 @@
-"""Starts a host in the background, and restarts or stops a host that runs in another process. Blocking."""
+"""Starts a host in the background, and restarts or stops a host that runs in another process. All functions block."""
 
 import contextlib
 import os
@@ -36,8 +36,8 @@ from cluster.local.supervisor import LOG_FILE, PID_FILE, RUN_NAME, STOP_FORCED, 
 from cluster.process import OtherProcess, find_process, read_pid
 from cluster.work_folder import home_of, is_supervised, live_folder
 
-_STATUS_S = 10.0  # how long `down` waits for the status
-_NOT_KNOWN = "it is not known whether the cluster can spare this host"
+_STATUS_S = 10.0  # how long `trilith down` waits for the cluster status
+_NOT_KNOWN = "it is not known whether the cluster can keep working without this host"
 
 
 def start_detached(spec: HostSpec) -> None:
@@ -51,7 +51,7 @@ def start_detached(spec: HostSpec) -> None:
     if is_supervised(live_folder(folder)):  # refuse now, before the output file of a running supervisor is overwritten
         raise already_running(folder)
     with _output_file(folder) as sink:
-        process = subprocess.Popen(  # noqa: S603 - ourselves
+        process = subprocess.Popen(  # noqa: S603 - runs Trilith itself
             spec.command(),
             stdin=subprocess.DEVNULL,
             stdout=sink,
@@ -75,14 +75,14 @@ def start_detached(spec: HostSpec) -> None:
         raise subprocess.CalledProcessError(process.returncode, "up", text)
     raise Unavailable(
         "NotReady",
-        f"the cluster is not ready after {READY_S:.0f} s and still starting; "
-        f"`trilith down {folder}` ends it; "
+        f"the cluster is not ready after {READY_S:.0f} s and still starting; `trilith down {folder}` stops it; "
         f"logs are in {folder / RUN_NAME}{': ' + text if text else ''}",
     )
 
 
 def _output_file(folder: Path) -> IO[bytes]:
-    """The file for the messages of a detached supervisor. On a full or read-only drive it is a temporary one."""
+    """Open the file that receives the output of a detached supervisor, or a temporary file if the drive is full or
+    read-only."""
     with contextlib.suppress(OSError):
         (run := folder / RUN_NAME).mkdir(mode=0o700, parents=True, exist_ok=True)
         if free_bytes(run) >= MIB:
@@ -91,24 +91,28 @@ def _output_file(folder: Path) -> IO[bytes]:
 
 
 def change_address(folder: Path, new: str | None, peers: tuple[str, ...], *, detach: bool) -> bool:
-    """Record new addresses, if there are any. If the host runs, wait until it has restarted with them, and return True.
+    """Record a new address for this host, or new addresses of its peers, if any are given.
 
-    Raises Refused if `record_change` rejects an address, and Unavailable (NotReady) if the restart takes too long.
+    If the host is running, wait until it has restarted with the new addresses, and return True. Raises Refused if
+    `record_change` rejects an address, and Unavailable (NotReady) if the restart takes too long.
     """
     if new is None and not peers:
         return False
     config, pid_file = load(folder / FILE_NAME), folder / RUN_NAME / PID_FILE
-    if read_pid(pid_file) == os.getpid():  # this supervisor has executed a new version, which repeats its options
+    if read_pid(pid_file) == os.getpid():  # the supervisor has re-executed itself with its original options
         return False
     if not peers and new == (own_servers(config)[0] or own_host(config)) and read_change(config) is None:
         return False
-    from api.host.new_address import record_change  # the supervisor would keep megabytes of modules
+    from api.host.new_address import record_change  # imported late, to save megabytes of the supervisor's memory
 
     started = file_version(pid_file)
     is_news = record_change(config, new, peers)
     if is_news and new and config.s3.public_listen:
         if not has_authority(tls := config.path(config.identity.tls)):
-            say(f"if clients use the address {new} itself, give your certificate that name: `trilith certificate set`")
+            say(
+                f"if clients connect directly to {new}, add that name to your certificate and install it with "
+                "`trilith certificate set`"
+            )
         elif advice := advice_for(tls, [new]):
             say(advice)
     deadline = time.monotonic() + READY_S
@@ -122,19 +126,24 @@ def change_address(folder: Path, new: str | None, peers: tuple[str, ...], *, det
 
 
 def refuse_if_running(folder: Path) -> None:
-    """Raises Refused (AlreadyRunning) if the cluster runs. The message names the command that adds a chunk daemon to a
-    running cluster."""
+    """Check that the cluster is not running.
+
+    Raises Refused (AlreadyRunning) otherwise, with a message that points to the command that adds a disk to a running
+    cluster.
+    """
     if is_supervised(live_folder(folder)):
         error = already_running(folder)
-        raise Refused(error.code, f"{error.message}; `trilith disk add` adds a chunk daemon while it runs")
+        raise Refused(error.code, f"{error.message}; to add a disk to a running cluster, use `trilith disk add`")
 
 
 def warning_before_stop(folder: Path) -> str:
-    """A warning if other hosts need this host, or else the empty string. A cluster without a leader serves nothing
-    anyway, so it gets no warning."""
+    """Return a warning if the rest of the cluster needs this host, or else the empty string.
+
+    A cluster without a leader serves nothing anyway, so it gets no warning.
+    """
     if not _is_for_hosts(folder):
         return ""
-    from api.operator.schema import StatusFacts  # the supervisor would keep the module
+    from api.operator.schema import StatusFacts  # imported late, to save the supervisor's memory
 
     try:
         with Client(local(load(folder / FILE_NAME), read_endpoints(folder).operator), timeout_s=_STATUS_S) as client:
@@ -149,9 +158,12 @@ def warning_before_stop(folder: Path) -> str:
 
 
 def stop_cluster(folder: Path) -> str:
-    """End the supervisor of a folder, and wait for it. Returns a sentence that says what has ended, which is empty if
-    no supervisor runs. Prints a warning for each role that did not stop in order. Raises Unavailable (StillRunning) if
-    the supervisor does not end, or cannot be reached."""
+    """Stop the supervisor of a cluster folder, and wait until it has exited.
+
+    Returns a sentence that says what has stopped, or "" if no supervisor is running. Prints a warning for each process
+    that did not shut down cleanly. Raises Unavailable (StillRunning) if the supervisor does not exit, or cannot be
+    reached.
+    """
     if (supervisor := find_process(pid_file := _awaited_pid_file(folder))) is None:
         return ""
     timeout_s, autojoin = 3 * _shutdown_s(folder) + 10, _find_autojoin(folder)
@@ -159,12 +171,12 @@ def stop_cluster(folder: Path) -> str:
         supervisor.send_signal(signal.SIGTERM)
         for name, process in (("the supervisor", supervisor), ("`trilith autojoin`", autojoin)):
             if process is not None and not trio.run(ends_within, process, timeout_s):
-                raise Unavailable("StillRunning", f"{name} has not ended after {timeout_s:.0f} s; see {logs}")
+                raise Unavailable("StillRunning", f"{name} has not exited after {timeout_s:.0f} s; see {logs}")
     for name in forced:
-        say(f"warning: {name} did not stop in order, and was ended by force; see {logs / name}.log")
+        say(f"warning: {name} did not shut down cleanly, and was killed; see {logs / name}.log")
     if _is_for_hosts(folder):
-        return f"the nodes of this host in {folder} have ended; other hosts are not stopped"
-    return f"the cluster in {folder} has ended"
+        return f"the nodes of this host in {folder} have stopped; other hosts are not stopped"
+    return f"the cluster in {folder} has stopped"
 
 
 def _find_autojoin(folder: Path) -> OtherProcess | None:
@@ -175,8 +187,10 @@ def _find_autojoin(folder: Path) -> OtherProcess | None:
 
 @contextlib.contextmanager
 def _forced_stops(logs: Path) -> Iterator[list[str]]:
-    """Yield a list that gets the roles which have not stopped in order during the context. The supervisor's log names
-    them, so the list stays empty if the drive of that log takes no writes."""
+    """Yield a list that, after the context exits, names the processes that had to be killed during the context.
+
+    The names come from the supervisor's log, so the list stays empty if the drive of that log is not writable.
+    """
     names, size = list[str](), 0
     with contextlib.suppress(OSError):
         size = (logs / LOG_FILE).stat().st_size
@@ -187,11 +201,14 @@ def _forced_stops(logs: Path) -> Iterator[list[str]]:
 
 
 def _awaited_pid_file(folder: Path) -> Path:
-    """The path of the pid file. A supervisor locks its folder a moment before it writes that file, so this waits."""
+    """Return the path of the supervisor's pid file.
+
+    A supervisor locks its folder a moment before it writes that file, so wait for the file if the folder is locked.
+    """
     deadline = time.monotonic() + 2 * HANG_S
     while is_supervised(live := live_folder(folder)) and read_pid(live / RUN_NAME / PID_FILE) is None:
         if time.monotonic() > deadline:
-            cause = "it runs in another container or on another host, or its start waits for a drive"
+            cause = "it runs in another container or on another host, or it is still starting and waiting for a drive"
             raise Unavailable("StillRunning", f"a process uses {folder}, and cannot be stopped from here: {cause}")
         time.sleep(0.05)
     return live / RUN_NAME / PID_FILE
@@ -205,8 +222,8 @@ def _is_for_hosts(folder: Path) -> bool:
 
 
 def _shutdown_s(folder: Path) -> float:
-    """The configured `shutdown_s`. If the configuration is invalid, return the default, so that the cluster can still
-    be stopped."""
+    """Return the configured `shutdown_s`, or the default if the configuration is invalid, so that stopping still
+    works."""
     try:
         return load(folder / FILE_NAME).timings.shutdown_s
     except Refused:

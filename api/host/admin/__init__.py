@@ -1,1 +1,2 @@
-"""Actions that need the folders and keys of one host: on its disks, members and processes, checks and restores."""
+"""Administration that needs the folders and keys of one host: managing its disks, members and processes, checking the
+cluster, and restoring backups."""

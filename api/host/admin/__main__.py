@@ -1,5 +1,7 @@
-"""`python -m api.host.admin FOLDER TASK`: carries out a task of `api.runtime.workers.tasks`, and prints its error as
-JSON."""
+"""Entry point of `python -m api.host.admin FOLDER TASK`, which runs one task of `api.runtime.workers.tasks`.
+
+If the task fails, the error is printed as JSON.
+"""
 
 import sys
 from pathlib import Path

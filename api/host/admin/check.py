@@ -1,4 +1,5 @@
-"""Checks a running cluster from this host: compares its references, replicas and disks, and repairs what differs."""
+"""Checks a running cluster from this host: compares the metadata with the replicas on the disks, and repairs the
+differences."""
 
 import sys
 from pathlib import Path
@@ -36,12 +37,17 @@ from metaraft.protocol.client import MetaClient
 
 
 def compare(config: Config, request: CheckRequest, observer: Observer = UNOBSERVED) -> Comparison:
-    """Read and repair as the request says, and compare. An interrupted check with equal options is continued. Raises
-    Refused (NoSuchBucket) if the request names an unknown bucket."""
+    """Compare the metadata with the disks, and verify or repair replicas if `request` specifies that.
+
+    An interrupted check with the same options is resumed. Raises Refused (NoSuchBucket) if the request specifies an
+    unknown bucket.
+    """
     options = msgspec.msgpack.encode((config.cluster_id, request.read, request.repair))
     with open_bookmarks(config.path(config.run), options, restart=request.restart is True) as marks:
         if marks.continued_ms:
-            observer.note(f"continuing the check that began at {iso_second(marks.continued_ms)}; --restart begins anew")
+            observer.note(
+                f"continuing the check that began at {iso_second(marks.continued_ms)}; use --restart to start over"
+            )
         reading = None
         if request.read is not None:
             reading = _read(config, parse(request.read) if request.read else None, marks, observer)
@@ -57,8 +63,10 @@ def compare(config: Config, request: CheckRequest, observer: Observer = UNOBSERV
 
 
 def delete_lost(config: Config, before: Report, plan: Deletion, observer: Observer) -> Report:
-    """Delete the planned objects unless they are locked, and compare again. The new report keeps what the comparison
-    `before` has read and repaired."""
+    """Delete the lost objects in `plan`, except locked objects, and check the cluster again.
+
+    The returned report keeps the read and repair totals of the earlier report, `before`.
+    """
     deleted: list[Affected] = []
 
     def on_deleted(one: Affected) -> None:
@@ -76,7 +84,7 @@ def delete_lost(config: Config, before: Report, plan: Deletion, observer: Observ
 
 
 def finish(config: Config, request: CheckRequest, report: Report, observer: Observer) -> CommandExit:
-    """Add the faults of the mirrors to the report, give its text to the observer, and return the check's exit code."""
+    """Add the problems of the metadata mirrors to the report, print the report, and return the check's exit code."""
     report.mirrors, unread = operate(config, lambda meta, _nodes: check_mirrors(meta, read=request.read == ""))
     report.unchecked += unread
     for line in describe_report(report, config.home) if request.format == "text" else ():
@@ -84,14 +92,15 @@ def finish(config: Config, request: CheckRequest, report: Report, observer: Obse
     if report.objects_lost:
         note_backups(config, report, observer)
     is_damaged = report.damaged and not request.repair and not report.deleted
-    if is_damaged or not report.equal:  # a script that retries after 5 would never report these differences
+    if is_damaged or not report.equal:  # not exit code 5, which scripts retry without reporting the differences
         return CommandExit.INCOMPLETE
     return CommandExit.OK if report.complete else CommandExit.UNAVAILABLE
 
 
 def note_backups(config: Config, report: Report, observer: Observer) -> None:
-    """Say which full backups have the lost chunks."""
-    from api.host.admin.lost_advice import backups_with_lost  # slow to import, and only for Linux
+    """Tell the user which full backups contain the lost chunks."""
+    # Imported late: it is slow to import, and works only on Linux.
+    from api.host.admin.lost_advice import backups_with_lost
 
     for line in backups_with_lost(config, report):
         observer.note(shown(line))
@@ -119,7 +128,9 @@ def _read(config: Config, scope: Name | None, marks: Bookmarks, observer: Observ
         if error.code != "NoSuchBucket":
             raise
         raise Refused(
-            error.code, f"{error.message}; a DIRECTORY goes before --read", detail={"status": "404"}
+            error.code,
+            f"{error.message}; if you meant a cluster directory, put it before --read",
+            detail={"status": "404"},
         ) from error
 
 
@@ -142,8 +153,11 @@ class _Output(Observer):
 
 
 def main(folder: str, text: str) -> None:
-    """`python -m api.host.admin.check FOLDER REQUEST` runs the check of `api.operator.admin.requested_checks`. Its
-    output and its exit code are those of `trilith check`."""
+    """Run a check that was requested through the operator API (`api.operator.admin.requested_checks`).
+
+    This is the entry point of `python -m api.host.admin.check FOLDER REQUEST`. Its output and exit code are the same as
+    for `trilith check`.
+    """
     request = msgspec.json.decode(text, type=CheckRequest)
     with reporting_errors(as_json=request.format == "json"):
         config = load(Path(folder, FILE_NAME))

@@ -9,7 +9,7 @@ from api.client.terminal import meter
 from cluster.text import human_bytes
 
 LINES_S = 60.0
-"""Interval of the lines of progress, for a log file."""
+"""The interval between progress lines when the output goes to a log file."""
 
 
 class _Lines(Meter):
@@ -34,6 +34,6 @@ class _Lines(Meter):
 
 @contextmanager
 def check_meter(say: Callable[[str], None], *, in_bytes: bool = False) -> Iterator[Meter]:
-    """A meter that passes its lines to `say` if standard error is no terminal."""
+    """Yield a progress bar if standard error is a terminal, or else a meter that passes progress lines to `say`."""
     with meter(in_bytes=in_bytes) as bar:
         yield bar if bar.is_shown else _Lines(say, human_bytes if in_bytes else "{:,}".format)

@@ -27,7 +27,7 @@ _END_S = 10.0
 
 
 class _CountingReader(LmdbReader):
-    """Shows the progress of long scans."""
+    """An LMDB reader that reports the number of scanned rows to a progress meter."""
 
     def __init__(self, txn: "lmdb.Transaction[bytes]", progress: Meter) -> None:
         super().__init__(txn)
@@ -41,22 +41,27 @@ class _CountingReader(LmdbReader):
 
 
 def compare_counters(config: Config) -> WrongCounters | None:
-    """Compare the counters in a temporary snapshot, which is saved in the folder of the cluster's logs. If that fails,
-    print the error and return None."""
-    # In a child process: a corrupt page can crash LMDB, and the check of the replicas must still run.
+    """Check the reference counts and usage counters in a temporary metadata snapshot, and return the wrong ones.
+
+    The snapshot is saved in the cluster's log folder. If the check cannot run, print the error and return None.
+    """
+    # Run the comparison in a child process: a corrupt page can crash LMDB, and the replica check must still run.
     line = [sys.executable, "-P", "-m", __name__, config.base]
-    with subprocess.Popen(line, stdout=subprocess.PIPE) as child:  # noqa: S603 - ourselves
+    with subprocess.Popen(line, stdout=subprocess.PIPE) as child:  # noqa: S603 - runs this same module
         try:
             output, _ = child.communicate()
         finally:
             _interrupt(child)
     if child.returncode < 0:
-        say(f"trilith: the process that read the metadata was ended by signal {-child.returncode}")
+        say(f"trilith: the process that read the metadata was killed by signal {-child.returncode}")
     return None if child.returncode else msgspec.json.decode(output, type=WrongCounters)
 
 
 def _interrupt(child: subprocess.Popen[bytes]) -> None:
-    """End a child that still runs. It gets time to remove its snapshot, which is as large as the database."""
+    """Stop the child process if it is still running.
+
+    The child first gets time to delete its snapshot, which is as large as the database.
+    """
     try:
         with suppress(subprocess.TimeoutExpired):
             child.send_signal(signal.SIGINT)
@@ -67,14 +72,14 @@ def _interrupt(child: subprocess.Popen[bytes]) -> None:
 
 @reporting_errors()
 def main(folder: str) -> None:
-    """The child process, which prints the result as JSON."""
+    """Save a metadata snapshot, compare its counters, and print the result as JSON. Runs in the child process."""
     config = load(Path(folder, FILE_NAME))
     logs = Path(config.home, config.run)
     with ExitStack() as opened:
         if (roomy := roomy_folder(logs, Path(config.base))) != logs:
             roomy = Path(opened.enter_context(tempfile.TemporaryDirectory(prefix="trilith-check-", dir=roomy)))
         file = roomy / "check.snapshot"
-        # All checks use one file name, one after the other. So the next check replaces what a killed one has left.
+        # All checks use the same file name, under a lock, so the next check overwrites the leftovers of a killed check.
         with (config.path(config.run) / "check.lock").open("a") as lock, check_meter(say, in_bytes=True) as progress:
             try:
                 fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -85,7 +90,7 @@ def main(folder: str) -> None:
             txn = opened.enter_context(open_snapshot(file))
             file.unlink()  # the file stays readable until it is closed
         with check_meter(say) as progress:
-            progress.start("rows compared for references", None)
+            progress.start("metadata rows checked", None)
             found = compare(_CountingReader(txn, progress))
     print_json(found)
 

@@ -1,10 +1,10 @@
-"""Adds a chunk daemon on this host to the running cluster, and changes or removes one.
+"""Adds a chunk daemon on this host to the running cluster, and changes or removes a disk.
 
-An addition first runs the steps of `api.host.new_node`. Then the supervisor starts the process, and the disk is
-registered with its daemon's address, by which APIs and stewards find the disk. If an addition is interrupted at any
-point, repeating it completes the node.
+To add a daemon, the steps of `api.host.new_node` run first. Then the supervisor starts the process, and the disk is
+registered with its daemon's address, which API processes and stewards use to find the disk. If this is interrupted at
+any point, running the command again completes it.
 
-On a host without the keys of a member, API or steward, an addition only sets up the daemon. `register_remote` then
+On a host without the keys of a member, API process or steward, the daemon is only set up. `register_remote` then
 registers the daemon from another host.
 """
 
@@ -51,11 +51,11 @@ from metaraft.protocol.client import MetaClient
 from metaraft.protocol.model import Disk, SpaceInfo
 
 _LEVEL = 2
-"""Feature level at which the metadata knows the addresses of disks."""
+"""The first feature level at which the metadata stores the addresses of disks."""
 
 
 class NewDisk(NamedTuple):
-    """What an operator has chosen for a new disk. `plan_node` gives each missing value its default."""
+    """The operator's options for a new disk. `plan_node` fills in a default for each option that is None."""
 
     name: str | None = None
     directory: str | None = None
@@ -65,8 +65,10 @@ class NewDisk(NamedTuple):
 
 
 def add_folder(config: Config, new: NewDisk, observer: Observer, *, plan: bool, discard_newer: bool) -> None:
-    """As `add_daemon`, for a folder that an operator has named. After a recovery it may be a disk of the old
-    cluster."""
+    """Prepare the folder that the operator specified, and add a chunk daemon for it with `add_daemon`.
+
+    After a recovery, the folder may be a disk of the old cluster, which is then adopted first.
+    """
     if new.directory is not None:
         prepare_folder(Path(config.home), Path(config.home, new.directory), plan=plan)
         if not adopt_old(config, config.path(new.directory), observer, plan=plan, discard_newer=discard_newer):
@@ -77,10 +79,10 @@ def add_folder(config: Config, new: NewDisk, observer: Observer, *, plan: bool, 
 def add_daemon(
     config: Config, new: NewDisk, observer: Observer = UNOBSERVED, *, plan: bool = False, is_admitted: bool = False
 ) -> None:
-    """Set up a chunk daemon on this host, start it, and register its disk. With `plan`, only describe that.
+    """Set up a chunk daemon on this host, start it, and register its disk. With `plan`, only print what would happen.
 
-    A disk that `is_admitted` by an invitation may still be registered for a lost host. Raises Refused if the name or
-    the folder cannot be used, and Unavailable (NotStarted) if the daemon does not respond.
+    `is_admitted` means that an invitation admitted the disk, which may then still be registered for a lost host. Raises
+    Refused if the name or the folder cannot be used, and Unavailable (NotStarted) if the daemon does not respond.
     """
     name, directory, zone, weight, listen = new
     may_register = _may_register(config)
@@ -109,12 +111,12 @@ def add_daemon(
         if info is None and may_register and has_disk(config, node):
             raise Refused(
                 "NotRunning",
-                f"{config.path(node.directory)} is a disk already, which the running cluster must take back; start it, "
-                "and run this again",
+                f"{config.path(node.directory)} is a disk already, and can only be added back while the cluster is "
+                "running; start the cluster, and run this command again",
             )
-    if plan or info is None:  # otherwise the registration warns
+    if plan or info is None:  # in the other cases, `_register` prints the warnings
         disks = map(_disk, config.chunkd) if info is None else info.disks
-        # Only the daemon knows its present disk, so a disk with the same name is no conflict yet.
+        # Only the daemon can report its current disk id, so a disk with the same name is not a conflict yet.
         observer.warn(plan_addition(config, [disk for disk in disks if disk.node != node.name], _disk(node)))
     in_use = {} if info is None else {disk.disk_id.hex(): disk.node for disk in disks_in_use(info)}
     if plan:
@@ -125,7 +127,11 @@ def add_daemon(
     if not is_planned:
         config, node = add_node(config, node, in_use)
     if info is None:
-        joins = "it joins when the cluster starts" if may_register else "start it, if no supervisor runs here"
+        joins = (
+            "it joins when the cluster starts"
+            if may_register
+            else "start its process unless a supervisor is running on this host"
+        )
         observer.line(f"{node.name} was added to {config.home}/{FILE_NAME}; {joins}")
         if not may_register:
             ask_to_start(Path(config.base, RUN_NAME), node.name)
@@ -135,10 +141,10 @@ def add_daemon(
                 f"--zone {node.zone or node.host}{'' if weight is None else f' --weight {weight}'}"
             )
         return
-    wait_until_stored(Path(config.base))  # after a power cut, no registered disk may lack its section
+    wait_until_stored(Path(config.base))  # so that a registered disk is still in cluster.toml after a power cut
     if read_pid(pid_file(config, node)) is None and not ask_to_start(Path(config.base, RUN_NAME), node.name):
         program = f"`python -P -m chunkd --config {config.home}/{FILE_NAME} --node {node.name}`"
-        observer.note(f"no supervisor runs here; start {program}")
+        observer.note(f"no supervisor is running on this host; start the chunk daemon with {program}")
     _register(config, node, node.weight, observer)
 
 
@@ -151,8 +157,11 @@ def register_remote(config: Config, new: NewDisk, listen: str, observer: Observe
 
 
 def change_disk(config: Config, name: str, request: DiskRequest, observer: Observer = UNOBSERVED) -> None:
-    """Set, drain or remove a disk. If this host has the section of a removed disk, also end its process, and delete
-    that section. Raises Refused if the request has a risk that it does not accept."""
+    """Change the settings of a disk, drain it, or remove it.
+
+    If a removed disk is in this host's cluster.toml, also stop its process and delete its section. Raises Refused if
+    the change has a risk that the request does not accept.
+    """
 
     async def on_plan(plan: Plan) -> None:
         observer.warn(plan)
@@ -164,29 +173,37 @@ def change_disk(config: Config, name: str, request: DiskRequest, observer: Obser
 
 
 def _forget(config: Config, node: ChunkdConfig, observer: Observer) -> None:
-    """End the node's process, and remove its section."""
+    """Stop the daemon of a removed disk, and delete its section from cluster.toml."""
     is_here = node in local_nodes_only(config).chunkd
-    if is_here:  # a supervisor also forgets a node that does not run
+    if is_here:  # even if the daemon is down, so that the supervisor stops tracking it
         if ask_to_end(Path(config.base, RUN_NAME), node.name):
             wait_until(lambda: read_pid(pid_file(config, node)) is None, 2 * config.timings.shutdown_s)
         if (pid := read_pid(pid_file(config, node))) is not None:
-            observer.note(f"process {pid} of {node.name} still runs; end it")
+            observer.note(f"process {pid} of {node.name} is still running; stop it manually")
     remove_section(config.base, node.name)
     if is_here:
-        observer.line(f"its folder {config.path(node.directory)} stays; keep it until {status(config.base)} reports ok")
+        observer.line(
+            f"the disk's folder {config.path(node.directory)} was not deleted; "
+            f"keep it until {status(config.base)} reports ok"
+        )
     else:
         observer.note(f"{node.name} runs on another host: stop it there, and remove its section from {FILE_NAME}")
 
 
 def adopt_old(config: Config, folder: Path, observer: Observer, *, plan: bool, discard_newer: bool) -> bool:
-    """Adopt the folder if it is a disk of the cluster from which this one was restored. Returns False if the adoption
-    was only planned. Raises Refused (NewerState) if the disk has changes that the restored cluster lacks."""
+    """Adopt the folder if it is a disk of the cluster from which this cluster was restored.
+
+    Returns False if an adoption is needed but was skipped because of `plan`. Raises Refused (NewerState) if the disk
+    has changes that the restored cluster lacks.
+    """
     restored = find_restored(Path(config.base))
     if restored is None:
         return True
     if not has_format(folder):
         if old := old_settings(folder, restored.snapshot.cluster_id):
-            observer.line(f"the settings of the old cluster {'would go' if plan else 'go'} to {free_aside(folder)}")
+            observer.line(
+                f"the settings of the old cluster {'would move' if plan else 'are moved'} to {free_aside(folder)}"
+            )
             if not plan:
                 move_aside(folder, free_aside(folder), old)
         return not (old and plan)
@@ -196,7 +213,10 @@ def adopt_old(config: Config, folder: Path, observer: Observer, *, plan: bool, d
         found = Remains(folder, None, {folder: disk})
         found.sources = find_sources(found)
         again = recover(config.base, [str(folder)], options=("--from", disk.cluster_id))
-        advice = f"--discard-newer drops them. To drop all since the recovery instead: `trilith down`, then {again}"
+        advice = (
+            "Use --discard-newer to discard these changes. To keep them, and discard everything written since the "
+            f"recovery instead, run `trilith down`, then {again}"
+        )
         refuse_newer(found, config.cluster_id, restored.snapshot, advice)
     if plan:
         observer.line(f"{folder} is a disk of the old cluster, and would be adopted with its chunks")
@@ -206,7 +226,7 @@ def adopt_old(config: Config, folder: Path, observer: Observer, *, plan: bool, d
 
 
 def _returning(config: Config, disks: list[Disk], directory: str | None) -> Disk | None:
-    """The disk in the folder `directory`, if it is one of these `disks`."""
+    """Return the entry of `disks` that is stored in the folder `directory`, or None."""
     with suppress(Refused, OSError):
         disk_id = directory and read_format(config.path(directory)).disk_id
         return next((disk for disk in disks if disk.disk_id.hex() == disk_id), None)
@@ -214,7 +234,10 @@ def _returning(config: Config, disks: list[Disk], directory: str | None) -> Disk
 
 
 def _zone_at(config: Config, remote: str) -> str | None:
-    """The zone of the other disks at this address, or the host's name if it has none. None for a Unix socket."""
+    """Return the zone of the other disks on the host `remote`, or the host's name if it has no disks yet.
+
+    Returns None for a Unix socket.
+    """
     place = address(remote, config.base)
     if not isinstance(place, TcpAddress):
         return None
@@ -227,21 +250,25 @@ def _zone_at(config: Config, remote: str) -> str | None:
 
 
 def _may_register(config: Config) -> bool:
-    """Whether this host has a key that gives access to the metadata."""
+    """Return whether this host has the credentials to access the metadata, which it needs to register a disk."""
     folder = config.path(config.identity.tls)
     others = [node.name for node in config.nodes if not isinstance(node, ChunkdConfig)]
     return not speaks_tcp(config) or any((folder / f"{name}.key").exists() for name in others)
 
 
 def _read_space(config: Config) -> tuple[SpaceInfo | None, list[tuple[int, int]]]:
-    """Read the cluster's disks and their `_scale`. None means that the cluster is not running. Raises Refused
-    (LevelTooLow), Unavailable."""
+    """Return the cluster's disk list, and the weight and size of each disk that responds.
+
+    The disk list is None if the cluster is not running. Raises Refused (LevelTooLow) if the feature level does not
+    allow adding nodes, and Unavailable if a supervisor is running but the members do not respond.
+    """
 
     async def act(meta: MetaClient, nodes: Nodes) -> tuple[SpaceInfo, list[tuple[int, int]]]:
         info = await nodes.space.read(since=trio.current_time())
         if max(member.level for member in await meta.status()) < _LEVEL:
             raise Refused(
-                "LevelTooLow", f"nodes can be added from feature level {_LEVEL} on; `trilith level --raise` raises it"
+                "LevelTooLow",
+                f"adding nodes requires feature level {_LEVEL} or higher; run `trilith level --raise` first",
             )
         return info, _scale(info, nodes)
 
@@ -260,20 +287,23 @@ def _read_space(config: Config) -> tuple[SpaceInfo | None, list[tuple[int, int]]
 
 
 def _scale(info: SpaceInfo, nodes: Nodes) -> list[tuple[int, int]]:
-    """The weight and the size of each disk that responds."""
+    """Return the weight and the size in bytes of each disk that responds."""
     return [(one.weight, one.bytes_total) for one in listed(info, nodes.status(), 0) if one.bytes_total]
 
 
 def _taken(info: SpaceInfo, name: str | None) -> list[str]:
-    """The names that a new node may not have. The name of a removed node is allowed only if it is given explicitly."""
+    """Return the names that a new node may not use. The name of a removed node is allowed only if it is given
+    explicitly."""
     return [disk.node for disk in info.disks if disk.state != "removed" or name is None]
 
 
 def find_unfinished(
     config: Config, info: SpaceInfo, name: str | None, directory: str | None = None
 ) -> ChunkdConfig | None:
-    """Find this host's node with the given name or folder. If neither is given, find a node that an interrupted command
-    left unregistered."""
+    """Return this host's chunk daemon with the given name or folder, or None.
+
+    If neither is given, return a daemon that an interrupted command left unregistered.
+    """
     if name is None and directory is not None:
         here = local_nodes_only(config).chunkd
         return next((node for node in here if config.path(node.directory) == config.path(directory)), None)
@@ -291,7 +321,7 @@ def _describe_plan(config: Config, info: SpaceInfo | None, node: ChunkdConfig) -
         f"{node.weight}, at {node.dial or node.listen}"
     )
     if info is None:
-        return f"{text}; no cluster runs here, so it would join at the next start"
+        return f"{text}; the cluster is not running, so the disk would join at the next start"
     return f"{text}; {administer(config, lambda admin: rebalancing(admin, _disk(node))).describe(config)}"
 
 
@@ -308,7 +338,8 @@ def _disk(node: ChunkdConfig) -> Disk:
 def _register(
     config: Config, node: ChunkdConfig, weight: int | None, observer: Observer, *, plan: bool = False
 ) -> None:
-    """Wait until the daemon responds, and register its disk. Without a `weight`, the disk gets one by its size."""
+    """Wait until the daemon responds, and register its disk. If `weight` is None, it is derived from the disk's
+    size."""
 
     async def act(admin: Admin) -> bytes:
         status, info = await _wait_for_disk(admin, node), await admin.space()
@@ -331,7 +362,7 @@ def _register(
 
 
 async def _wait_for_disk(admin: Admin, node: ChunkdConfig) -> NodeStatus:
-    """The status of the daemon, once it responds. Raises Unavailable (NotStarted)."""
+    """Wait until the daemon responds, and return its status. Raises Unavailable (NotStarted) if it does not respond."""
     client = ChunkClient(node, admin.config, operator_identity(admin.config))
     found: NodeStatus | None = None
     async with trio.open_nursery() as nursery:

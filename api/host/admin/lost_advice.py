@@ -1,4 +1,4 @@
-"""Names the full backups that have lost chunks."""
+"""Tells the operator which full backups contain the chunks that a check found to be lost."""
 
 import shlex
 from collections.abc import Iterator
@@ -14,7 +14,7 @@ from metaraft.protocol.queries.backups import BackupsFound, ListBackups
 
 
 def backups_with_lost(config: Config, report: Report) -> Iterator[str]:
-    """A sentence for each recorded destination, after a look at its index."""
+    """Yield one line for each recorded backup destination, saying how many of the lost chunks its index lists."""
     lost = sorted({bytes.fromhex(fault.chunk_id) for fault in report.faults if fault.lost})
     found = administer(config, lambda admin: admin.meta.read_or(ListBackups(), BackupsFound()), quiet=True)
     for name, run in found.full_backups:
@@ -22,10 +22,13 @@ def backups_with_lost(config: Config, report: Report) -> Iterator[str]:
         try:
             with open_destination(name, scratch_parent(config), config) as destination:
                 if not destination.runs({}):
-                    destination.choose(None)  # raises the reason
+                    destination.choose(None)  # raises the error that explains why there is no backup run
                 count = sum(1 for _ in Catalog(destination).select(lost).entries)
         except (TrilithError, OSError) as error:
-            yield f"the backup in {name} cannot be read here ({error}); on {run.host}, `{command}` takes what it has"
+            yield (
+                f"the backup in {name} cannot be read here ({error}); on {run.host}, "
+                f"run `{command}` to restore the lost chunks that it contains"
+            )
         else:
             remedy = f"; `{command}` brings them back" * bool(count)
             yield f"the backup in {name} has {count or 'none'} of {plural(len(lost), 'lost chunk')}{remedy}"

@@ -23,17 +23,28 @@ from cluster.local.takeover import outer_folder
 
 
 def require_new_drives(folder: Path, drives: Sequence[str]) -> None:
-    """Raises Refused (BadFolder) unless these folders exist, and `folder` is that of a server."""
+    """Check that `folder` belongs to a `trilith server`, and that each of `drives` is another existing directory.
+
+    Raises Refused (BadFolder) otherwise.
+    """
     if drives and not is_server_folder(folder):
-        raise Refused("BadFolder", f"--new-drive is for `trilith server`, and {folder} is no folder of a server")
+        raise Refused(
+            "BadFolder", f"--new-drive works only for `trilith server`, and {folder} is not a directory of a server"
+        )
     for one in map(Path, drives):
         if not outer_folder(one).is_dir() or one.resolve() == folder.resolve():
-            raise Refused("BadFolder", f"--new-drive needs a further folder that exists, and {one} is none")
+            raise Refused(
+                "BadFolder",
+                f"--new-drive needs an existing directory other than the one being recovered, but got {one}",
+            )
 
 
 def complete_server(folder: Path, plan: Recovery, drives: Sequence[str], observer: Observer) -> CommandExit:
-    """Start the recovered cluster on private ports, give it the new drives, and stop it. If it has all objects, also
-    remove the lost disks and resume. Can be repeated. Raises the errors of these actions."""
+    """Start the recovered cluster on private ports, add the new drives, and stop the cluster again.
+
+    If no object is missing, also remove the lost disks and resume the paused background work. The function is safe to
+    repeat. Errors of the individual steps propagate.
+    """
     if supervisor_pid(folder) is None:
         start_detached(HostSpec(folders=(folder,), listen="127.0.0.1", port=0, admin_listen="127.0.0.1", admin_port=0))
     try:
@@ -52,5 +63,7 @@ def complete_server(folder: Path, plan: Recovery, drives: Sequence[str], observe
     (folder / RECOVERING / MADE_FILE).unlink()
     if not plan.has_all_objects:
         say("some objects are missing, so the lost disks stay listed and the cluster is paused: see `trilith status`")
-    observer.line("the server is recovered. Start it with its usual command line, and it fills the new drives")
+    observer.line(
+        "the server is recovered. Start it with its usual command line; it then copies data to the new drives"
+    )
     return CommandExit.OK if plan.has_all_objects else CommandExit.INCOMPLETE

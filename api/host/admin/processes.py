@@ -19,7 +19,7 @@ from cluster.text import plural
 from metaraft.protocol.model import Coded, Replicated
 from metaraft.protocol.zones import Zones
 
-_START_S = 120.0  # as for `trilith up`
+_START_S = 120.0  # the same startup timeout as `trilith up`
 _STATUS_S = 5.0  # timeout of the status request
 _SETTLE_S = 10.0  # how long to wait for other nodes; the API polls the chunk daemons every second
 
@@ -31,11 +31,14 @@ def require_own_node(config: Config, name: str) -> Config:
         return config
     if host := _host_of(config, name):
         raise Refused("NoSuchNode", f"{name} is a node of the host {host}; run this command there")
-    raise Refused("NoSuchNode", f"{name!r} is no node of this host; these are: {', '.join(here)}")
+    raise Refused("NoSuchNode", f"{name!r} is not a node of this host; its nodes are: {', '.join(here)}")
 
 
 def _host_of(config: Config, name: str) -> str:
-    """The host of a node; empty if it is not known. The configuration lacks the nodes that other hosts have added."""
+    """Return the host on which a node runs, or "" if that is unknown.
+
+    The status is consulted first, because the local configuration lacks the nodes that other hosts have added.
+    """
     with suppress(TrilithError):
         facts = _status(config)
         nodes: list[MemberFacts | ChunkdFacts | ServiceFacts] = [*facts.members, *facts.chunkds, *facts.services]
@@ -47,8 +50,11 @@ def _host_of(config: Config, name: str) -> str:
 
 
 def stop_process(config: Config, name: str, *, force: bool) -> None:
-    """Stop a process, and wait for its end. Without `force`, raises Refused (WouldStopWrites) if the cluster needs that
-    process. Raises Unavailable (NotRunning) without a supervisor, and (StillRunning) if the process does not end."""
+    """Stop a process, and wait until it has exited.
+
+    Raises Refused (WouldStopWrites) if the cluster needs the process and `force` is not set. Raises Unavailable:
+    NotRunning if no supervisor is running, and StillRunning if the process does not exit.
+    """
     was_running = read_pid(_file(config, name, ".pid")) is not None
     if was_running and not force:
         _refuse_outage(config, name)
@@ -61,16 +67,23 @@ def stop_process(config: Config, name: str, *, force: bool) -> None:
         return not request.exists() and (not was_running or _file(config, name, STOPPED_SUFFIX).exists())
 
     if not wait_until(is_down, patience_s):
-        why = "; its supervisor is of an older release: restart all by `trilith down`" if request.exists() else ""
+        why = (
+            "; its supervisor runs an older release, so stop the entire host with `trilith down` and start it again"
+            if request.exists()
+            else ""
+        )
         request.unlink(missing_ok=True)
-        raise Unavailable("StillRunning", f"{name} has not ended after {patience_s:.0f} s{why}")
+        raise Unavailable("StillRunning", f"{name} has not exited after {patience_s:.0f} s{why}")
 
 
 def start_process(config: Config, name: str, observer: Observer = UNOBSERVED) -> None:
-    """Start a process, and wait until it is ready. Raises Unavailable: NotRunning without a supervisor, NotReady if the
-    start fails, and DiskFailed if the drive of the process takes no writes."""
+    """Start a process, and wait until it is ready.
+
+    Raises Unavailable: NotRunning if no supervisor is running, NotReady if the start fails, and DiskFailed if the drive
+    of the process is not writable.
+    """
     if read_pid(_file(config, name, ".pid")) is not None:
-        observer.note(f"{name} runs already")
+        observer.note(f"{name} is already running")
     elif not ask_to_start(Path(config.base, RUN_NAME), name):
         raise _not_supervised(config)
     elif not wait_until(_file(config, name, READY_SUFFIX).exists, _START_S):
@@ -80,7 +93,7 @@ def start_process(config: Config, name: str, observer: Observer = UNOBSERVED) ->
 
 
 def _check_drive(config: Config, name: str) -> None:
-    """Raises Unavailable (DiskFailed) if the status shows that the node runs on a drive that takes no writes."""
+    """Check in the cluster status that the node's drive is writable. Raises Unavailable (DiskFailed) if it is not."""
 
     def has_reported() -> bool:
         try:
@@ -89,7 +102,7 @@ def _check_drive(config: Config, name: str) -> None:
             return True
         nodes: list[MemberFacts | ChunkdFacts] = [*facts.members, *facts.chunkds]
         if fault := next((one.drive_fault for one in nodes if one.name == name), ""):
-            raise Unavailable("DiskFailed", f"{name} runs, but a start does not mend its drive: {fault}")
+            raise Unavailable("DiskFailed", f"{name} is running, but its drive is still faulty: {fault}")
         is_starting = any((one.name, one.state) == (name, "starting") for one in facts.chunkds)
         return all(one.up for one in nodes if one.name == name) and not is_starting
 
@@ -108,10 +121,11 @@ def _file(config: Config, name: str, suffix: str) -> Path:
 
 
 def _refuse_outage(config: Config, name: str) -> None:
-    """Raises Refused (WouldStopWrites) if too few members or chunk daemons would remain, or if no API reports their
-    state.
+    """Check that the cluster can still serve reads and writes without the node `name`.
 
-    The other nodes get `_SETTLE_S` to come up, because the API notices a restarted node only after a moment.
+    Raises Refused (WouldStopWrites) if too few members or chunk daemons would remain, or if no API process reports
+    their state. The other nodes get `_SETTLE_S` to come up, because the API notices a restarted node only after a
+    moment.
     """
     why: str | None = None
 
@@ -125,7 +139,7 @@ def _refuse_outage(config: Config, name: str) -> None:
 
     if not wait_until(is_harmless, _SETTLE_S):
         is_alone = any([node.name for node in nodes] == [name] for nodes in (config.member, config.chunkd))
-        advice = "add --force to accept that" if is_alone else "start the others first, or add --force"
+        advice = "add --force to stop it anyway" if is_alone else "start the others first, or add --force"
         raise Refused("WouldStopWrites", f"{why}; {advice}")
 
 
@@ -135,7 +149,7 @@ def _status(config: Config) -> StatusFacts:
 
 
 def _outage(config: Config, name: str, facts: StatusFacts) -> str | None:
-    """Why writes or reads would stop without a node, or None."""
+    """Return the reason why reads or writes would fail without the node `name`, or None."""
 
     def stays(node: MemberFacts | ChunkdFacts) -> bool:
         return node.up and node.name != name and not _file(config, node.name, STOPPED_SUFFIX).exists()
@@ -159,9 +173,10 @@ def _outage(config: Config, name: str, facts: StatusFacts) -> str | None:
 def _unwritable(
     config: Config, facts: StatusFacts, zones: Zones, own: ChunkdFacts, others: list[ChunkdFacts]
 ) -> str | None:
-    """Why some bucket or class could not be written with only the `others`, or None."""
+    """Return the reason why writes to some bucket or storage class would fail with only the daemons `others`, or
+    None."""
     name, verb = own.name, "be up"
-    if _takes_chunks(own):  # otherwise the node could not be restarted while all disks are full
+    if _takes_chunks(own):  # skipped for a full disk, so it can be restarted when all disks are full
         others, verb = list(filter(_takes_chunks, others)), "take new chunks"
     for one in facts.classes[1:]:
         staying = {chunkd.name.encode() for chunkd in others if chunkd.name in one.disks}
@@ -181,21 +196,28 @@ def _unwritable(
 
 
 def _unreadable(facts: StatusFacts, zones: Zones, away: list[str]) -> str | None:
-    """Why coded objects might not be readable without these daemons, or None."""
+    """Return the reason why erasure-coded objects might be unreadable without the daemons `away`, or None."""
     standard = facts.classes[0].disks if facts.classes else away
     codings = [(Coded(one.k, one.m), standard) for one in facts.codings]
     codings += [(Coded(*one.coded), one.disks) for one in facts.classes if one.coded]
-    is_moving = facts.repair is not None and facts.repair.step != "done"  # fragments may be in another pool
+    # During a repair, fragments may be on another storage class's disks.
+    is_moving = facts.repair is not None and facts.repair.step != "done"
     for coding, disks in codings:
         if zones.fragments_max(coding, [name.encode() for name in away if is_moving or name in disks]) > coding.m:
-            return f"without {', '.join(away)}, some objects coded {coding.k}+{coding.m} could not be read"
+            return (
+                f"without {', '.join(away)}, some objects with erasure coding {coding.k}+{coding.m} could not be read"
+            )
     if facts.repair is not None and facts.repair.fragile:
-        return f"{plural(facts.repair.fragile, 'coded chunk')} may need this disk until the steward's repair has ended"
+        return (
+            f"{plural(facts.repair.fragile, 'erasure-coded chunk')} may need this disk until the steward has finished "
+            "its repair"
+        )
     return None
 
 
 def _without_replica(facts: StatusFacts, name: str, away: list[str]) -> str | None:
-    """Why the daemons that are `away` may have all replicas of a chunk of the daemon `name`, or None."""
+    """Return a warning if the daemons `away` may store all replicas of some chunk of the daemon `name`, or else
+    None."""
     zone_of = {one.name: one.zone for one in facts.chunkds}
     standard = facts.classes[0].disks if facts.classes else [*zone_of]
     schemes = [(copies, standard) for copies in facts.bucket_copies]

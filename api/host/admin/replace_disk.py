@@ -1,7 +1,7 @@
-"""Starts a chunk daemon of this host on a new drive, whose disk then replaces the old one.
+"""Starts a chunk daemon of this host on a new drive, and registers the new disk in place of the old disk.
 
-`api.operator.admin.disks.replace` has the rules. A host with only chunk daemons formats its folder by
-`chunkd --prepare` instead.
+The rules of a replacement are in `api.operator.admin.disks.replace`. A host that runs only chunk daemons formats its
+folder with `chunkd --prepare` instead.
 """
 
 from collections.abc import Awaitable, Callable
@@ -49,10 +49,12 @@ def replace_disk(
     lose_chunks: bool = False,
     plan: bool = False,
 ) -> None:
-    """Start the daemon `name` on the drive that is mounted at its folder, and register that disk in place of the old.
+    """Start the daemon `name` on the drive that is mounted at its folder, and register that disk in place of the old
+    disk.
 
-    With `plan`, only describe that. Raises Refused: DiskInUse if the old disk still works, LastCopies if it has the
-    last replica of a chunk and `lose_chunks` is not set, and PrepareFailed if the folder cannot be formatted.
+    With `plan`, only print what would happen. Raises Refused: DiskInUse if the old disk still works, LastCopies if the
+    old disk has the last replica of a chunk and `lose_chunks` is not set, and PrepareFailed if the folder cannot be
+    formatted.
     """
     node = config.role(name)
     if not isinstance(node, ChunkdConfig):
@@ -63,7 +65,8 @@ def replace_disk(
     started = not plan and _start(config, node)
 
     async def examine(admin: Admin) -> Replacement:
-        if started or read_pid(pid_file(config, node)) is not None:  # an interrupted command may have started it
+        # An interrupted earlier command may have started the daemon.
+        if started or read_pid(pid_file(config, node)) is not None:
             await wait_started(partial(admin.nodes.wait_answered, name), pid_file(config, node))
         planned = await plan_replacement(admin, node, disk_id)
         if planned.found == planned.old.disk_id and not (plan or started or lose_chunks):
@@ -84,11 +87,11 @@ def replace_disk(
                 f"{stop_process(name, config.base)}, mount an empty disk at {config.path(node.directory)}, "
                 "and run this again",
             )
-        observer.line(f"{name} runs again, on the disk that it had")
+        observer.line(f"{name} is running again on its previous disk")
         return
-    planned.refuse_risk(accepted=lose_chunks)  # before the folder is formatted
+    planned.refuse_risk(accepted=lose_chunks)  # must be checked before the folder is formatted
     if planned.risk is not None:
-        observer.note(f"{describe_loss(planned.report)}; they are lost with it")
+        observer.note(f"{describe_loss(planned.report)}; they are lost together with the old disk")
     if planned.found is None:
         _prepare(config, node)
 
@@ -96,7 +99,7 @@ def replace_disk(
         with trio.move_on_after(START_S):
             await admin.nodes.wait_answered(name)
         if (found := running_disk(admin, name)) is None:
-            raise Unavailable("NotStarted", f"the new disk is made; start {name}, and run this again")
+            raise Unavailable("NotStarted", f"the new disk was created; start {name}, and run this command again")
         await apply_replacement(admin, planned, found, lose_chunks=lose_chunks)
         return found
 
@@ -106,8 +109,13 @@ def replace_disk(
     left = planned.report.chunks - planned.report.missing
     if left:
         chunks = plural(left, "chunk")
-        observer.note(f"{chunks} had a replica on the old one; the steward makes new ones, see {status(config.base)}")
-        observer.note("keep the old disk until that reports ok: the other replicas are verified as they are copied")
+        observer.note(
+            f"{chunks} had a replica on the old disk; the steward is creating new replicas, see {status(config.base)}"
+        )
+        observer.note(
+            "keep the old disk until the status is ok, because the other replicas are verified only when they are "
+            "copied"
+        )
 
 
 def pid_file(config: Config, node: ChunkdConfig) -> Path:
@@ -115,22 +123,24 @@ def pid_file(config: Config, node: ChunkdConfig) -> Path:
 
 
 def _start(config: Config, node: ChunkdConfig) -> bool:
-    """Request a start of the daemon if it is not running, because the old disk may be mounted again. Returns whether a
-    supervisor got the request."""
+    """Ask the supervisor to start the daemon unless it is running, because the old disk may have been mounted again.
+
+    Returns whether a supervisor received the request.
+    """
     if read_pid(pid_file(config, node)) is not None:
         return False
     return ask_to_start(Path(config.base, RUN_NAME), node.name)
 
 
 async def wait_started(answer: Callable[[], Awaitable[object]], pid: Path) -> None:
-    """Wait until a starting daemon responds or exits. It exits if its disk is missing, for example."""
+    """Wait until a starting daemon responds or exits. A daemon exits if its disk is missing, for example."""
     async with trio.open_nursery() as nursery:
 
         async def watch() -> None:
             with trio.move_on_after(APPEAR_S):
-                while read_pid(pid) is None:  # noqa: ASYNC110 - another process writes it
+                while read_pid(pid) is None:  # noqa: ASYNC110 - another process writes the pid file
                     await trio.sleep(POLL_S)
-            while read_pid(pid) is not None:  # noqa: ASYNC110 - as above
+            while read_pid(pid) is not None:  # noqa: ASYNC110 - another process writes the pid file
                 await trio.sleep(POLL_S)
             nursery.cancel_scope.cancel()
 
@@ -141,7 +151,7 @@ async def wait_started(answer: Callable[[], Awaitable[object]], pid: Path) -> No
 
 
 def _describe(plan: Replacement, config: Config) -> str:
-    """What a replacement would do."""
+    """Return a description of what the disk replacement would do."""
     name, old = plan.old.node, plan.old.disk_id
     if plan.found == old:
         return f"{name} runs on its disk {old.hex()}, and nothing needs to be replaced"
@@ -156,7 +166,11 @@ def _describe(plan: Replacement, config: Config) -> str:
 
 
 def _prepare(config: Config, node: ChunkdConfig) -> None:
-    """Format the folder as a new disk, and start the daemon. Raises Refused (PrepareFailed, OtherHost)."""
+    """Format the folder as a new disk, and start the daemon.
+
+    Raises Refused: OtherHost if the daemon belongs to another host, and PrepareFailed if the folder cannot be
+    formatted.
+    """
     if node not in local_nodes_only(config).chunkd:
         raise Refused(
             "OtherHost",
@@ -167,5 +181,5 @@ def _prepare(config: Config, node: ChunkdConfig) -> None:
     try:
         prepare_replacement(config, node)
     except (Refused, OSError) as error:
-        raise Refused("PrepareFailed", f"no disk could be made for {node.name}: {error}") from error
+        raise Refused("PrepareFailed", f"could not create a new disk for {node.name}: {error}") from error
     ask_to_start(Path(config.base, RUN_NAME), node.name)

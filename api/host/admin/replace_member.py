@@ -31,10 +31,11 @@ def replace_member(
     other_host: bool = False,
     new_successor: bool = False,
 ) -> None:
-    """Replace a member, or resume its replacement. The successor gets `address`, if that is given.
+    """Replace a member with an empty successor, or resume its replacement. The successor uses `address`, if given.
 
-    With `other_host`, `prepare_member` creates the successor's folder there. `new_successor` abandons the successor of
-    an unfinished replacement. Raises Refused (LastMember, CostsQuorum) if the other members are too few.
+    With `other_host`, the successor's folder is created on that host, by `prepare_member`. `new_successor` abandons the
+    successor of an unfinished replacement. Raises Refused (LastMember, CostsQuorum) if too few other members are
+    available.
     """
     node = _member(config, name)
     if address:
@@ -42,12 +43,15 @@ def replace_member(
     if not other_host:
         refuse_missing(node)
     if other_host and not address:
-        raise Refused("NoAddress", "--other-host needs --socket: where the other members reach the successor")
+        raise Refused(
+            "NoAddress", "--other-host needs --socket, the address at which the other members can reach the new member"
+        )
     if len(with_members(config, remembered(config)).member) == 1:
         raise Refused(
             "LastMember",
-            f"{name} is the only member: there is no other to copy the metadata from. It mends itself when it "
-            "starts. If it cannot, run `trilith recover DIRECTORY`, or `trilith backup restore FILE DIRECTORY`",
+            f"{name} is the only member, so there is no other member to copy the metadata from. It repairs itself "
+            "when it starts. If that fails, run `trilith recover DIRECTORY`, "
+            "or `trilith backup restore FILE DIRECTORY`",
         )
     if not other_host:
         provide_drive(config.path(node.directory))
@@ -56,12 +60,15 @@ def replace_member(
 
 
 def prepare_member(config: Config, name: str, incarnation: str, listen: str = "") -> Path:
-    """Create and return the folder of a successor or a new member on this host. Raises Refused (NotSeated, MadeBefore)
-    unless the cluster waits for this incarnation."""
+    """Create and return the folder of a replacement member or a new member on this host.
+
+    Raises Refused (NotSeated, MadeBefore) unless the cluster is waiting for a member with this incarnation id.
+    """
     node = _member(config, name)
     if not is_incarnation(incarnation):
         raise Refused(
-            "BadIncarnation", f"{incarnation!r} is not an incarnation: 32 hex digits, as `replace` printed them"
+            "BadIncarnation",
+            f"{incarnation!r} is not an incarnation id; give the 32 hex digits that `trilith member replace` printed",
         )
     if listen:
         new_address(config, listen)
@@ -90,13 +97,18 @@ def move_leadership(config: Config, name: str) -> None:
     async def act(operator: Operator) -> None:
         await operator.move(slot)
         if (await operator.leader()).slot != slot:
-            raise Unavailable("NotMoved", f"{name} does not lead; another member was elected meanwhile")
+            raise Unavailable(
+                "NotMoved", f"{name} did not become the leader, because another member was elected in the meantime"
+            )
 
     operate_members(config, act)
 
 
 def _member(config: Config, name: str) -> MemberConfig:
-    """The section of a member, also of one that was added on another host. Raises Refused (UnknownNode, WrongRole)."""
+    """Return the configuration of a member, even if the member was added on another host.
+
+    Raises Refused: UnknownNode if no node has this name, and WrongRole if the node is not a member.
+    """
     if added_slot(name) is not None and all(node.name != name for node in config.nodes):
         operate_members(config, Operator.views)
     return member_of(with_members(config, remembered(config)), name)
@@ -110,8 +122,9 @@ def _replace(
     if plan is not None and (address not in ("", plan.address) or other_host != plan.other_host):
         raise Refused(
             "OtherReplacement",
-            f"an unfinished replacement of {node.name} has {plan.address or 'the same address'}; finish it first with "
-            f"`trilith member replace {node.name}{_options(plan)}`, or abandon its successor with --new-successor",
+            f"an unfinished replacement of {node.name} uses {plan.address or 'the same address'}; finish it first "
+            f"with `trilith member replace {node.name}{_options(plan)}`, or abandon it and start over with "
+            "--new-successor",
         )
 
     async def read(operator: Operator) -> Membership:
@@ -128,7 +141,7 @@ def _replace(
         observer.note(line)
     observer.note(f"  {needed(membership, node)}")
     if new_successor and found is not None:
-        observer.note(f"  the abandoned successor {found.successor} can no longer become a member either")
+        observer.note(f"  the abandoned replacement {found.successor} is also excluded from the cluster")
     observer.confirm()
     made = plan or make_note(config, node, address=address, other_host=other_host)
     operate_members(config, lambda operator: Replacement(operator, node, made, observer.note).run())
@@ -148,13 +161,16 @@ def _require_here(config: Config, node: MemberConfig, membership: Membership) ->
     if isinstance(place, TcpAddress) and not is_this_host(place.host) and node not in local_nodes_only(config).member:
         raise Refused(
             "OtherHost",
-            f"{node.name} belongs to the host {place.host}, so run this there. If that host is lost, run "
-            f"`trilith host replace {place.host}` here",
+            f"{node.name} belongs to the host {place.host}, so run this there. If that host is lost, "
+            f"run `trilith host replace {place.host}` here",
         )
 
 
 def _require_quorum_without(config: Config, leader: MembersResponse, node: MemberConfig) -> None:
-    """Refuse if the other voters are no majority. The leader checks this too, but only after the user has confirmed."""
+    """Check that the other voters can form a majority without `node`. Raises Refused (CostsQuorum) otherwise.
+
+    The leader checks this too, but only after the user has confirmed.
+    """
     membership = leader.in_force
     there = (membership.voters - {node.slot}) & {leader.slot, *leader.lacking}
     if len(there) < membership.majority and membership.assignments[node.slot].voter:
@@ -169,8 +185,8 @@ def _require_quorum_without(config: Config, leader: MembersResponse, node: Membe
 def _describe(
     config: Config, node: MemberConfig, plan: Plan | None, address: str, *, other_host: bool
 ) -> Iterator[str]:
-    yield f"{node.name} (slot {node.slot}) is {'being ' if plan else ''}replaced by a successor with an empty disk:"
-    yield "  its present disk is excluded from the cluster from then on, even if it returns"
+    yield f"{node.name} is {'being ' if plan else ''}replaced by a successor with an empty disk:"
+    yield "  its current disk is permanently excluded from the cluster, even if it comes back"
     if other_host:
         yield f"  the successor runs on another host, at {address}; the folder here is not changed"
     else:
@@ -180,32 +196,43 @@ def _describe(
 
 
 def folder_to_be(folder: Path, *, begun: bool) -> str:
-    """Describe what will happen to a member's folder on this host. `begun` means that the replacement is being
-    resumed."""
+    """Return a line that tells the user what will happen to a member's folder on this host.
+
+    `begun` means that the replacement is being resumed.
+    """
     if folder.exists():
         return f"its folder {folder} is renamed, not deleted"
     if begun:
-        return f"there is no folder at {folder} (any more)"
-    return f"there is no folder at {folder}: lost, or on another host? Then run this there, or use --other-host"
+        return f"there is no folder at {folder}; the interrupted replacement may have renamed it"
+    return (
+        f"there is no folder at {folder}: it is lost, or on another host. In the latter case, run this command there, "
+        "or use --other-host"
+    )
 
 
 def needed(membership: Membership, node: MemberConfig) -> str:
-    """How many of the other members must be available until the successor votes."""
+    """Return a line that says how many other members must stay available until the new member can vote."""
     left = len(membership.voters - {node.slot})
-    return f"until it has caught up and votes, {membership.majority} of the other {left} voters must be available"
+    return (
+        f"until the new member has caught up and can vote, {membership.majority} of the other {left} voters must be "
+        "available"
+    )
 
 
 def _require_expected(node: MemberConfig, incarnation: str, assigned: SlotAssignment) -> None:
-    """Refuse unless the slot is assigned to this incarnation and the incarnation does not vote yet.
+    """Check that the member's slot in the quorum is assigned to `incarnation`, and that it is not a voter yet.
 
-    A voter's folder must not be created a second time, because the new folder would lack the votes that the voter has
-    cast.
+    Raises Refused (NotSeated, MadeBefore) otherwise. A voter's folder must not be created a second time, because the
+    new folder would lack the votes that the voter has cast.
     """
     if assigned.incarnation != incarnation:
-        raise Refused("NotSeated", f"slot {node.slot} is of incarnation {assigned.incarnation}, not {incarnation}")
+        raise Refused(
+            "NotSeated",
+            f"the cluster expects the incarnation id {assigned.incarnation} for {node.name}, not {incarnation}",
+        )
     if assigned.voter:
         raise Refused(
             "MadeBefore",
-            f"incarnation {incarnation} already votes in slot {node.slot}; if its disk is lost, "
-            f"`trilith member replace {node.name}` chooses another",
+            f"{node.name} is already a voting member with the incarnation id {incarnation}; if its disk is lost, "
+            f"run `trilith member replace {node.name}` to get a new id",
         )

@@ -1,13 +1,17 @@
-"""Fits a running `trilith server` to its drives: takes new folders, and takes a folder out for good.
+"""Adapts a running `trilith server` to its drives: adds new folders, and permanently removes a folder.
 
 Rules:
 
-* `reshape` compares what is with what a new server of that size has. So it continues after any interruption. The
-  supervisor repeats it while the layout `is_changing`, which is stored before anything else changes.
-* Growth never lowers the protection of a bucket, and leaves a bucket alone that has the protection of the new default.
-* A number that the owner has chosen stays. If that number needs a drive, the drive is not taken out.
-* A new member has caught up before an old one leaves.
-* A cluster that is open to other hosts only gets the disks, because its members and settings belong to all hosts.
+* `reshape` compares the current state with the layout of a new server of the same size, so it resumes after any
+  interruption. The supervisor repeats it while `is_changing` is set in the layout. That flag is stored before anything
+  else changes.
+* Adding drives never lowers the protection of a bucket, and does not change a bucket that is already as well protected
+  as the new default.
+* A number of copies or fragments that the owner has chosen is kept. A drive that this number requires cannot be
+  removed.
+* A new member has caught up before an old member leaves.
+* In a cluster that is open to other hosts, only the disks are added, because its members and settings belong to all
+  hosts.
 """
 
 import shutil
@@ -70,17 +74,20 @@ from metaraft.protocol.queries.buckets import GetBucket
 from metaraft.protocol.queries.rewrites import ListRewrites
 
 WAIT_S = 120.0
-"""How long one call of `reshape` waits for the steward. The supervisor replaces no node meanwhile."""
+"""How long one call of `reshape` waits for the steward. The supervisor does not replace any node during that time."""
 
 POLL_S = 2.0
 
 PROGRESS_S = 10.0
-"""The pause between two reports of the command that takes a folder out."""
+"""The interval between progress reports while a folder is being removed from the server."""
 
 
 def reshape(config: Config, new: Sequence[Path]) -> None:
-    """Take the `new` folders, and do the steps that are left. The layout stays `is_changing` if the steward needs more
-    time. Raises the errors of the actions on disks and members."""
+    """Add the `new` folders to the server, and carry out the remaining steps of a layout change.
+
+    `is_changing` stays set in the layout if the steward needs more time. Errors of the disk and member operations
+    propagate.
+    """
     layout = change_layout(
         config,
         lambda old: replace(old, is_changing=True, retired=tuple(one for one in old.retired if Path(one) not in new)),
@@ -100,8 +107,11 @@ def reshape(config: Config, new: Sequence[Path]) -> None:
 
 
 def fit_restored(config: Config) -> str:
-    """Give the buckets the default of the present drives, if the layout is that of a smaller server in a backup. The
-    steward changes the objects afterwards. Returns a description of the default if it has changed, or else ""."""
+    """Upgrade the buckets to the default protection for the current drives, after a smaller server's backup was
+    restored.
+
+    The steward rewrites the objects afterwards. Returns a description of the default if it has changed, or else "".
+    """
     layout, drives = read_layout(config), len(config.chunkd)
     if not layout.follows(config) or layout.drives >= drives:
         return ""
@@ -113,7 +123,7 @@ def fit_restored(config: Config) -> str:
 
 
 def take_folder(config: Config, folder: Path, observer: Observer = UNOBSERVED) -> None:
-    """Add a disk in a folder of a server. A disk that the folder has already is used again."""
+    """Add a disk in one of the server's folders. If the folder already contains a disk, that disk is reused."""
     adopt_old(config, folder, observer, plan=False, discard_newer=False)
     taken = {node.name for node in config.nodes} | {disk.node for disk in _administer(config, Admin.space).disks}
     fresh = (name for number in count(1) if (name := f"chunk-{number}") not in taken)
@@ -122,23 +132,29 @@ def take_folder(config: Config, folder: Path, observer: Observer = UNOBSERVED) -
 
 
 def take_out(config: Config, folder: Path, observer: Observer, request: DiskRemoval) -> None:
-    """Have the supervisor take a folder out of its server, and wait for the end.
+    """Ask the supervisor to remove a folder from its server, and wait until the removal is complete.
 
     Raises Refused: UnknownNode if no running server has the folder, and CannotDrain or LastCopies if the other drives
-    cannot do without it. Raises Unavailable (NotRunning) if the server stops meanwhile.
+    cannot do without it. Raises Unavailable (NotRunning) if the server stops in the meantime.
     """
     layout, folders = read_layout(config), server_folders(config.base)
     found = next((one for one in folders if folder in (Path(one.path), outer_folder(Path(one.path)))), None)
     if found is None and not {str(folder), *map(str, folder.glob(".trilith"))} & {*layout.retired}:
         known = ", ".join(one.path for one in folders)
-        advice = f"the server has {known}" if known else "this needs a running `trilith server` with several folders"
-        raise Refused("UnknownNode", f"{folder} is no folder that can be taken out: {advice}")
+        advice = (
+            f"the server's folders are {known}"
+            if known
+            else "this needs a running `trilith server` with several folders"
+        )
+        raise Refused("UnknownNode", f"{folder} is not a directory that can be removed from the server: {advice}")
     if found is not None and not {*found.nodes} & {*layout.leaving}:
         _begin_removal(config, found, observer, request)
     if request.plan:
         return
     if read_layout(config).leaving:
-        observer.note(f"the server goes on if you end this command; {status(config.base)} shows the progress too")
+        observer.note(
+            f"the removal continues if you interrupt this command; {status(config.base)} also shows the progress"
+        )
 
     def has_ended() -> bool:
         return not read_layout(config).leaving or supervisor_pid(Path(config.base)) is None
@@ -149,13 +165,21 @@ def take_out(config: Config, folder: Path, observer: Observer, request: DiskRemo
         for line in (line for line in shown if line not in before):
             observer.note(line)
     if supervisor_pid(Path(config.base)) is None:
-        raise Unavailable("NotRunning", "the server has stopped; give it the folder again, and it continues")
+        raise Unavailable(
+            "NotRunning", "the server has stopped; start it again with this folder, and the removal continues"
+        )
     wait_until_stored(Path(config.base))
-    observer.line(f"{folder} is taken out: unmount it, and remove it from the command line. It still has the keys")
+    observer.line(
+        f"{folder} is taken out of the server: unmount it, and remove it from the command line. "
+        "It still contains the cluster's keys"
+    )
 
 
 def _read_progress(config: Config) -> list[str]:
-    """What the status says about the removal of a folder, also if the removal cannot go on. Empty without a status."""
+    """Return the status lines about the removal of a folder, including any problem that blocks it.
+
+    The list is empty if the status is unavailable.
+    """
     try:
         with Client(local(config, read_endpoints(Path(config.base)).operator), attempts=1) as client:
             facts = decode(client.call("GET", "/status"), StatusFacts)
@@ -176,7 +200,12 @@ def _begin_removal(config: Config, folder: ServerFolder, observer: Observer, req
     if is_open_to_hosts(config):
         raise Refused("CannotDrain", "this cluster is open to other hosts, so drain and remove its disks by name")
     if layout.leaving or not drives:
-        raise Refused("CannotDrain", "another folder is being taken out" if drives else "no other folder would be left")
+        raise Refused(
+            "CannotDrain",
+            "another folder is already being removed from the server"
+            if drives
+            else "the server would have no other folder left",
+        )
     disks = [node.name for node in config.chunkd if node.name in folder.nodes]
     for line in _administer(config, partial(_plan_smaller, layout, drives, disks)):
         observer.line(line)
@@ -195,12 +224,17 @@ def _begin_removal(config: Config, folder: ServerFolder, observer: Observer, req
 
 
 async def _plan_smaller(layout: ServerLayout, drives: int, leaving: Collection[str], admin: Admin) -> list[str]:
-    """Describe the server on this number of drives. Raises Refused (CannotDrain) if its objects do not fit."""
+    """Return lines that describe how the server changes when it shrinks to `drives` drives.
+
+    Raises Refused (CannotDrain) if its objects do not fit on the remaining drives.
+    """
     config = admin.config
     default, changed, needed = _next_default(config, layout, drives), 0, 0.0
     if default != "auto" and parse_scheme(default).disks > drives:
         raise Refused(
-            "CannotDrain", f"the settings give new buckets {_describe(default)}; lower `copies` or `coded` first"
+            "CannotDrain",
+            f"new buckets are configured to use {_describe(default)}, which needs more drives than would remain; "
+            "lower `copies` or `coded` first",
         )
     for scheme, names in (await buckets_by_scheme(admin.meta)).items():
         for name in names:
@@ -223,7 +257,7 @@ async def _plan_smaller(layout: ServerLayout, drives: int, leaving: Collection[s
 
 
 def _describe(default: str) -> str:
-    return f"the coding {default}" if "+" in default else plural(int(default), "copy", "copies")
+    return f"erasure coding {default}" if "+" in default else plural(int(default), "copy", "copies")
 
 
 def _staying(config: Config, leaving: Collection[str]) -> list[ServerFolder]:
@@ -232,7 +266,7 @@ def _staying(config: Config, leaving: Collection[str]) -> list[ServerFolder]:
 
 
 def _register_rest(config: Config) -> None:
-    """Complete the additions that have ended between the section and the registration."""
+    """Register the disks whose addition was interrupted after their section was written to cluster.toml."""
     known = {disk.node for disk in _administer(config, Admin.space).disks}
     for node in (one for one in config.chunkd if one.name not in known and not is_open_to_hosts(config)):
         add_daemon(config, NewDisk(node.name))
@@ -242,7 +276,11 @@ def _register_rest(config: Config) -> None:
 
 
 def _fit_members(config: Config, staying: Sequence[ServerFolder], leaving: Collection[str]) -> None:
-    """Give three folders a member each, or one folder if there are fewer. Only a removal lowers their number."""
+    """Add or remove members so that three folders have one member each, or one folder if the server has fewer than
+    three.
+
+    The number of members decreases only when a folder is being removed.
+    """
     membership = operate_members(config, Operator.leader).in_force
     slots = {node.name: node.slot for node in with_members(config, membership).member}
     present = [name for name, slot in slots.items() if slot in membership.assignments]
@@ -258,13 +296,13 @@ def _fit_members(config: Config, staying: Sequence[ServerFolder], leaving: Colle
     for folder, name in sorted(free, key=lambda pair: not pair[1])[: max(0, wanted - len(kept))]:
         kept.append(_add_member(_reloaded(config), folder, name))
     if len(kept) < wanted:
-        raise Unavailable("TooFewDisks", f"too few of the folders work to take {plural(wanted, 'member')}")
-    if leaving or len(present) <= MEMBERS + 1:  # an owner may have added additional members
+        raise Unavailable("TooFewDisks", f"too few of the server's folders are usable for {plural(wanted, 'member')}")
+    if leaving or len(present) <= MEMBERS + 1:  # beyond that, keep the members that the owner added manually
         _remove_members(config, kept[:wanted] if leaving or wanted > 1 else present, staying)
 
 
 def _add_member(config: Config, folder: Path, name: str) -> str:
-    """Add a member in a folder, or resume the addition of the member `name`. Returns its name."""
+    """Add a member in a folder, or resume adding the member `name`. Returns the member's name."""
     name = name or next_name(config, operate_members(config, Operator.leader).in_force)
     if speaks_tcp(config):
         certify_node(config, name, MEMBER)
@@ -275,7 +313,10 @@ def _add_member(config: Config, folder: Path, name: str) -> str:
 
 
 def _remove_members(config: Config, kept: Collection[str], staying: Sequence[ServerFolder]) -> None:
-    """Remove all other members, those without a working folder first. Delete their files in the folders that stay."""
+    """Remove all members except `kept`, starting with the members whose folder has failed.
+
+    Also delete their files from the folders that stay in the server.
+    """
     config = _reloaded(config)
     known = with_members(config, operate_members(config, Operator.leader).in_force).member
     working = {name for one in staying if one.works for name in one.nodes}
@@ -305,7 +346,8 @@ def _next_default(config: Config, layout: ServerLayout, drives: int) -> str:
 
 
 def _fit_default(config: Config, drives: int) -> None:
-    """Change the settings, and wait until all API processes use them."""
+    """Set the default protection of new buckets to suit the number of drives, and wait until all API processes use
+    it."""
     layout = read_layout(config)
     if (default := _next_default(config, layout, drives)) != default_of(config):
         change_layout(config, lambda old: replace(old, automatic=(*old.automatic, default)))
@@ -317,7 +359,8 @@ def _fit_default(config: Config, drives: int) -> None:
 
 
 def _advance(config: Config, drives: int, leaving: Collection[str]) -> bool:
-    """Take the next step for the buckets and the leaving disks. Returns whether all is done."""
+    """Do the next step in converting the buckets and draining the `leaving` disks. Returns whether everything is
+    done."""
     layout = read_layout(config)
     is_fitted = not layout.follows(config) or is_open_to_hosts(config)
     is_fitted = is_fitted or _administer(config, partial(_fit_buckets, layout, drives))
@@ -330,7 +373,8 @@ def _advance(config: Config, drives: int, leaving: Collection[str]) -> bool:
 
 
 async def _fit_buckets(layout: ServerLayout, drives: int, admin: Admin) -> bool:
-    """Give the default to the buckets that need it. Returns whether all their objects have it."""
+    """Switch the buckets that need it to the default protection. Returns whether all their objects have been
+    converted."""
     default, former = parse_scheme(default_of(admin.config)), {*map(parse_scheme, layout.automatic)}
 
     def needs_default(scheme: Scheme) -> bool:
@@ -344,14 +388,17 @@ async def _fit_buckets(layout: ServerLayout, drives: int, admin: Admin) -> bool:
             fitted.append(name)
             with suppress_refused("NoSuchBucket"):
                 await admin.meta.commit(SetScheme(name, default))
-    if (await admin.space()).converting:  # read first, because a conversion queues the rewrites
+    if (await admin.space()).converting:  # check this first, because a conversion adds to the rewrite queue
         return False
     return (await admin.meta.read(ListRewrites())).buckets.keys().isdisjoint(fitted)
 
 
 def _is_drained(config: Config, planned: Removal) -> bool:
-    """Begin the drain of a disk if necessary. Stripes of the previous coding stay in the garbage for an hour, so they
-    must not prevent it."""
+    """Return whether a disk is drained, and start draining it if necessary.
+
+    The drain is forced, because stripes of the previous erasure coding remain as garbage for an hour and must not block
+    it.
+    """
     if planned.disk is not None and planned.disk.state != "draining":
         change_disk(config, planned.name, DiskDrain(force=True))
         return False
@@ -359,7 +406,7 @@ def _is_drained(config: Config, planned: Removal) -> bool:
 
 
 def _finished(config: Config, drives: int, handled: tuple[str, ...], layout: ServerLayout) -> ServerLayout:
-    if layout.leaving != handled:  # a command has asked for a removal meanwhile
+    if layout.leaving != handled:  # another removal was requested in the meantime
         return layout
     return ServerLayout(drives, (default_of(config),) * layout.follows(config), retired=layout.retired)
 

@@ -66,8 +66,11 @@ from metaraft.backup.backup_file import read_setup
 
 
 class RestoredContent(NamedTuple):
-    """What a restore has stored, and the check afterwards. It `is_whole` if every object has its content. `default` is
-    the protection that the buckets of a server get because they have more drives than before, or else empty."""
+    """The result of restoring the object data of a full backup, with the report of the check that followed.
+
+    `is_whole` is true if every object has its content. `default` describes the protection to which a server's buckets
+    are upgraded because the server has more drives than before. It is empty if they are not upgraded.
+    """
 
     run: str
     filled: Filled
@@ -78,8 +81,11 @@ class RestoredContent(NamedTuple):
 
 @dataclass(frozen=True)
 class FullRestore:
-    """The options of one restore from `source` into `folder`. If the user has not chosen the disks, `fits_disks` adds
-    those that the backup's widest coding needs."""
+    """One restore of the full backup at `source` into a new cluster in `folder`, with its options.
+
+    `fits_disks` is set if the user has not chosen the disks. The restore then creates as many disks as the backup's
+    widest erasure coding needs.
+    """
 
     source: str
     folder: Path
@@ -96,20 +102,21 @@ class FullRestore:
 
     @contextmanager
     def started(self) -> Iterator[Config]:
-        """Create the cluster unless an interrupted restore has, and start it. Call `fill` in this context.
+        """Create the cluster, unless an interrupted restore already did, and start it. Call `fill` inside this context.
 
-        The cluster of a server runs on free ports, and stops at the end of the context. Raises Refused (ClusterExists)
-        if the folder has another cluster, and Corrupt (BackupDamaged) if the backup lacks content.
+        The cluster of a `trilith server` runs on free ports, and is stopped when the context exits. Raises Refused
+        (ClusterExists) if the folder contains another cluster, and Corrupt (BackupDamaged) if object data is missing
+        from the backup.
         """
         quiet()
         folder, where = self.folder, shlex.quote(str(self.folder))
-        for parent in folder.parents:  # an earlier attempt began before the folder existed
+        for parent in folder.parents:  # an attempt from before the folder existed left its scratch in a parent
             remove_abandoned_scratch(parent)
         if not (folder / FILE_NAME).exists():
             try:
                 self._create()
             except KeyboardInterrupt:
-                self.observer.note("The restore is not finished. The same command continues it")
+                self.observer.note("The restore is not finished. Run the same command again to continue")
                 raise
         run = restored_run(folder)
         if not restoring_from(folder):
@@ -118,7 +125,7 @@ class FullRestore:
                 "ClusterExists", f"{folder} has {'a finished restore' if run else 'a cluster'} already; {advice}"
             )
         if self.run_name not in (None, run):
-            raise Refused("ClusterExists", f"{folder} has an unfinished restore of the run {run}")
+            raise Refused("ClusterExists", f"{folder} has an unfinished restore of the backup run {run}")
         # If the operator has started `trilith server` meanwhile, that server keeps running.
         stops = self.shape.is_server and not (is_supervised(live_folder(folder)) and (folder / COPY_FILE).exists())
         try:
@@ -131,13 +138,13 @@ class FullRestore:
             if restoring_from(live_folder(folder)):
                 goal = f"--server {self._volumes}" if self.shape.is_server else where
                 command = f"trilith backup restore {self._source} {goal}"
-                self.observer.note(f"The restore is not finished. This continues it: {command}")
+                self.observer.note(f"The restore is not finished. To continue it, run: {command}")
             elif stops:
                 self.observer.note(
                     f"Start the server with its usual options and variables: trilith server {self._volumes}"
                 )
                 paused = "Backups, replication, expiry and the freeing of space"
-                self.observer.note(f"{paused} wait for: trilith resume --dir {where}")
+                self.observer.note(f"{paused} are paused until you run: trilith resume --dir {where}")
 
     @property
     def _volumes(self) -> str:
@@ -164,7 +171,8 @@ class FullRestore:
             with locked(self.folder / RUN_NAME):
                 own_file = self.folder / Identity().cluster_key
                 if key_file is not None and own_file.exists() and read_cluster_keys(own_file) == destination.own_keys:
-                    write_cluster_keys(own_file, read_cluster_keys(key_file))  # add the earlier keys that the run needs
+                    # Adds the older cluster keys that this backup run needs.
+                    write_cluster_keys(own_file, read_cluster_keys(key_file))
                 note_restoring(self.folder, destination.name)
                 facts = Restored(msgspec.convert(found.snapshot, Snapshot, from_attributes=True), (), run.name)
                 origin = Origin(file, facts, key_file, self.credentials_file, unpack_setup(read_setup(file)))
@@ -186,11 +194,16 @@ class FullRestore:
         return replace(self.shape, chunkds=max([self.shape.chunkds, *(one.disks for one in codings)]))
 
     def _note_former_size(self, made: Config, former_drives: int, run: Run) -> None:
-        """Let `fill` give a server's buckets the protection of more drives, if these have room for that."""
+        """Record the backed-up server's smaller drive count, so that `fill` upgrades the buckets to the protection of
+        more drives.
+
+        Does nothing unless there are more drives than before, with enough free space for the rewrite.
+        """
         drives = len(self.shape.disks)
         if drives > former_drives:
             default = parse_scheme(default_for(drives, parity_of(made.coded)))
-            if self._free_bytes() > (1 + space_factor(default)) * run.content_bytes:  # a rewrite keeps the old chunks
+            # The old chunks also need space during a rewrite.
+            if self._free_bytes() > (1 + space_factor(default)) * run.content_bytes:
                 change_layout(made, lambda _: assumed_layout(made, former_drives))
 
     def _free_bytes(self) -> int:
@@ -199,18 +212,27 @@ class FullRestore:
 
     def _require_room(self, run: Run) -> None:
         if (free := self._free_bytes()) < run.content_bytes and not self.hosts_first:
-            lack = f"the content has {human_bytes(run.content_bytes)}, and the disks have {human_bytes(free)} free"
-            raise Refused("NoRoom", f"{lack}; give further --disk folders, or --address and --hosts-first")
+            lack = (
+                f"the backup contains {human_bytes(run.content_bytes)} of data, "
+                f"but the disks have only {human_bytes(free)} free"
+            )
+            raise Refused(
+                "NoRoom",
+                f"{lack}; add more --disk folders, or use --address and --hosts-first to add other hosts first",
+            )
 
     def _require_content(self, destination: Destination, run: Run, file: Path) -> None:
         verdict = verify_content(destination, run, file, read=self.read)
         say_damage(verdict)
         if verdict.lost.objects and not self.lose_chunks:
-            advice = "Nothing was created. --run chooses another run, and --lose-chunks restores all other objects"
+            advice = (
+                "Nothing was created. Use --run to choose another backup run, "
+                "or --lose-chunks to restore all other objects"
+            )
             raise Corrupt("BackupDamaged", f"{name_loss(verdict.lost)}. {advice}")
 
     def fill(self, config: Config) -> RestoredContent:
-        """Store the content in the running cluster, and check it."""
+        """Copy the object data from the backup into the running cluster, and check the cluster afterwards."""
         run = restored_run(self.folder)
         with meter() as progress:
             filled = fill_from(config, self.source, self.key_file, progress)
@@ -232,11 +254,16 @@ def restore_file(
     *,
     lose_encrypted: bool,
 ) -> tuple[Config, Verified]:
-    """Create a cluster from a backup file. Raises Refused: ClusterExists if the folder has a cluster, and NoClusterKey
-    if the key file does not open the encrypted objects. Raises Corrupt if the file is damaged."""
+    """Create a cluster from a metadata backup file.
+
+    Raises Refused: ClusterExists if the folder already contains a cluster, and NoClusterKey if the key file cannot
+    decrypt the encrypted objects. Raises Corrupt if the file is damaged.
+    """
     with locked(folder / RUN_NAME):
         if (folder / FILE_NAME).exists():
-            raise Refused("ClusterExists", f"{folder} has a cluster already; a snapshot makes a new one")
+            raise Refused(
+                "ClusterExists", f"{folder} has a cluster already; a backup file can only be restored into a new folder"
+            )
         found = verify_backup(path, key_file)
         check_named_keys(found, key_file, may_lose=lose_encrypted)
         snapshot = msgspec.convert(found.snapshot, Snapshot, from_attributes=True)
@@ -249,8 +276,11 @@ def restore_file(
 def adopt_old_disk(
     base: Path, folder: Path, name: str | None, owner: str | None
 ) -> tuple[Config, ChunkdConfig, Adopted]:
-    """Give the disk in `folder` to the stopped, restored cluster in `base`. Raises Refused (UnknownDisk, OtherCluster)
-    unless the disk belongs to the cluster of the backup, or to the cluster with the id `owner`."""
+    """Add the old disk in `folder` to the stopped, restored cluster in `base`.
+
+    Raises Refused (UnknownDisk, OtherCluster) unless the disk belongs to the cluster of the backup, or to the cluster
+    with the id `owner`.
+    """
     folder = folder.resolve()
     require_utf8_path(folder)
     act_as_owner(base, starts=True)
@@ -262,12 +292,15 @@ def adopt_old_disk(
         restored = read_restored(Path(config.base))
         owners = (owner or restored.snapshot.cluster_id, config.cluster_id)
         if found.cluster_id not in owners and restored.find(found.disk_id) is None:
-            raise Refused("UnknownDisk", f"the restored metadata knows neither the disk in {folder} nor its cluster")
+            raise Refused(
+                "UnknownDisk",
+                f"the disk in {folder} is not listed in the restored metadata, and belongs to another cluster",
+            )
         if found.cluster_id not in owners:
             raise Refused(
                 "OtherCluster",
-                f"the disk in {folder} is cluster {found.cluster_id}'s, not {owners[0]}'s; if that cluster is to lose "
-                f"it: --from {found.cluster_id}",
+                f"the disk in {folder} belongs to cluster {found.cluster_id}, not {owners[0]}; "
+                f"to take it away from that cluster, add --from {found.cluster_id}",
             )
         return config, *adopt_disk(config, folder, name)
 
@@ -277,7 +310,8 @@ def _existing(folder: Path) -> Path:
 
 
 def _start(spec: HostSpec) -> None:
-    """Start the cluster unless it runs, and wait until it is ready. Raises Unavailable (NotReady)."""
+    """Start the cluster unless it is running, and wait until it is ready. Raises Unavailable (NotReady) if it fails to
+    start."""
     try:
         with suppress_refused("AlreadyRunning"):
             start_detached(spec)

@@ -15,15 +15,18 @@ from metaraft.backup.save import Watcher, save
 
 
 def save_snapshot(config: Config, file: Path, progress: Meter, *, replace: bool, records: bool = False) -> Manifest:
-    """Save the metadata of the running cluster to a file. Raises Refused (FileExists) unless `replace` is set or the
-    file is new, and Unavailable if no member sends a snapshot."""
+    """Save the metadata of the running cluster to a file.
+
+    Raises Refused (FileExists) if the file exists and `replace` is not set, and Unavailable if no member sends a
+    snapshot.
+    """
     quiet()
     save_to = partial(
         save, config, operator_identity(config), replace=replace, watcher=_Progress(progress), records=records
     )
     if not is_output_of_root(file.parent):
         return save_to(file)
-    from api.host.backup.opening import scratch_folder, scratch_parent  # slow to import
+    from api.host.backup.opening import scratch_folder, scratch_parent  # imported late, because it is slow to import
 
     def export() -> None:
         with draft.open("rb") as content:

@@ -1,4 +1,4 @@
-"""Adds and removes metadata members while the cluster serves, also as a part of the removal of a host."""
+"""Adds and removes metadata members while the cluster is serving requests, including when a host is removed."""
 
 import secrets
 from functools import partial
@@ -32,8 +32,10 @@ from metaraft.raft.membership import RESIZE_LEVEL, SLOTS_MAX, AddLearner, Member
 
 
 def add_next_member(config: Config, address: str, observer: Observer) -> str:
-    """Add a member on this host under the next free name, or resume an addition, and return the name. Without an
-    `address`, the member gets a free one."""
+    """Add a member on this host under the next free name, or resume an interrupted addition. Returns the member's name.
+
+    If `address` is empty, a free address is chosen.
+    """
     membership = operate_members(config, Operator.leader).in_force
     config = with_members(config, membership)
     name = _unfinished(config, membership) or next_name(config, membership)
@@ -47,12 +49,14 @@ def add_next_member(config: Config, address: str, observer: Observer) -> str:
 def add_member(
     config: Config, name: str, address: str, observer: Observer = UNOBSERVED, *, folder: Path | None = None
 ) -> None:
-    """Add the member `meta-SLOT` on this host, or resume its addition, and promote the members that are due. The member
-    goes into `folder`, by default that of the cluster. Raises Refused if the cluster cannot take this member
-    (LevelTooLow, SlotTaken, TooManyMembers), and Unavailable without a leader."""
+    """Add the member `meta-N` on this host, or resume its addition, and promote the members that are ready to vote.
+
+    The member's files go into `folder`, by default the cluster folder. Raises Refused (LevelTooLow, SlotTaken,
+    TooManyMembers) if the cluster cannot accept this member, and Unavailable if there is no leader.
+    """
     slot = added_slot(name)
     if slot is None:
-        raise Refused("BadName", f"a new member cannot be called {name!r}; its name is meta-NUMBER")
+        raise Refused("BadName", f"a new member cannot be called {name!r}; the name must have the form meta-NUMBER")
     if (host := host_of(new_address(config, address))) and not is_this_host(host):
         raise Refused("OtherHost", f"{address} is not an address of this host; run this command on {host}")
     node = added_member(slot, address)
@@ -78,8 +82,11 @@ def add_member(
 
 
 def remove_member(config: Config, name: str, observer: Observer = UNOBSERVED) -> None:
-    """Remove a member, and end its process if it runs on this host. Raises Refused (LevelTooLow, UnknownNode,
-    LastMember, CostsQuorum), and Unavailable without a leader."""
+    """Remove a member from the cluster, and stop its process if it runs on this host.
+
+    Raises Refused (LevelTooLow, UnknownNode, LastMember, CostsQuorum) if the member cannot be removed, and Unavailable
+    if there is no leader.
+    """
     membership = operate_members(config, Operator.leader).in_force
     if (slot := _known(config, membership, name).slot) in membership.assignments:
         left = len(membership.changed(RemoveSlot(slot), 0).assignments)
@@ -98,7 +105,10 @@ def remove_member(config: Config, name: str, observer: Observer = UNOBSERVED) ->
 
 
 async def plan_removal_of_host(config: Config, host: str, meta: MetaClient, nodes: Nodes) -> RemovalPlan:
-    """Raises Refused (UnknownHost, HostNeeded, LevelTooLow) if the host cannot be removed."""
+    """Return the plan for removing a host from the cluster.
+
+    Raises Refused (UnknownHost, HostNeeded, LevelTooLow) if the host cannot be removed.
+    """
     admin, members = Admin(config, meta, nodes), await read_members(meta, config)
     await publish_addresses(meta, config, await admin.space())
     plan = await plan_host_removal(admin, host, members)
@@ -110,20 +120,24 @@ async def plan_removal_of_host(config: Config, host: str, meta: MetaClient, node
 async def remove_host(
     config: Config, host: str, observer: Observer, meta: MetaClient, nodes: Nodes, *, lose_chunks: bool
 ) -> bool:
-    """Move a host's data and members to other hosts, and return whether its keys are locked out."""
-    plan = await plan_removal_of_host(config, host, meta, nodes)  # the confirmation may have taken long
+    """Move a host's data and members to other hosts. Returns whether the host's keys are now locked out of the
+    cluster."""
+    # Plan again, because the user may have taken long to confirm.
+    plan = await plan_removal_of_host(config, host, meta, nodes)
     hand_over = partial(_hand_over, Operator(meta), observer)
     return await apply_host_removal(Admin(config, meta, nodes), plan, hand_over, observer.note, lose_chunks=lose_chunks)
 
 
 async def _hand_over(operator: Operator, observer: Observer, name: str, place: TcpAddress | None) -> None:
-    """Remove a member, once its successor at `place` has caught up."""
+    """Remove the member `name`. If `place` is given, first start a successor at that address, and wait until it catches
+    up."""
     slot = member_of(operator.config, name).slot
     if place is not None:
         membership = (await operator.leader()).in_force
         successor = next((at for at, one in membership.assignments.items() if one.address == str(place)), None)
         if successor is None:
-            if len(membership.assignments) >= SLOTS_MAX:  # the four others survive a failure meanwhile
+            # Remove first; the other four members can still tolerate a failure.
+            if len(membership.assignments) >= SLOTS_MAX:
                 membership = await remove_slot(operator, slot)
             successor = added_slot(next_name(operator.config, membership))
             assert successor is not None
@@ -133,14 +147,16 @@ async def _hand_over(operator: Operator, observer: Observer, name: str, place: T
             await remove_slot(operator, successor)
             raise Unavailable(
                 "NotStarted",
-                f"no new member has started at {place}; run `trilith member add` on that host, and then this again",
+                f"no new member has started at {place}; run `trilith member add` on that host, "
+                "and then run this command again",
             )
     observer.note(f"{name} is removed; {describe_voters(operator.config, await remove_slot(operator, slot))}")
     write_members(operator.config.base, operator.config)
 
 
 def describe_voters(config: Config, membership: Membership) -> str:
-    """How many members vote, how many of them may fail, and what waits for an additional member."""
+    """Return a sentence that says how many members vote, how many of them may fail, and which members cannot vote
+    yet."""
     count = len(membership.counted)
     spare = count - membership.majority
     text = f"{count} {'member votes' if count == 1 else 'members vote'}, of which {spare or 'none'} may fail"
@@ -151,11 +167,18 @@ def describe_voters(config: Config, membership: Membership) -> str:
         return f"{text}; {', '.join(joining)} will vote once all members are up and have caught up"
     if joining:
         return f"{text}; {', '.join(joining)} will vote together with the next member that is added"
-    return text if count % 2 else f"{text}; that is no better than {count - 1}, so add a member or remove another one"
+    return (
+        text
+        if count % 2
+        else f"{text}; that is no better than {count - 1} members, so add a member or remove another one"
+    )
 
 
 def _known(config: Config, membership: Membership, name: str) -> MemberConfig:
-    """The section of a present or removed member. Raises Refused (UnknownNode, WrongRole)."""
+    """Return the configuration of a current or removed member.
+
+    Raises Refused: UnknownNode if no node has this name, and WrongRole if the node is not a member.
+    """
     slot = added_slot(name)
     if all(node.name != name for node in config.nodes):
         config = with_members(config, membership)
@@ -165,12 +188,12 @@ def _known(config: Config, membership: Membership, name: str) -> MemberConfig:
 
 
 def _unfinished(config: Config, membership: Membership) -> str | None:
-    """The member whose addition on this host was interrupted."""
+    """Return the name of the member whose addition on this host was interrupted, or None."""
     for note in sorted(Path(config.home).glob(f"meta-*{PLAN_SUFFIX}")):
         slot = added_slot(note.stem)
         if slot is not None and slot not in (*membership.counted, *membership.removed):
             return note.stem
-    if len(membership.assignments) % 2:  # then no member should be left joining
+    if len(membership.assignments) % 2:  # with an odd number of members, all of them should be voters
         for member in config.member:
             if (
                 member.slot in membership.assignments.keys() - membership.counted
@@ -182,6 +205,6 @@ def _unfinished(config: Config, membership: Membership) -> str | None:
 
 def _require_free(membership: Membership, node: MemberConfig) -> None:
     if node.slot in membership.assignments or node.slot in membership.removed:
-        raise Refused("SlotTaken", f"the cluster has, or had, a member {node.name}")
+        raise Refused("SlotTaken", f"the name {node.name} is taken by a current or removed member")
     if len(membership.assignments) >= SLOTS_MAX:
-        raise Refused("TooManyMembers", f"the cluster has {SLOTS_MAX} members, which is the most; remove one first")
+        raise Refused("TooManyMembers", f"the cluster already has the maximum of {SLOTS_MAX} members; remove one first")

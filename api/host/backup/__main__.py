@@ -1,4 +1,7 @@
-"""`python -m api.host.backup FOLDER DESTINATION KEEP`: one scheduled run, which `api.steward.backups` starts."""
+"""Entry point of `python -m api.host.backup FOLDER DESTINATION KEEP`, which makes one scheduled backup.
+
+`api.steward.backups` starts this module.
+"""
 
 import sys
 from pathlib import Path
@@ -11,7 +14,8 @@ from cluster.log import quiet
 
 
 def main(folder: str, destination: str, keep: str) -> None:
-    """Make the run if it is still due, or else repeat the upkeep after the last run."""
+    """Make the scheduled backup if it is still due. Otherwise retry the cleanup after the last backup, if that
+    failed."""
     quiet()
     try:
         with interrupted_by_sigterm():

@@ -1,13 +1,13 @@
-"""One run of a full backup: saves the metadata, and sends the chunks of that state which the destination lacks.
+"""Makes one run of a full backup: saves the metadata, and uploads the referenced chunks that the destination lacks.
 
-* The cluster holds back garbage from before the state is saved until after the last chunk is read, and the lock keeps
-  the chunks that the destination had. Both are confirmed before the manifest is written.
-* A chunk that cannot be read is tried again at the end. If it fails again, the manifest names its objects.
-* A run also repairs the earlier runs (`api.host.backup.repair`). The **upkeep** follows it: the removal of old runs,
-  and the extension of the retention.
-* In a bucket with a default retention, that extension keeps the files that a run shares with earlier runs locked as
-  long as the run. Dates are rounded up to a step. Between two steps, only the files that the last extension did not
-  cover cost a request.
+* The cluster pauses garbage collection from before the metadata is saved until the last chunk has been read. The lock
+  on the destination protects the chunks that are already there. Both are confirmed before the manifest is written.
+* A chunk that cannot be read is retried at the end. If it fails again, the manifest lists the affected objects.
+* A run also repairs the earlier runs (`api.host.backup.repair`). After the run comes the **upkeep**, which removes old
+  runs and extends the Object Lock retention.
+* In a bucket with a default retention, the extension keeps the files that a run shares with earlier runs locked for as
+  long as the run itself. Retention dates are rounded up to a multiple of one to seven days. Until the rounded date
+  changes, only the files that the last extension did not cover cost a request.
 """
 
 import time
@@ -64,16 +64,19 @@ from metaraft.protocol.queries.chunks import ListedChunk
 from metaraft.rows.schema import Reader
 
 _CONFIRM_S = 30.0
-"""How long a run that the cluster has ended may go on sending."""
+"""The interval at which a backup run checks that the cluster has not cancelled it."""
 
 _RETENTION_FILE = "retention"
 _STEP_DAYS_MAX = 7
 
 
 class Added(msgspec.Struct):
-    """A finished run. `is_key_new` is true if no earlier run used the same cluster key. `removal` names the old runs
-    that were removed. If the upkeep failed, `not_removed` has the reason. The earlier `damaged_runs` cannot be restored
-    in full."""
+    """The result of a finished backup run.
+
+    `is_key_new` is true if no earlier run used the same cluster key. `removal` lists the old runs that were removed. If
+    the cleanup after the run failed, `not_removed` is the reason. `damaged_runs` are the earlier runs that cannot be
+    restored in full.
+    """
 
     destination: str
     run: Run
@@ -95,22 +98,23 @@ def add_run(
     key_file: Path | None = None,
     progress: Meter | None = None,
 ) -> Added:
-    """Back up the running cluster to the destination `text`, and then keep only `keep` runs, unless that is 0.
+    """Back up the running cluster to the destination `text`, and then keep only the newest `keep` runs, unless `keep`
+    is 0.
 
-    The run contains a new `schedule`, which stays unless the run fails. With `read`, all files of the destination are
-    read back. `force` skips `require_drive`. Raises as that function, `wait_for_turn`, `record_run`,
-    `open_destination`, `Lock`, `save` and `Destination`.
+    A new `schedule` is set first, so that the backup contains it, and is undone if the run fails. With `read`, all
+    files of the destination are read back and verified. `force` skips `require_drive`. The errors of that function and
+    of `wait_for_turn`, `record_run`, `open_destination`, `Lock`, `save` and `Destination` propagate.
     """
     if packs_at_once() == 1:
         use_one_heap()
     name = canonical(text)
     with connect(config) as cluster:
         if not scheduled:
-            (progress or Meter(None)).start("waiting for another run", None)
+            (progress or Meter(None)).start("waiting for another backup run to finish", None)
             cluster.call(wait_for_turn, cluster.admin.meta, name)
         before = cluster.call(find_record, cluster.admin.meta, name)
         has_runs = bool(before.schedule or (before.good and before.good.full))
-        if not has_runs:  # a typing error is no failed backup
+        if not has_runs:  # check first, so that a mistyped path is not recorded as a failed backup
             _require_place(cluster, text)
         with _recorded(cluster, name, scheduled=scheduled) as record:
             scratch = _prepare_folders(config, name, has_runs=has_runs, force=force)
@@ -119,7 +123,8 @@ def add_run(
                 with opened() as destination, _with_schedule(cluster, record, schedule, before.schedule):
                     run, earlier = _add(cluster, destination, record, before, read=read, scheduled=scheduled)
             except (TrilithError, OSError) as error:
-                if scheduled and keep and _is_full(name, error):  # this run would have replaced the oldest one
+                # Free space by removing the oldest run, which this run would have replaced.
+                if scheduled and keep and _is_full(name, error):
                     with suppress(TrilithError, OSError), opened() as destination:
                         remove_runs(destination, surplus(destination.runs({}), config.cluster_id, max(1, keep - 1)))
                 raise
@@ -129,14 +134,14 @@ def add_run(
                 record.progress = replace(record.progress, mended_files=run.mended_files, damaged_runs=len(damaged))
         removal, failure = _keep_up(opened, config, keep)
         if failure:
-            with suppress(TrilithError):  # the caller has the reason too
+            with suppress(TrilithError):  # safe to ignore: the failure is also returned to the caller
                 cluster.call(cluster.admin.meta.commit, NoteOldRuns(name, failure))
     is_key_new = all(one.cluster_keys[:1] != run.cluster_keys[:1] for one in earlier)
     return Added(name, run, is_key_new, removal, failure, damaged)
 
 
 def repeat_upkeep(config: Config, name: str, keep: int) -> None:
-    """Repeat the upkeep after the last run, if it has failed."""
+    """Retry the removal of old runs and the extension of the retention, if they failed after the last backup run."""
     with connect(replace(config, chunkd=())) as cluster:
         record = cluster.call(find_record, cluster.admin.meta, name)
         if record.needs_upkeep and (is_remote(name) or root_folder(name).is_dir()):
@@ -147,23 +152,28 @@ def repeat_upkeep(config: Config, name: str, keep: int) -> None:
 def _keep_up(
     opened: Callable[[], AbstractContextManager[Destination]], config: Config, keep: int
 ) -> tuple[Removal | None, str]:
-    """Returns what was removed, and what has failed."""
+    """Remove the old backup runs, and extend the Object Lock retention of the newest run.
+
+    Returns what was removed, and a description of the failures, which is empty if there were none.
+    """
     removal, failures = None, []
     if keep:
         try:
             with opened() as destination:
                 try:
                     removal = remove_runs(destination, surplus(destination.runs({}), config.cluster_id, keep))
-                except Corrupt:  # outside the share of the run
+                except Corrupt:  # damage in files that this backup run did not read back
                     report_damage(destination, config)
                     raise
         except (TrilithError, OSError) as error:
-            failures.append(f"the space of old runs was not freed: {error}")
+            failures.append(f"the space of old backup runs was not freed: {error}")
     try:
         with opened() as destination:
             extend_retention(destination, config.cluster_id)
     except (TrilithError, OSError) as error:
-        failures.append(f"the retention was not extended, which needs s3:PutObjectRetention: {error}")
+        failures.append(
+            f"the Object Lock retention was not extended (this needs the permission s3:PutObjectRetention): {error}"
+        )
     return removal, "; ".join(failures)
 
 
@@ -179,9 +189,12 @@ def _require_place(cluster: Connection, text: str) -> None:
     require_access(folder := Path(canonical(text)))
     if not folder.is_dir():
         if any(target.name == text for target in cluster.call(read_targets, cluster.admin.meta)):
-            raise Refused("BadDestination", f"write {TARGET}{text} for the target, or ./{text} for a new folder")
+            raise Refused(
+                "BadDestination",
+                f"the destination is ambiguous; write {TARGET}{text} for the target, or ./{text} for a new folder",
+            )
         if folder.exists() or not folder.parent.is_dir():
-            raise Refused("BadDestination", f"{folder if folder.exists() else folder.parent} is no folder")
+            raise Refused("BadDestination", f"{folder if folder.exists() else folder.parent} is not a directory")
 
 
 def _prepare_folders(config: Config, name: str, *, has_runs: bool, force: bool) -> Path:
@@ -204,12 +217,13 @@ def _add(
     read: bool,
     scheduled: bool,
 ) -> tuple[Run, list[Run]]:
-    """Write a run. Also returns the earlier runs."""
+    """Write one backup run to the destination, under its lock. Returns the new run and the earlier runs."""
     record.steps = lambda: destination.steps
     with Lock(destination.store, exclusive=False).held() as lock:
         mending = Mending(destination)
         for error in mending.unreadable.values():
-            # A person can bring an unknown key. A schedule sends everything again under its own key.
+            # A manual backup fails on an unknown cluster key, because the user can supply it. A scheduled backup
+            # uploads everything again under the current key.
             if isinstance(error, Refused) and not (scheduled and error.code == "NoClusterKey"):
                 raise error
         read |= before.failed is not None and before.failed.code == "BackupDamaged" and not mending.verdicts
@@ -223,7 +237,10 @@ def _add(
 
 @contextmanager
 def _recorded(cluster: Connection, name: str, *, scheduled: bool) -> Iterator[RecordedRun]:
-    """`record_run` around a block. If the cluster ends the run, the block's next `confirm` raises."""
+    """Keep the backup run recorded in the cluster's metadata for the duration of the block, using `record_run`.
+
+    If the cluster cancels the run, the block's next call of `confirm` raises an error.
+    """
     started, ended = Future[RecordedRun](), Future[None]()
 
     async def work(record: RecordedRun) -> None:
@@ -241,7 +258,9 @@ def _recorded(cluster: Connection, name: str, *, scheduled: bool) -> Iterator[Re
                 recorded.result()
             yield started.result()
         except BaseException as error:
-            ended.set_exception(error if isinstance(error, Exception) else Refused("Interrupted", "it was interrupted"))
+            ended.set_exception(
+                error if isinstance(error, Exception) else Refused("Interrupted", "the backup was interrupted")
+            )
             raise
         ended.set_result(None)
 
@@ -250,7 +269,10 @@ def _recorded(cluster: Connection, name: str, *, scheduled: bool) -> Iterator[Re
 def _with_schedule(
     cluster: Connection, record: RecordedRun, schedule: BackupSchedule | None, former: BackupSchedule | None
 ) -> Iterator[None]:
-    """Set a schedule, and undo that if the block fails. No steward starts a run while this run is recorded."""
+    """Set a backup schedule, and restore the previous schedule if the block fails.
+
+    No steward starts another backup run while this run is recorded.
+    """
     if schedule in (None, former) or not record.revision:
         yield
         return
@@ -264,7 +286,7 @@ def _with_schedule(
 
 
 class _Saving(Watcher):
-    """Shows the progress of saving the metadata, and counts it as steps of the run."""
+    """Shows the progress of saving the metadata, and counts that progress as activity of the backup run."""
 
     def __init__(self, destination: Destination) -> None:
         self._destination = destination
@@ -280,7 +302,8 @@ class _Saving(Watcher):
 def _write_state(
     cluster: Connection, destination: Destination, record: RecordedRun, mending: Mending, *, read: bool
 ) -> Run:
-    """Write all of a run but its manifest."""
+    """Write the metadata, the chunks and the chunk list of a backup run, and return its manifest, which is not written
+    yet."""
     name, file, admin = new_run_name(), destination.scratch / "metadata", cluster.admin
     destination.write_former_keys()
     manifest = save(admin.config, admin.nodes.me, file, replace=False, watcher=_Saving(destination))
@@ -297,12 +320,12 @@ def _write_state(
         for _ in range(2):
             lost = _send(cluster, destination, catalog, record, rows, lost)
         catalog.write_index()
-        release_memory()  # other threads compress the metadata, and cannot reuse what the packs took
+        release_memory()  # the threads that compress the metadata cannot reuse the packs' memory
         loss = loss_of(rows, lost, destination.scratch)
         id_parts = destination.write_chunk_ids(name, (chunk_id for chunk_id, _ in referenced(rows)))
     metadata_parts = destination.write_metadata(name, file)
     record.progress = replace(record.progress, done_bytes=total, lost_chunks=loss.chunks)
-    assert destination.own_keys is not None, "it was opened for a cluster"
+    assert destination.own_keys is not None, "a destination that was opened for a cluster must have its keys"
     run = Run(
         name=name,
         metadata=manifest,
@@ -327,7 +350,7 @@ def _send(
     rows: Reader,
     chunk_ids: SortedRecords,
 ) -> SortedRecords:
-    """Send chunks, and return the ids of those that could not be read."""
+    """Copy chunks from the cluster to the destination, and return the ids of the chunks that could not be read."""
 
     def send_pack(chunks: list[list[ListedChunk]]) -> list[tuple[ListedChunk, bool]]:
         contents = [*zip((one[0] for one in chunks), cluster.map(partial(_read, cluster.admin), chunks), strict=True)]
@@ -353,7 +376,7 @@ def _send(
 
 
 async def _wait_for_disks(admin: Admin) -> None:
-    """Give daemons that restart the time to connect."""
+    """Wait briefly for chunk daemons that are restarting to reconnect."""
     timings = admin.config.timings
     with trio.move_on_after(timings.connect_s + timings.reconnect_s):
         for state in admin.nodes.status():
@@ -362,7 +385,10 @@ async def _wait_for_disks(admin: Admin) -> None:
 
 
 async def _read(admin: Admin, schemes: list[ListedChunk]) -> bytearray | None:
-    """A chunk from its holders in the saved state, or else from any disk, because repair may have moved it since."""
+    """Read a chunk from the disks that the saved metadata lists for it, or else from any disk. Returns None on failure.
+
+    A repair may have moved the chunk since the metadata was saved.
+    """
     nodes, timings = admin.nodes, admin.config.timings
     disks, silent = {node.disk_id: node for node in nodes.responding()}, set[bytes]()
     for everywhere, chunk in product((False, True), schemes):
@@ -378,7 +404,10 @@ async def _read(admin: Admin, schemes: list[ListedChunk]) -> bytearray | None:
 
 
 class _Extension(msgspec.Struct):
-    """The files that `run` needs have this `retention`, if they were written before `before_s` of the store's clock."""
+    """A record of the last extension of the Object Lock retention.
+
+    The files that `run` needs have this `retention` if they were written before `before_s`, by the store's clock.
+    """
 
     run: str
     retention: Retention
@@ -386,7 +415,10 @@ class _Extension(msgspec.Struct):
 
 
 def extend_retention(destination: Destination, cluster_id: str) -> None:
-    """Lock the files of a cluster's newest run. Raises as `Destination` and `Lock`."""
+    """Extend the Object Lock retention of all files that a cluster's newest backup run needs.
+
+    The errors of `Destination` and `Lock` propagate.
+    """
     if not isinstance(store := destination.store, BucketStore):
         return
     if not (runs := [run for run in destination.runs({}) if run.metadata.cluster_id == cluster_id]):

@@ -1,6 +1,7 @@
-"""Blobs: the checksummed or encrypted pieces of which all files of a destination consist. Pure, but for the salt.
+"""Encodes and decodes blobs: the checksummed or encrypted units of which all files of a backup consist.
 
-The tag of a blob also covers its subject, such as the name of its file, so that no blob can stand in for another.
+Does no I/O, and is deterministic apart from the random salt. The authentication tag of a blob also covers its subject,
+such as the name of its file, so that one blob cannot be substituted for another.
 """
 
 import os
@@ -17,17 +18,17 @@ from cluster.sealing import key_id
 
 FORMAT = 1
 
-_FIELDS = struct.Struct(">B?4s16sI")  # format, whether encrypted, id of the cluster key, salt, length of the content
+_FIELDS = struct.Struct(">B?4s16sI")  # format, is encrypted, cluster key id, salt, content length
 _HEAD_BYTES = _FIELDS.size + 4
 _TAG_BYTES = 16
 _KEY_CONTEXT = "trilith 2026 backup blob v1"
-_NONCE = bytes(12)  # each blob has its own key
+_NONCE = bytes(12)  # a fixed nonce is safe, because each blob has its own key
 
 OVERHEAD_BYTES = _HEAD_BYTES + _TAG_BYTES
 
 
 def encode(content: bytes | bytearray, subject: str, cluster_key: bytes | None) -> list[Buffer]:
-    """The pieces of a blob. It is encrypted if there is a key."""
+    """Encode `content` as a blob, and return the buffers to write. The blob is encrypted if `cluster_key` is given."""
     salt = os.urandom(16) if cluster_key else b""
     head = _FIELDS.pack(FORMAT, bool(cluster_key), key_id(cluster_key) if cluster_key else b"", salt, len(content))
     head += zlib.crc32(head).to_bytes(4)
@@ -37,29 +38,44 @@ def encode(content: bytes | bytearray, subject: str, cluster_key: bytes | None) 
 
 
 def length(data: memoryview) -> int:
-    """The length of the blob at the start of `data`. Raises Corrupt (BackupDamaged), Refused (BackupFormat)."""
+    """Return the total length of the blob at the start of `data`.
+
+    Raises Corrupt (BackupDamaged) if the header is damaged, and Refused (BackupFormat) if its format is unknown.
+    """
     if zlib.crc32(data[: _FIELDS.size]).to_bytes(4) != data[_FIELDS.size : _HEAD_BYTES]:
         raise damaged("the checksum of a header is wrong")
     version, *_, size = _FIELDS.unpack_from(data)
     if version != FORMAT:
-        raise Refused("BackupFormat", f"it has format {version}; this program reads {FORMAT}")
+        raise Refused(
+            "BackupFormat", f"it has backup format {version}, but this version of Trilith reads format {FORMAT}"
+        )
     return int(size) + OVERHEAD_BYTES
 
 
 def decode(blob: memoryview, subject: str, keys: Mapping[bytes, bytes], *, may_be_plain: bool) -> bytes:
-    """The content of a blob. `keys` has cluster keys by their ids. Raises as `length`; Refused (NoClusterKey)."""
+    """Verify a blob, decrypt it if necessary, and return its content. `keys` maps key ids to cluster keys.
+
+    Raises Corrupt (BackupDamaged) if the blob is damaged. Raises Refused: BackupFormat if its format is unknown or it
+    must be encrypted and is not, and NoClusterKey if its key is not in `keys`.
+    """
     if len(blob) != length(blob):
-        raise damaged(f"it has {len(blob)} bytes, not {length(blob)}")
+        raise damaged(f"the data has {len(blob)} bytes instead of the expected {length(blob)}")
     _, is_encrypted, needed, salt, _ = _FIELDS.unpack_from(blob)
     covered = bytes(blob[:_HEAD_BYTES]) + subject.encode()
     if not is_encrypted:
         if not may_be_plain:
-            raise Refused("BackupFormat", "it is not encrypted; if it is the copy of a folder, copy it back to one")
+            raise Refused(
+                "BackupFormat",
+                "it is not encrypted, as a backup in a bucket must be; if this backup was copied from a folder, "
+                "copy it back to a folder",
+            )
         if _checksum(covered, content := bytes(blob[_HEAD_BYTES:-_TAG_BYTES])) == blob[-_TAG_BYTES:]:
             return content
         raise damaged("its checksum is wrong")
     if needed not in keys:
-        raise Refused("NoClusterKey", f"it needs the cluster key {needed.hex()}; give that by --cluster-key-file")
+        raise Refused(
+            "NoClusterKey", f"it needs the cluster key {needed.hex()}; supply that key with --cluster-key-file"
+        )
     try:
         return _cipher(keys[needed], salt).decrypt(_NONCE, blob[_HEAD_BYTES:], covered)
     except InvalidTag:

@@ -1,9 +1,9 @@
-"""The chunks of a destination: the packs that hold them, and the index that says where they are.
+"""The chunks of a backup destination: the pack files that contain them, and the index that locates them.
 
-* The index only saves reading. An entry counts if its pack is listed and long enough, and a pack that no index file
-  names is read. So an interrupted run loses no finished pack, and a damaged index file loses no chunk.
-* One index file has all entries of a pack.
-* If several packs have a chunk, the newest one counts. So a chunk that is sent again replaces a damaged one.
+* The index is only an optimization. An entry is valid if its pack exists and is long enough, and a pack that is in no
+  index file is scanned. So an interrupted run loses no finished pack, and a damaged index file loses no chunk.
+* All entries of one pack are in the same index file.
+* If several packs contain a chunk, the newest pack wins. So uploading a chunk again replaces a damaged copy.
 """
 
 import os
@@ -25,13 +25,18 @@ from cluster.errors import Corrupt, Refused, suppress_refused
 from cluster.limits import MIB
 
 PACK_BYTES = 16 * MIB
-"""The most content in a pack (a request costs little beside it, and a few fit into memory)."""
+"""The maximum amount of chunk data in a pack.
+
+At this size the overhead of a request is negligible, and a few packs fit into memory.
+"""
 
 PACK_CHUNKS_MAX = 2048
 INDEX_ENTRIES = 8192
 INDEX_PACKS = 256
-"""An index file is written after `INDEX_ENTRIES` entries or `INDEX_PACKS` packs. After a kill, the packs without an
-index are read again."""
+"""The number of packs after which an index file is written, unless `INDEX_ENTRIES` entries are reached first.
+
+After a kill, the packs that are not in an index file must be scanned.
+"""
 
 _ENTRY = struct.Struct(">12sII32s")
 _PACK_ID_BYTES = 12
@@ -40,7 +45,7 @@ _SUBJECT = "chunk"
 
 
 class Entry(NamedTuple):
-    """A chunk of `size` bytes, whose blob begins at `offset` of a pack."""
+    """An index entry: the chunk has `size` bytes, and its blob begins at `offset` in the pack `pack_id`."""
 
     pack_id: bytes
     offset: int
@@ -61,7 +66,11 @@ class Content(NamedTuple):
 
 
 class Selection(NamedTuple):
-    """The encoded `entries` of some chunks, which have `size` bytes, and the ids of the `missing` chunks."""
+    """The result of looking up chunks in a backup.
+
+    `entries` are the encoded index entries of the chunks that were found, `size` is their total size in bytes, and
+    `missing` has the ids of the other chunks.
+    """
 
     entries: SortedRecords
     size: int
@@ -80,7 +89,7 @@ def _id_first(entry: Entry) -> bytes:
 
 
 def _pack_of(record: bytes) -> bytes:
-    """The id of the pack in a result of `_id_first`."""
+    """Return the pack id in a record that `_id_first` has encoded."""
     return record[ID_BYTES : ID_BYTES + _PACK_ID_BYTES]
 
 
@@ -89,7 +98,7 @@ def pack_name(pack_id: bytes) -> str:
 
 
 def in_packs[T](chunks: Iterable[T], size_of: Callable[[T], int]) -> Iterator[list[T]]:
-    """Group chunks so that each group fills a pack. Little memory makes the packs smaller."""
+    """Group chunks so that each group fills one pack. On a machine with little memory, the packs are half as large."""
     group: list[T] = []
     size, most = 0, PACK_BYTES if packs_at_once() > 1 else PACK_BYTES // 2
     for chunk in chunks:
@@ -103,11 +112,12 @@ def in_packs[T](chunks: Iterable[T], size_of: Callable[[T], int]) -> Iterator[li
 
 
 class Catalog:
-    """The chunks that a destination had when this was made, and the chunks written since. Raises as `Destination`.
+    """The chunks that a backup destination contained when the catalog was loaded, and the chunks written since.
 
-    It skips the files that need another key, and unless it `writes` also the files that need a later program. Unless it
-    `scans`, it knows only indexed packs. `index_files` had `indexed` entries, and the `damaged` ones could not be read.
-    `written_bytes` counts packs and index files.
+    Files that need an unknown key are skipped. Files in a newer format are skipped too, unless `writes` is set. Without
+    `scans`, only indexed packs are known. `index_files` lists the index files, `indexed` counts their entries, and
+    `damaged` lists the unreadable ones. `written_bytes` counts the bytes written to packs and index files. The errors
+    of `Destination` propagate.
     """
 
     def __init__(self, destination: Destination, *, writes: bool = False, scans: bool = True) -> None:
@@ -115,7 +125,7 @@ class Catalog:
         self._skipped = {"BackupDamaged", "NoClusterKey", *(() if writes else ("BackupFormat",))}
         self._bad = SortedRecords(destination.scratch)  # the records of `_by_id` whose chunks are damaged
         self._lock = threading.Lock()
-        self._unindexed: list[bytes] = []  # the entries of each pack
+        self._unindexed: list[bytes] = []  # one item per pack, with its encoded index entries
         self.damaged: list[str] = []
         self.indexed = self.written_bytes = 0
         destination.progress.start("reading the index", None)
@@ -137,14 +147,15 @@ class Catalog:
         self._by_id = SortedRecords(destination.scratch, by_id)
 
     def packs(self) -> Iterator[tuple[bytes, int, list[Entry]]]:
-        """The id, size and entries of each pack, in order."""
+        """Yield the id, size and index entries of each pack, sorted by id."""
         entries = Lookup(self._entries)
         for record in self._packs:
             pack_id, size = record[:_PACK_ID_BYTES], int.from_bytes(record[_PACK_ID_BYTES:])
             yield pack_id, size, [entry for entry in decode_entries(entries.take(pack_id)) if entry.end <= size]
 
     def select(self, chunk_ids: Iterable[bytes]) -> Selection:
-        """Find the chunks with these sorted ids. A chunk that was found damaged is missing."""
+        """Look up the chunks with these ids, which must be sorted. A chunk that was found to be damaged counts as
+        missing."""
         entries, missing = SortedRecords(self._destination.scratch), SortedRecords(self._destination.scratch)
         stored, bad, size = Lookup(self._by_id), Lookup(self._bad), 0
         for chunk_id in chunk_ids:
@@ -156,22 +167,23 @@ class Catalog:
         return Selection(entries, size, missing)
 
     def select_packs(self, is_chosen: Callable[[str], bool]) -> Selection:
-        """The chunks that count in the packs whose names are chosen."""
+        """Select the chunks whose newest copy is in a pack whose name satisfies `is_chosen`."""
         newest = (max(records) for _, records in groupby(self._by_id, lambda record: record[:ID_BYTES]))
         return self.select(record[:ID_BYTES] for record in newest if is_chosen(pack_name(_pack_of(record))))
 
     def finder(self) -> Callable[[bytes], list[Entry]]:
-        """A function for any thread that returns all entries of a chunk, the newest first."""
+        """Return a thread-safe function that returns all index entries of a chunk, the newest first."""
         find = self._by_id.index()
         return lambda chunk_id: decode_entries(record[ID_BYTES:] + chunk_id for record in reversed(find(chunk_id)))
 
     def read(self, entries: Sequence[Entry]) -> list[Content]:
-        """Read chunks of one pack, given in their order, with one request. Damaged chunks are left out."""
+        """Read several chunks of one pack with one request. `entries` must be sorted by offset. Damaged chunks are left
+        out."""
         destination, name, start = self._destination, pack_name(entries[0].pack_id), entries[0].offset
         try:
             data = memoryview(destination.fetch(name, start, entries[-1].end))
         except Corrupt:
-            # A bad sector costs only its chunk.
+            # Retry each chunk separately, so that a bad sector loses only one chunk.
             is_divisible = len(entries) > 1 and isinstance(destination.store, FolderStore)
             return [content for entry in entries for content in self.read([entry])] if is_divisible else []
         found = ((entry, self._open(data[entry.offset - start : entry.end - start])) for entry in entries)
@@ -181,7 +193,7 @@ class Catalog:
         return good
 
     def find_damaged(self, selection: Selection, *, skips_archived: bool = False) -> None:
-        """Read all selected chunks. The damaged ones are missing from later selections."""
+        """Read and verify all selected chunks. Later selections report the damaged chunks as missing."""
 
         def damaged(entries: list[Entry]) -> list[Entry]:
             self._destination.progress.add(sum(entry.size for entry in entries))
@@ -195,14 +207,15 @@ class Catalog:
             self._bad.add(_id_first(entry))
 
     def damaged_packs(self) -> Iterator[bytes]:
-        """The pack of each chunk that was found damaged, and was not sent again."""
+        """Yield the pack id of each chunk that was found to be damaged and has not been uploaded again."""
         stored = Lookup(self._by_id)
         return (_pack_of(record) for record in self._bad if stored.take(record[:ID_BYTES])[-1:] == [record])
 
-    # ---- writing, by any number of threads
+    # ---- writing (thread-safe)
 
     def write_pack(self, chunks: Iterable[tuple[bytes, bytes | bytearray]]) -> None:
-        """Store a group of `in_packs`, given as ids and contents. Call `write_index` after the last one."""
+        """Write one pack with these chunks, given as pairs of id and content. Call `write_index` after the last
+        pack."""
         pack_id = next(self._numbers).to_bytes(4) + os.urandom(_PACK_ID_BYTES - 4)
         entries: list[Entry] = []
         pieces: list[Buffer] = []
@@ -218,14 +231,14 @@ class Catalog:
             self.add_to_index(entries)
 
     def add_to_index(self, entries: Iterable[Entry]) -> None:
-        """Enter all chunks of a pack into the next index file."""
+        """Add the entries of one complete pack to the next index file."""
         with self._lock:
             self._unindexed.append(b"".join(_ENTRY.pack(*entry) for entry in entries))
             if len(self._unindexed) >= INDEX_PACKS or sum(map(len, self._unindexed)) >= INDEX_ENTRIES * _ENTRY.size:
                 self.write_index()
 
     def write_index(self) -> None:
-        """Write the entries that no index file has yet."""
+        """Write an index file with the entries that are not in any index file yet."""
         if data := b"".join(self._unindexed):
             self.written_bytes += self._destination.write(f"index/{secrets.token_hex(12)}", data)
         self._unindexed = []
@@ -251,7 +264,7 @@ class Catalog:
 
     def _scan(self, pack_id: bytes) -> list[Entry]:
         entries, offset = [], 0
-        with suppress(Corrupt):  # nothing says where the blob after a damaged header begins
+        with suppress(Corrupt):  # stop at a damaged header, because the next blob's offset is unknown
             data = memoryview(self._destination.fetch(pack_name(pack_id)))
             self._destination.progress.add(len(data))
             while offset < len(data):
@@ -259,7 +272,8 @@ class Catalog:
                 if content := self._open(data[offset : offset + length]):
                     entries.append(Entry(pack_id, offset, len(content.data), content.chunk_id))
                 offset += length
-        self._destination.damaged.pop(pack_name(pack_id), None)  # if a run needs its chunks, these are missing
+        # A run that needs its damaged chunks reports them as missing.
+        self._destination.damaged.pop(pack_name(pack_id), None)
         return entries
 
     def _open(self, blob: memoryview) -> Content | None:

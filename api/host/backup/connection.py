@@ -1,4 +1,4 @@
-"""Connections to a running cluster for blocking code. Their event loop runs in a thread."""
+"""Lets blocking code call a running cluster, through an event loop that runs in a background thread."""
 
 import threading
 from collections.abc import Awaitable, Callable, Iterable, Iterator
@@ -14,12 +14,16 @@ from cluster.tasks import leaves
 from metaraft.protocol.client import MetaClient
 
 _CHUNKS_AT_ONCE = 24
-"""For each pack. With four packs at a time, that keeps 72 disks busy."""
+"""The number of chunks of one pack that are transferred concurrently. With four packs at a time, this keeps 72 disks
+busy."""
 
 
 @dataclass(frozen=True)
 class Connection:
-    """Only functions that are passed to `call` and `map` may use `admin` and its `client` of the members."""
+    """A connection to the cluster for blocking code.
+
+    `admin` and `client` belong to the background event loop, so only functions passed to `call` and `map` may use them.
+    """
 
     admin: Admin
     client: MetaClient
@@ -29,7 +33,8 @@ class Connection:
         return trio.from_thread.run(function, *arguments, trio_token=self._token)
 
     def map[T, R](self, function: Callable[[T], Awaitable[R]], chunks: Iterable[T]) -> list[R]:
-        """The results for all chunks of a pack, in their order. Raises the first error."""
+        """Apply `function` concurrently to the chunks of a pack, and return the results in order. Raises the first
+        error."""
         numbered = enumerate(chunks)
         results: dict[int, R] = {}
 
@@ -51,14 +56,14 @@ class Connection:
 
 @contextmanager
 def connect(config: Config) -> Iterator[Connection]:
-    """Connect as the operator. Raises Refused (BadKeys)."""
+    """Connect to the cluster with the operator's identity. Raises Refused (BadKeys) if the keys cannot be loaded."""
     with in_background(connected(config)) as ((meta, nodes), token):
         yield Connection(Admin(config, meta, nodes), meta, token)
 
 
 @contextmanager
 def in_background[T](context: AbstractAsyncContextManager[T]) -> Iterator[tuple[T, trio.lowlevel.TrioToken]]:
-    """Enter a context in an event loop of its own."""
+    """Enter an async context in a new event loop in a background thread, and yield its value and the loop's token."""
     opened, closing = Future[tuple[T, trio.lowlevel.TrioToken]](), threading.Event()
 
     async def serve() -> None:

@@ -1,6 +1,7 @@
-"""A destination: its keys, and its runs with their metadata. `api.host.backup.catalog` has the chunks.
+"""A backup destination: its cluster keys, and its backup runs with their metadata.
 
-A run exists once its manifest does, which is written last and deleted first.
+`api.host.backup.catalog` handles the chunks. A run exists only while its manifest does, so the manifest is written last
+and deleted first.
 """
 
 import errno
@@ -32,11 +33,11 @@ RUN_NAME = re.compile(r"\d{8}-\d{6}-[0-9a-f]{6}")
 
 PART_BYTES = 4 * MIB
 _IDS_PER_PART = 32_768
-_BAD_BLOCK = (errno.EIO, errno.EBADMSG, 117)  # the last is EUCLEAN, which only Linux has
+_BAD_BLOCK = (errno.EIO, errno.EBADMSG, 117)  # 117 is EUCLEAN, which only Linux defines
 
 
 class LostObject(msgspec.Struct, frozen=True):
-    """A version, or an upload in progress, that has a chunk which the destination lacks."""
+    """An object version, or a multipart upload in progress, that needs a chunk which is missing from the backup."""
 
     bucket: str
     key: str
@@ -45,7 +46,11 @@ class LostObject(msgspec.Struct, frozen=True):
 
 
 class Loss(msgspec.Struct, frozen=True):
-    """This many `objects` cannot be restored, because they need missing `chunks`. The first ones are `named`."""
+    """The data that is missing from a backup run.
+
+    `chunks` counts the missing chunks, `objects` counts the objects that cannot be restored without them, and `named`
+    lists the first of these objects.
+    """
 
     chunks: int = 0
     objects: int = 0
@@ -53,11 +58,14 @@ class Loss(msgspec.Struct, frozen=True):
 
 
 class Run(msgspec.Struct, frozen=True, kw_only=True):
-    """The manifest of a run. Its state has `chunks` with `content_bytes`; `sent_chunks` of them were new. `sent_bytes`
-    also counts the metadata. `cluster_keys` has the ids of the keys that the cluster had.
+    """The manifest of one backup run.
 
-    The run has read back earlier files up to the place `read_up_to`, and could not repair the `damaged_files`
-    (`api.host.backup.repair`). A later run sets `damage` if this run's metadata is damaged. `folder` is the cluster's.
+    The run's metadata references `chunks` chunks with `content_bytes` bytes, of which `sent_chunks` were new.
+    `sent_bytes` includes the metadata. `cluster_keys` lists the ids of the keys that the cluster had.
+
+    The run has read back the files of earlier runs up to the position `read_up_to`, and could not repair the
+    `damaged_files` (`api.host.backup.repair`). A later run sets `damage` if this run's metadata is damaged. `folder` is
+    the cluster folder.
     """
 
     name: str
@@ -86,13 +94,16 @@ def new_run_name() -> str:
 
 
 class Destination:
-    """An open destination, which messages call `name`. `scratch` is a private folder for temporary files.
+    """An open backup destination. `name` identifies it in messages, and `scratch` is a private folder for temporary
+    files.
 
-    `keys` has the given cluster keys by their ids, and the previous ones that the destination has under them. Methods
-    that read raise Corrupt (BackupDamaged) and Refused (NoClusterKey, BackupFormat); all raise the store's errors.
+    `keys` maps key ids to the given cluster keys, and to the previous keys that the destination stores encrypted under
+    them. Methods that read raise Corrupt (BackupDamaged) for a damaged file, and Refused (NoClusterKey, BackupFormat)
+    for an unknown key or format. The errors of the store propagate.
 
-    `damaged` describes each file that was found damaged, and some of these files were `rewritten` since. `lacks_key`
-    says that a blob has needed an unknown key. `steps` counts reads, writes and calls of `advance`.
+    `damaged` describes each file that was found to be damaged, and `rewritten` lists the damaged files that were
+    written again since. `lacks_key` is true if a blob has needed an unknown key. `steps` counts reads, writes and calls
+    of `advance`, as a measure of progress.
     """
 
     def __init__(self, name: str, store: Store, scratch: Path, *given: ClusterKeys, progress: Meter) -> None:
@@ -111,7 +122,7 @@ class Destination:
         self._read_former_keys()
 
     def advance(self) -> None:
-        """Count a step of work that needs no file of the destination."""
+        """Count one step of progress for work that does not access the destination."""
         self.steps += 1
 
     # ---- files
@@ -120,7 +131,7 @@ class Destination:
         self.steps += 1
         if not self.is_encrypted:
             return blobs.encode(content, subject, None)
-        assert self.own_keys is not None, "a bucket is not opened without a key"
+        assert self.own_keys is not None, "a destination in a bucket is never opened without a cluster key"
         return blobs.encode(content, subject, self.own_keys.current)
 
     def decode(self, blob: memoryview, subject: str) -> bytes:
@@ -131,14 +142,17 @@ class Destination:
             raise
 
     def write(self, name: str, content: bytes, key: bytes | None = None) -> int:
-        """Write a file of one blob, and return its size. With a `key` it is encrypted in a folder too."""
+        """Write a file that consists of one blob, and return its size.
+
+        If `key` is given, the file is encrypted with that key, even if the destination is a folder.
+        """
         self.store.write(name, blobs.encode(content, name, key) if key else self.encode(content, name))
         if name in self.damaged:
             self.rewritten.add(name)
         return len(content) + blobs.OVERHEAD_BYTES
 
     def read(self, name: str) -> bytes:
-        """The content of a file of one blob."""
+        """Read a file that consists of one blob, and return the verified content."""
         if not (data := self.fetch(name)):
             raise self.note_damage(name, "is missing or empty")
         try:
@@ -149,7 +163,10 @@ class Destination:
             raise Refused(error.code, f"{name} of {self.name} cannot be read: {error.message}") from error
 
     def fetch(self, name: str, start: int = 0, stop: int = FILE_BYTES_MAX) -> bytes:
-        """As `Store.read`. A file is damaged if the store fails twice to read it, and lists files in between."""
+        """Read a byte range of a file from the store, with one retry.
+
+        The file counts as damaged if both reads fail although the store can still list its files.
+        """
         self.steps += 1
         reason = ""
         for _ in range(2):
@@ -163,7 +180,7 @@ class Destination:
         raise self.note_damage(name, f"cannot be read: {reason}", {"unread": name})
 
     def note_damage(self, name: str, fault: str, detail: dict[str, str] | None = None) -> Corrupt:
-        """Add a file to `damaged`, and return the error."""
+        """Record in `damaged` that a file is damaged, and return the error to raise."""
         self.damaged[name] = f"{name} of {self.name} {fault}"
         return Corrupt("BackupDamaged", self.damaged[name], detail=detail)
 
@@ -174,17 +191,19 @@ class Destination:
         while names := {name for name in untried if name.startswith(tuple(f"keys/{one.hex()}" for one in self.keys))}:
             untried -= names
             for name in names:
-                with suppress(Corrupt):  # a file that needs the key says so
+                with suppress(Corrupt):  # reported later, by the first file that needs this key
                     key = self.read(name)
                     self.keys[key_id(key)] = key
                     self.key_files.add(name)
 
     def write_former_keys(self) -> None:
-        """Store the previous cluster keys under the current one, so that the current one is enough for all runs.
+        """Store the previous cluster keys encrypted under the current key, so that the current key can restore all
+        runs.
 
-        Each key gets two files, because the cluster may forget the key. Damaged files are written again.
+        Each key is stored in two files, because the cluster may delete its own copy. Damaged key files are written
+        again.
         """
-        assert self.own_keys is not None, "a cluster has keys"
+        assert self.own_keys is not None, "a destination that was opened for a cluster must have its keys"
         current = self.own_keys.current
         for (new_id, new), (former_id, former), suffix in product(self.keys.items(), self.keys.items(), ("", ".copy")):
             name = f"keys/{new_id.hex()}-{former_id.hex()}{suffix}"
@@ -193,7 +212,8 @@ class Destination:
                 self.write(name, former, new)
 
     def keys_of(self, run: Run) -> ClusterKeys | None:
-        """The given keys, with the previous ones that the secrets in the metadata of a run need."""
+        """Return the given cluster keys, plus the previous keys that are needed to decrypt the secrets in a run's
+        metadata."""
         if (own := self.own_keys) is None:
             return None
         since = datetime.fromtimestamp(run.metadata.state_time_ms // 1000, UTC)
@@ -212,7 +232,10 @@ class Destination:
             raise self.note_damage(f"runs/{name}", f"cannot be decoded: {error}") from error
 
     def runs(self, unreadable: dict[str, Corrupt | Refused] | None = None) -> list[Run]:
-        """The runs, from the oldest state to the newest. With `unreadable`, errors go there by the run's name."""
+        """Return the manifests of all backup runs, the oldest first.
+
+        If `unreadable` is given, an error is stored there under the run's name instead of being raised.
+        """
 
         def read(name: str) -> Run | None:
             try:
@@ -227,7 +250,8 @@ class Destination:
         return sorted(found, key=lambda run: (run.metadata.state_time_ms, run.metadata.index))
 
     def choose(self, name: str | None) -> Run:
-        """The run with this name, or the newest one. Raises Refused (NoSuchRun)."""
+        """Return the backup run with this name, or the newest run if `name` is None. Raises Refused (NoSuchRun) if
+        there is none."""
         if name is not None:
             self.require_runs([name])
             return self.run(name)
@@ -235,13 +259,15 @@ class Destination:
         runs = self.runs(unreadable)
         if unreadable and (not runs or max(unreadable)[:-6] >= runs[-1].name[:-6]):
             error = unreadable[max(unreadable)]
-            raise type(error)(error.code, error.message + (f"; --run {runs[-1].name} is earlier" if runs else ""))
+            raise type(error)(
+                error.code, error.message + (f"; to use an earlier backup, add --run {runs[-1].name}" if runs else "")
+            )
         if not runs:
             raise Refused("NoSuchRun", f"{self.name} has no finished run of a full backup", detail={"status": "404"})
         return runs[-1]
 
     def require_runs(self, names: Iterable[str]) -> None:
-        """Raises Refused (NoSuchRun)."""
+        """Check that backup runs with these names exist. Raises Refused (NoSuchRun) otherwise."""
         if unknown := sorted({*names} - {*self.run_names()}):
             message = f"{self.name} has no run {unknown[0]}; `trilith backup list` shows its runs"
             raise Refused("NoSuchRun", message, detail={"status": "404"})
@@ -249,29 +275,30 @@ class Destination:
     def write_run(self, run: Run) -> None:
         self.write(f"runs/{run.name}", msgspec.json.encode(run))
 
-    # ---- the state of a run
+    # ---- the metadata and the chunk list of a run
 
     def write_metadata(self, run_name: str, file: Path) -> list[int]:
-        """Store a backup file, and return the sizes of its parts."""
+        """Upload the metadata backup `file` of a run, in parts, and return the sizes of the parts."""
         self.progress.start("sending the metadata", file.stat().st_size)
         with file.open("rb") as opened:
             return self._write_parts(f"{run_name}.metadata", iter(partial(opened.read, PART_BYTES), b""))
 
     def fetch_metadata(self, run: Run, file: Path) -> None:
-        """Write the backup file of a run."""
+        """Download the metadata of a run into `file`."""
         self.progress.start("fetching the metadata", run.metadata.size)
         with open(file, "wb", opener=lambda path, flags: os.open(path, flags, 0o600)) as opened:
             for part in self.read_parts(f"{run.name}.metadata", run.metadata_parts):
-                self.progress.add(max(0, min(len(part), run.metadata.size - opened.tell())))  # without the footer
+                # The total does not include the footer.
+                self.progress.add(max(0, min(len(part), run.metadata.size - opened.tell())))
                 opened.write(part)
 
     def write_chunk_ids(self, run_name: str, chunk_ids: Iterable[bytes]) -> list[int]:
-        """Store sorted ids, and return the sizes of their parts."""
+        """Upload the sorted list of a run's chunk ids, in parts, and return the sizes of the parts."""
         self.progress.start("sending the list of chunks", None)
         return self._write_parts(f"{run_name}.ids", map(b"".join, batched(chunk_ids, _IDS_PER_PART, strict=False)))
 
     def chunk_ids(self, run: Run) -> Iterator[bytes]:
-        """The sorted ids of the chunks that the state of a run references, including the lost chunks."""
+        """Yield the sorted ids of the chunks that a run's metadata references, including the lost chunks."""
         for part in self.read_parts(f"{run.name}.ids", run.id_parts):
             yield from split(part, ID_BYTES)
 
@@ -286,7 +313,8 @@ class Destination:
         return in_threads(partial(self.read_part, name), range(count))
 
     def read_part(self, name: str, number: int) -> bytes:
-        """A part of `RUN.metadata` or `RUN.ids`. Each part of the metadata but the last has `PART_BYTES`."""
+        """Return one decompressed part of `RUN.metadata` or `RUN.ids`. Each metadata part except the last has
+        `PART_BYTES`."""
         inflating = zlib.decompressobj()
         with suppress(zlib.error):
             part = inflating.decompress(self.read(f"states/{name}.{number}"), PART_BYTES + 1)

@@ -1,4 +1,4 @@
-"""Reads the rows of a run in place: only the parts of its metadata that a lookup reaches are fetched."""
+"""Reads the metadata rows of a backup run on demand, downloading only the parts of the database that a lookup needs."""
 
 import os
 import threading
@@ -20,11 +20,16 @@ _key_of = attrgetter("key")
 
 
 class FetchedRows:
-    """A `Reader` for any number of threads, which keeps the fetched parts in `file`. Raises as `Destination`."""
+    """A thread-safe `Reader` of a backup run's metadata, which caches the downloaded parts in `file`.
+
+    The errors of `Destination` propagate.
+    """
 
     def __init__(self, destination: Destination, run: Run, file: IO[bytes]) -> None:
         if run.metadata.schema != SCHEMA or run.metadata.level > LEVEL:
-            raise Refused("SnapshotFormat", f"the run {run.name} needs version {run.metadata.version} of Trilith")
+            raise Refused(
+                "SnapshotFormat", f"the backup run {run.name} needs version {run.metadata.version} of Trilith"
+            )
         self._destination = destination
         self._name = f"{run.name}.metadata"
         self._file = file
@@ -33,7 +38,7 @@ class FetchedRows:
         self._pages = Pages(self._read)
         self._page = lru_cache(_CACHED_PAGES)(self._pages.page)
         if (meta := max(self._pages.metas(), key=lambda meta: meta.transaction, default=None)) is None:
-            raise Corrupt("BackupDamaged", f"the metadata of the run {run.name} is no database")
+            raise Corrupt("BackupDamaged", f"the metadata of the backup run {run.name} is not a valid database")
         self._meta = meta
 
     def get(self, key: bytes) -> bytes | None:
@@ -54,7 +59,7 @@ class FetchedRows:
             for node in nodes[bisect_left(nodes, start, key=_key_of) : bisect_left(nodes, stop, key=_key_of)]:
                 yield node.key, unseal(node.key, self._pages.value(node, 1 << 64))
             return
-        # The key of a branch's first node has no meaning.
+        # LMDB ignores the key of the first node in a branch page, so the search starts at the second node.
         for node in nodes[bisect_right(nodes, start, 1, key=_key_of) - 1 : bisect_left(nodes, stop, 1, key=_key_of)]:
             yield from self._below(node.size, depth - 1, start, stop)
 

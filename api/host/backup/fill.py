@@ -1,9 +1,9 @@
-"""Stores the chunks that a running cluster cannot read, from a destination. It can be repeated at any point.
+"""Restores the chunks that a running cluster has lost from a backup. It is safe to interrupt and repeat at any point.
 
-* A chunk's id names its content, so any run may have brought the chunk.
-* The disks are chosen as for a write. But a write is refused if the disks are too few for its scheme, whereas a chunk
-  of a backup gets as many replicas as there are disks, or several fragments on a disk.
-* One command records all files of a chunk, so that a kill leaves no chunk half recorded.
+* A chunk's id is the hash of its content, so the chunk may come from any backup run.
+* The disks are chosen as for a client's write. But a write is refused if there are too few disks for its scheme,
+  whereas a restored chunk gets as many replicas as there are disks, or several fragments on one disk.
+* One command records all replicas or fragments of a chunk, so that a kill leaves no chunk half recorded.
 """
 
 from collections import defaultdict
@@ -38,7 +38,11 @@ from metaraft.protocol.zones import Zones
 
 
 class Filled(msgspec.Struct):
-    """`chunks` with `size` bytes were stored. The destination lacks the `missing` ones, or they are damaged there."""
+    """The result of restoring lost chunks from a backup.
+
+    `chunks` chunks with `size` bytes were restored. `missing` counts the chunks that are absent or damaged in the
+    backup.
+    """
 
     chunks: int = 0
     size: int = 0
@@ -46,10 +50,14 @@ class Filled(msgspec.Struct):
 
 
 def fill_from(config: Config, text: str, key_file: Path | None = None, progress: Meter | None = None) -> Filled:
-    """Raises Unavailable (TooFewDisks) if no disk takes a chunk, and as `open_destination`, `Lock` and the metadata."""
+    """Restore the chunks that the running cluster has lost from the backup destination `text`.
+
+    Raises Unavailable (TooFewDisks) if no disk accepts a chunk. The errors of `open_destination`, `Lock` and the
+    metadata client propagate.
+    """
     with open_destination(text, scratch_parent(config), config, key_file, progress) as destination:
         if not destination.runs({}):
-            destination.choose(None)  # raises the reason
+            destination.choose(None)  # raises the error that explains why there is no backup run
         with Lock(destination.store, exclusive=False).held(if_writable=True), connect(config) as cluster:
             return _fill(cluster, destination)
 
@@ -87,12 +95,12 @@ async def _unreadable(admin: Admin, chunks: Sequence[ListedChunk]) -> list[Liste
 
 
 async def lost_among(admin: Admin, chunk_ids: Sequence[bytes]) -> set[bytes]:
-    """Which of these chunks the cluster references and cannot read."""
+    """Return the subset of `chunk_ids` that the cluster references but cannot read."""
     return {chunk.chunk_id for chunk in await _unreadable(admin, await read_named(admin.meta, chunk_ids))}
 
 
 def fill_chunks(cluster: Connection, saved: list[Content]) -> list[int]:
-    """Store chunks under all their schemes, and return their sizes."""
+    """Store chunks from a backup under every scheme with which the cluster references them, and return their sizes."""
     admin, contents = cluster.admin, {content.chunk_id: content for content in saved}
     rows = [chunk for chunk in cluster.call(read_named, admin.meta, [*contents]) if chunk.chunk_id in contents]
     for scheme in {chunk.scheme for chunk in rows}:
@@ -105,7 +113,8 @@ def fill_chunks(cluster: Connection, saved: list[Content]) -> list[int]:
 
 
 def files_of(scheme: Scheme, content: Content) -> list[Fragment]:
-    """The fragments of a chunk, or the chunk itself."""
+    """Return the files to store for a chunk: its fragments if `scheme` is an erasure coding, or else the chunk
+    itself."""
     data = memoryview(content.data)
     if not isinstance(scheme, Coded):
         return [Fragment(content.chunk_id, content.hashes, data, b"")]
@@ -115,7 +124,10 @@ def files_of(scheme: Scheme, content: Content) -> list[Fragment]:
 async def store_files(
     admin: Admin, space: SpaceInfo, scheme: Scheme, chunk: tuple[bytes, list[Fragment]]
 ) -> list[StoredChunk]:
-    """Store the files of a chunk. The next disk replaces one that fails. Raises Unavailable (TooFewDisks)."""
+    """Store the replicas or fragments of a chunk. If a disk fails, the next disk is tried.
+
+    Raises Unavailable (TooFewDisks) if no disk accepts one of the files.
+    """
     chunk_id, files = chunk
     usable = {node.disk_id: node for node in admin.nodes.for_put(chunk_id, space, scheme.pool)}
     holders: list[list[bytes]] = [[] for _ in files]
@@ -139,13 +151,16 @@ async def store_files(
             for index, disk_id in puts:
                 nursery.start_soon(put, index, usable[disk_id])
     if not all(holders):
-        raise Unavailable("TooFewDisks", f"no disk takes a chunk ({reason}); add a disk or a host, and repeat this")
+        raise Unavailable(
+            "TooFewDisks",
+            f"no disk can store a restored chunk ({reason}); add a disk or a host, and run the command again",
+        )
     acks = (tuple(Ack(disk_id, space.revision) for disk_id in disks) for disks in holders)
     return [StoredChunk(file.fragment_id, file.size, some) for file, some in zip(files, acks, strict=True)]
 
 
 def _further(zones: Zones, scheme: Scheme, holders: list[list[bytes]], usable: list[bytes]) -> list[tuple[int, bytes]]:
-    """Which additional files to store on which disks."""
+    """Return the writes that are still needed for a chunk, as pairs of file index and disk id."""
     if not isinstance(scheme, Coded):
         return [(0, disk_id) for disk_id in usable if disk_id not in holders[0]][: scheme.disks - len(holders[0])]
     homeless = [index for index, disks in enumerate(holders) if not disks]

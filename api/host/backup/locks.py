@@ -1,13 +1,14 @@
-"""Locks a destination, so that no command of any cluster uses it during a removal.
+"""Locks a backup destination, so that no command of any cluster uses it while backup runs are being removed.
 
-* A process writes its lock file and then lists the others. So of two processes at least one sees the other.
-* A lock ends `EXPIRY_S` after its last file was written, by the store's clock. Its holder stops trusting it after half
-  that time. The lock of a process that has ended on the same machine ends at once.
-* No file is replaced, because some stores forbid that. A renewal adds a file, and keeps the one before it for a listing
-  that is under way. If the store refuses to delete the files, a further, empty file ends the lock.
-* Process ids say nothing after a reboot, or in another container. So on a drive of its machine, a process also takes
-  flock(2) for as long as its file exists, and says so in the file's name. If another process gets a flock that
-  conflicts with that one, the holder has ended.
+* A process writes its own lock file and then lists the other lock files. So at least one of two processes finds the
+  other's file.
+* A lock expires `EXPIRY_S` after its last file was written, by the store's clock. Its holder stops relying on it after
+  half that time. A lock expires immediately if its process ran on the same machine and has exited.
+* No file is overwritten, because some stores forbid that. A renewal adds a file, and keeps the previous file for the
+  sake of a listing in progress. If the store refuses to delete the files, an additional, empty file releases the lock.
+* Process ids are meaningless after a reboot, or in another container. So on a local drive, a process also holds
+  flock(2) for as long as its lock file exists, and marks that in the file's name. If another process acquires a
+  conflicting flock, the holder must have exited.
 """
 
 import os
@@ -31,14 +32,18 @@ from cluster.text import plural
 
 EXPIRY_S = 1200.0
 WAIT_S = 60.0
-"""How long a command waits for the lock (longer than a replaced run goes on)."""
+"""How long a command waits for the lock. This is longer than a superseded backup run keeps running."""
 
 _RENEWAL_S, _RETRY_S = 180.0, 30.0
-"""Chosen: a store that deletes nothing gets few files, and a renewal may fail for seven minutes."""
+"""The interval at which a lock is renewed, and the interval between retries of a failed renewal.
 
-_FLOCKED = "f10c00000"  # longer than the random digits after it; earlier releases accept only hex digits there
+With these values, few lock files accumulate in a store that forbids deletes, and renewals may fail for seven minutes.
+"""
+
+_FLOCKED = "f10c00000"  # marks a flock holder; hex for older releases, longer than the random part
 _NAME = re.compile(r"locks/(shared|exclusive)-([0-9a-f]+)-(\d{1,10})-(\d{1,20})-((?:f10c00000)?[0-9a-f]{1,8})")
-"""The name of a lock. Each file of the lock has this name and a number. Earlier releases write no number."""
+"""Matches the name of a lock. Each file of the lock has this name plus a sequence number, which earlier releases
+omit."""
 
 
 class Lock:
@@ -56,7 +61,11 @@ class Lock:
 
     @contextmanager
     def held(self, *, if_writable: bool = False) -> Iterator["Lock"]:
-        """Raises Unavailable (DestinationBusy). With `if_writable`, a store that refuses the file stays unlocked."""
+        """Acquire the lock, and hold it for the duration of the context.
+
+        With `if_writable`, continue without the lock if the store refuses to write the lock file. Raises Unavailable
+        (DestinationBusy) if another process keeps holding a conflicting lock.
+        """
         with ExitStack() as flock:
             try:
                 self._begin_attempt(flock)
@@ -70,16 +79,20 @@ class Lock:
                 with repeating(self._renew, _RETRY_S):
                     yield self
             finally:
-                with suppress(TrilithError, OSError):  # it expires
+                with suppress(TrilithError, OSError):  # if the release fails, the lock expires later
                     self._release()
 
     def require(self) -> None:
-        """Raises Unavailable (LockExpired) unless the lock has been held without a gap."""
+        """Check that the lock has been held without a gap. Raises Unavailable (LockExpired) otherwise."""
         if _now() - self._written_at > EXPIRY_S / 2:
             raise Unavailable("LockExpired", "the lock on the destination was not renewed in time; repeat the command")
 
     def _begin_attempt(self, flock: ExitStack) -> None:
-        """The files alone decide if the flock is busy, because a frozen process keeps it after its lock has expired."""
+        """Try to acquire the flock, and write the first lock file under a new name.
+
+        If the flock is busy, only the lock files decide who has the lock, because a frozen process keeps its flock
+        after its lock has expired.
+        """
         self._has_flock = self._store.try_flock(flock, exclusive=self._exclusive)
         kind, token = "exclusive" if self._exclusive else "shared", secrets.token_hex(4)
         self._name = f"locks/{kind}-{self._holder}-{_FLOCKED * self._has_flock}{token}"
@@ -90,14 +103,14 @@ class Lock:
 
     def _write(self) -> None:
         began = _now()
-        self._files.append(self._next_file())  # a write that fails may have created it
+        self._files.append(self._next_file())  # list the file first, because even a failed write may create it
         self._store.write(self._files[-1], [HOLE])
         self.require()
         self._written_at = began
 
     def _renew(self) -> None:
         if _now() - self._written_at >= _RENEWAL_S:
-            with suppress(TrilithError, OSError):  # `require` reports it
+            with suppress(TrilithError, OSError):  # `require` reports a lock that has expired
                 self._write()
                 while len(self._files) > 2 and self._store.delete(self._files[0], or_hide=True):
                     del self._files[0]
@@ -115,7 +128,7 @@ class Lock:
             except Unavailable as error:
                 if error.code != "DestinationBusy" or _now() >= deadline:
                     raise
-            self._release()  # the other process may be waiting too
+            self._release()  # back off, because the other process may be waiting for this one
             flock.close()
             time.sleep(pause_s := min(WAIT_S / 4, pause_s * (1.5 + secrets.randbelow(100) / 100)))
             self._begin_attempt(flock)
@@ -126,7 +139,7 @@ class Lock:
             if name := _NAME.match(file.name):
                 locks[name[0]].append(file)
         if (own := locks.pop(self._name, None)) is None:
-            raise Unavailable("BadAnswer", "the destination does not list a file that it has just stored")
+            raise Unavailable("BadAnswer", "the backup destination does not list a file that was just written to it")
         ended = []
         for files in locks.values():
             name = _NAME.match(files[0].name)
@@ -135,17 +148,21 @@ class Lock:
             if _has_ended(files, name, own[-1].written_s, lacks_flock=conflicts and self._has_flock):
                 ended += files
             elif conflicts:
-                doing = "removing runs from" if name[1] == "exclusive" else "using"
-                where = "this machine" if name[2] == _machine() else "another machine, container or boot"
+                doing = "removing backup runs from" if name[1] == "exclusive" else "using"
+                where = (
+                    "this machine"
+                    if name[2] == _machine()
+                    else "another machine or container (or this machine before a reboot)"
+                )
                 left_s = EXPIRY_S - (own[-1].written_s - files[-1].written_s)
                 raise Unavailable(
                     "DestinationBusy",
-                    f"process {name[3]} of {where} is {doing} the destination. If it was killed, its lock ends "
-                    f"in {plural(1 + int(left_s // 60), 'minute')}, or when you delete its files {name[0]}*",
+                    f"process {name[3]} of {where} is {doing} the destination. If it was killed, its lock expires in "
+                    f"{plural(1 + int(left_s // 60), 'minute')}, or when you delete its files {name[0]}*",
                 )
         for file in ended:
             if not self._store.delete(file.name, or_hide=True):
-                break  # the later files are younger, so the store keeps them too
+                break  # the store would also refuse to delete the remaining, newer files
 
 
 def _has_ended(files: list[Listed], name: re.Match[str], now_s: float, *, lacks_flock: bool) -> bool:
@@ -157,10 +174,10 @@ def _has_ended(files: list[Listed], name: re.Match[str], now_s: float, *, lacks_
 
 
 def _machine() -> str:
-    """Equal for processes that see each other's ids."""
+    """Return an identifier that is equal for processes that can see each other's process ids."""
     boot = Path("/proc/sys/kernel/random/boot_id").read_text()
     return blake3(f"{boot} {Path('/proc/self/ns/pid').readlink()} {os.getuid()}".encode()).hexdigest(8)
 
 
 def _now() -> float:
-    return time.clock_gettime(time.CLOCK_BOOTTIME)  # it also counts while the machine is suspended
+    return time.clock_gettime(time.CLOCK_BOOTTIME)  # this clock keeps running while the machine is suspended

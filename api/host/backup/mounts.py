@@ -1,7 +1,7 @@
-"""Keeps a run out of the folder beneath a drive that is not mounted.
+"""Prevents a backup from being written into the empty mount point of a drive that is not mounted.
 
-Each host remembers the mount on which it has last written to each folder. If the backup is gone and a drive of its own
-is mounted there again, that drive was emptied or replaced, and the backup begins again.
+For each backup folder, each host records the mount on which it last wrote. If the backup is gone but a dedicated drive
+is mounted there again, that drive was emptied or replaced, and the backup starts from scratch.
 """
 
 import os
@@ -20,12 +20,15 @@ _FILE = "backup-mounts.json"
 
 
 def require_drive(config: Config, folder: str, *, has_runs: bool) -> None:
-    """`has_runs` says that the cluster has recorded a backup there. Raises Refused (BadDestination), OSError."""
+    """Check that the drive of a backup folder appears to be mounted. Raises Refused (BadDestination) otherwise.
+
+    `has_runs` is true if the cluster has recorded a backup in that folder. May also raise OSError.
+    """
     known, mount = _known(config).get(folder), _own_mount(config, folder)
     if root_folder(folder).is_dir():
         if mount or not known:
             return
-        fault = f"{folder} has had a drive of its own, and is on the drive of the system or of the data"
+        fault = f"{folder} was on a drive of its own at the last backup, but is now on the system drive or a data drive"
     elif not (has_runs or known) or mount == known != "":
         return
     else:
@@ -34,7 +37,7 @@ def require_drive(config: Config, folder: str, *, has_runs: bool) -> None:
 
 
 def remember_drive(config: Config, folder: str) -> None:
-    with suppress(OSError):  # without the file, a missing backup is refused
+    with suppress(OSError):  # without this record, an empty backup folder is refused, which is safe
         known, mount = _known(config), _own_mount(config, folder)
         if known.pop(folder, "") != mount:
             newest = [*known.items(), (folder, mount)][-DESTINATIONS_MAX:]
@@ -48,13 +51,13 @@ def _known(config: Config) -> dict[str, str]:
 
 
 def is_beside_data(config: Config, folder: Path) -> bool:
-    """Whether the cluster uses the file system of a folder."""
+    """Return whether a folder is on a file system that also stores the cluster's data or metadata."""
     used = [config.home, *(one.directory for one in config.chunkd), *(one.directory for one in config.member)]
     return volume_of(folder).file_system in {volume_of(config.path(one)).file_system for one in used}
 
 
 def _own_mount(config: Config, folder: str) -> str:
-    """The mount of a folder; empty if the system or the cluster uses its file system."""
+    """Return the mount that contains a backup folder, or "" if the system or the cluster also uses that file system."""
     root = root_folder(folder)
     nearest = next(filter(os.path.isdir, (root, *root.parents)))
     return "" if is_beside_data(config, nearest) or volume_of(nearest) == volume_of(Path("/")) else mount_of(nearest)

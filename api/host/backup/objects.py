@@ -1,4 +1,4 @@
-"""The objects of a run: lists them, and reads their content. It needs no cluster."""
+"""Lists the objects of a backup run, and reads their content, without a running cluster."""
 
 import tempfile
 import threading
@@ -48,7 +48,10 @@ _decode = msgspec.msgpack.Decoder(QueryResult).decode
 
 
 class Taken(NamedTuple):
-    """What became of one key. It got `versions` with `size` bytes, and `left_out` additional ones."""
+    """The outcome of restoring one key.
+
+    `versions` versions with a total of `size` bytes were restored, and `left_out` other versions were skipped.
+    """
 
     state: Literal["restored", "present", "newer", "deleted"]
     versions: int = 0
@@ -57,8 +60,11 @@ class Taken(NamedTuple):
 
 
 class SavedKeys:
-    """Opens the keys of a run's objects with the named keys of that run, for any number of threads. Methods raise
-    Refused (NoClusterKey, NoSuchNamedKey, ...) and Corrupt (BadSeal)."""
+    """Decrypts the object keys of a backup run, using the named keys in that run's metadata. Thread-safe.
+
+    Methods raise Refused (NoClusterKey, NoSuchNamedKey, ...) if a key is unavailable, and Corrupt (BadSeal) if a key
+    cannot be decrypted.
+    """
 
     def __init__(self, rows: Reader, cluster_keys: Iterable[bytes]) -> None:
         self._rows = rows
@@ -72,34 +78,46 @@ class SavedKeys:
         self._opened.close()
 
     def open(self, version: Version, customer_key: bytes | None) -> ObjectKey | None:
-        """The key of a version; None if it is plain."""
+        """Return the encryption key of an object version, or None if the version is not encrypted."""
         if (encryption := version.encryption) is None:
             return None
         if encryption.mode != "customer":
             key = ObjectKey(self.unwrap(encryption))
         elif customer_key is None:
-            raise Refused("InvalidRequest", "it is encrypted with a client's own key; give that by --customer-key")
+            raise Refused(
+                "InvalidRequest",
+                "the object is encrypted with a client's own key (SSE-C); supply that key with --customer-key",
+            )
         else:
             key = open_with_customer_key(encryption, customer_key)
         key.check_list(version)
         return key
 
     def unwrap(self, encryption: Encryption) -> bytes:
-        """An object key that a named key has wrapped."""
+        """Decrypt and return an object key that is wrapped by a named key."""
         wrapped, sealer = encryption.key, self._sealer
         key = find_named_key(self._rows, wrapped.name)
         if key is None or (version := key.version_of(wrapped)) is None:
-            raise Refused("NoSuchNamedKey", f"its key {wrapped.name!r} was removed before this run")
+            raise Refused(
+                "NoSuchNamedKey",
+                f"the object's encryption key {wrapped.name!r} was removed before this run of the backup",
+            )
         if sealer is None or not opens(sealer, key):
             needed = ", ".join(sealed_with(key))
-            raise Refused("NoClusterKey", f"it needs the cluster key {needed}; give that by --cluster-key-file")
+            raise Refused(
+                "NoClusterKey", f"the object needs the cluster key {needed}; supply that key with --cluster-key-file"
+            )
         associated = binding(encryption.mode, wrapped.key_id, encryption.context)
         if key.vault is None:
             return unseal(version_bytes(sealer, key, version), "object key", wrapped.sealed, associated)
         return unbound(self._ask_vault(sealer, key.name, key.vault, wrapped.sealed), associated)
 
     def _ask_vault(self, sealer: Sealer, name: str, key: VaultKey, sealed: bytes) -> bytes:
-        """After a failure Vault is not asked again, because it locks a role after a few refused logins."""
+        """Decrypt a sealed object key with Vault.
+
+        After a failure, Vault is not contacted again for this named key, because it locks a role after a few refused
+        logins.
+        """
         with self._lock:
             if name not in self._vaults:
                 vault = Vault(key.url, key.namespace, credentials_of(sealer, name, key), nullcontext)
@@ -115,7 +133,7 @@ class SavedKeys:
 
 @contextmanager
 def open_run(destination: Destination, name: str | None) -> Iterator["SavedRun"]:
-    """The run with this name, or the newest one."""
+    """Open the backup run with this name, or the newest run if `name` is None, to read its objects."""
     run = destination.choose(name)
     with tempfile.TemporaryFile(dir=destination.scratch) as file:
         rows = FetchedRows(destination, run, file)
@@ -124,7 +142,10 @@ def open_run(destination: Destination, name: str | None) -> Iterator["SavedRun"]
 
 
 class SavedRun:
-    """For any number of threads. Methods raise as `Destination`, and the refusals of queries."""
+    """Thread-safe read access to the buckets and objects of one backup run.
+
+    The errors of `Destination` propagate, and a query that fails raises Refused (NotInBackup).
+    """
 
     def __init__(self, destination: Destination, run: Run, rows: FetchedRows, keys: SavedKeys) -> None:
         self.destination = destination
@@ -136,14 +157,15 @@ class SavedRun:
         self._lock = threading.Lock()
 
     def ask[A](self, query: Query[A]) -> A:
-        """The answer that the cluster gave at the time of the run."""
+        """Run a query on the backed-up metadata, and return the answer that the cluster would have given at that
+        time."""
         found = _decode(run_query(self.rows, msgspec.msgpack.encode((DEFAULT_SPACE, query)), _ROWS_MAX).encoded)
         if isinstance(found, Failed):
             raise self._lacks(found.message)
         return cast(A, found)
 
     def _lacks(self, message: str) -> Refused:
-        advice = "`trilith backup ls` shows the runs and what each has, and --run chooses one"
+        advice = "`trilith backup ls` shows the backup runs and their contents, and --run selects a run"
         return Refused("NotInBackup", f"{message} in the run {self.run.name}; {advice}", detail={"status": "404"})
 
     # ---- listing
@@ -152,7 +174,7 @@ class SavedRun:
         return [key.removeprefix(name_key("")).decode() for key, _ in rows_below(self.rows, name_key(""))]
 
     def objects(self, name: Name, delimiter: str = "", after: str = "") -> Iterator[SavedObject]:
-        """The current objects and the folders below a prefix, in order."""
+        """Yield the current objects and the common prefixes below a prefix, sorted by key."""
         position: str | None = after
         while position is not None:
             page = self.ask(ListObjects(name.bucket, name.key, delimiter, position))
@@ -161,7 +183,10 @@ class SavedRun:
             position = page.next_after
 
     def versions(self, name: Name) -> Iterator[ListedVersion]:
-        """All versions below a prefix, the newest of each key first. Pages grow, so that one key costs few rows."""
+        """Yield all versions below a prefix, the newest version of each key first.
+
+        The pages start small and grow, so that looking up a single key reads few rows.
+        """
         query = ListVersions(name.bucket, name.key, limit=2)
         while True:
             page = self.ask(query)
@@ -172,7 +197,11 @@ class SavedRun:
             query = replace(query, after_key=key, after_revision=revision, limit=min(1000, 4 * query.limit))
 
     def chosen(self, name: Name) -> Iterator[list[ListedVersion]]:
-        """The versions of the key `name`, or else of each key with that prefix. Raises Refused (NotInBackup)."""
+        """Yield the versions of the key `name`, or of each key with that prefix if no key matches exactly, one list per
+        key.
+
+        Raises Refused (NotInBackup) if nothing matches.
+        """
         versions = self.versions(name)
         first = next(versions, None)
         versions = chain([first], versions) if first else versions
@@ -191,8 +220,11 @@ class SavedRun:
     def take_all(
         self, keys: Iterable[list[ListedVersion]], take: Callable[[list[ListedVersion]], Taken], threads: int = 0
     ) -> Extracted:
-        """Call `take` for each key, and sum up. A key that is refused or damaged does not stop the others.
-        No chunk can be read afterwards."""
+        """Restore each key by calling `take` in worker threads, and return the totals.
+
+        A key that is refused or damaged does not stop the other keys. Afterwards, this object cannot read chunks any
+        more.
+        """
 
         def attempt(versions: list[ListedVersion]) -> tuple[str, Taken | Unextracted]:
             key = versions[0].key
@@ -217,7 +249,7 @@ class SavedRun:
     # ---- content
 
     def parts(self, version: Version) -> Iterator[tuple[int, Part]]:
-        """The parts of a version in chunks, with their numbers."""
+        """Yield the number and description of each part of a version. A version with inline data has no parts."""
         body = version.body
         if isinstance(body, Parts):
             for place, ((number, _), part) in enumerate(zip(parts_of(body), body.parts, strict=True), 1):
@@ -225,11 +257,14 @@ class SavedRun:
         elif isinstance(body, Assembled):
             for number, _ in body.parts:
                 if (found := find_part(self.rows, DEFAULT_SPACE, body.upload_id, number)) is None:
-                    raise Corrupt("BackupDamaged", f"the metadata lacks part {number}")
+                    raise Corrupt("BackupDamaged", f"part {number} of the object is missing from the backup's metadata")
                 yield number, found
 
     def content(self, version: Version, customer_key: bytes | None = None) -> Iterator[bytes]:
-        """The verified bytes of a version, as a client gets them. Also raises as `SavedKeys.open`."""
+        """Yield the verified, decrypted content of a version, as a client would receive it.
+
+        The errors of `SavedKeys.open` propagate.
+        """
         key = self.keys.open(version, customer_key)
         if isinstance(version.body, Inline):
             yield inline_content(version, version.body, key)
@@ -240,7 +275,7 @@ class SavedRun:
                 offset += ref.length
 
     def plain(self, ref: ChunkRef, key: PartKey | None = None, offset: int = 0) -> bytes:
-        """The content of a reference that begins at `offset` of its part."""
+        """Return the decrypted and decompressed data of a chunk reference that begins at `offset` within its part."""
         start, stop = wanted = ref.offset, ref.offset + ref.length
         if ref.frames is not None:
             start, stop = ref.frames.cover(*wanted)
@@ -256,9 +291,12 @@ class SavedRun:
         return b"".join(pieces)
 
     def chunk(self, chunk_id: bytes) -> Content:
-        """A verified chunk, from any pack that has it. Packs without an index are read only if no other has it."""
+        """Read and verify a chunk from any pack that contains it.
+
+        Packs that are not indexed are scanned only if no indexed pack has the chunk.
+        """
         if self._ended.is_set():
-            raise Unavailable("Interrupted", "the command has ended")
+            raise Unavailable("Interrupted", "the command was interrupted")
         for scans in (False, True):
             with self._lock:
                 if scans not in self._catalogs:
@@ -272,4 +310,4 @@ class SavedRun:
                     return content
         if self.run.is_whole:
             self.destination.note_damage(f"runs/{self.run.name}", "needs chunks that are missing or damaged")
-        raise Corrupt("BackupDamaged", f"its chunk {chunk_id.hex()} is missing or damaged in the backup")
+        raise Corrupt("BackupDamaged", f"the object's chunk {chunk_id.hex()} is missing or damaged in the backup")

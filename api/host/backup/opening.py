@@ -1,4 +1,4 @@
-"""Opens the destination that a text names: a folder, `target:NAME[/PREFIX]`, or `https://HOST/BUCKET[/PREFIX]`."""
+"""Opens a backup destination by its name: a folder, `target:NAME[/PREFIX]`, or `https://HOST/BUCKET[/PREFIX]`."""
 
 import dataclasses
 import os
@@ -43,7 +43,7 @@ def is_remote(text: str) -> bool:
 
 
 def is_destination(text: str) -> bool:
-    """Whether a text names a place for full backups, and not a backup file."""
+    """Return whether `text` specifies a destination of full backups, rather than a metadata backup file."""
     return is_remote(text) or os.path.isdir(text)
 
 
@@ -52,18 +52,25 @@ def root_folder(text: str) -> Path:
 
 
 def canonical(text: str) -> str:
-    """The name under which the cluster records a destination. Raises Refused (BadDestination, BadEndpoint)."""
+    """Return the normalized name under which the cluster records a backup destination.
+
+    Raises Refused (BadDestination, BadEndpoint) if `text` is not a valid destination.
+    """
     if not text or not text.isprintable():
         raise Refused("BadDestination", "the name of the destination is empty, or has unprintable characters")
     if not is_remote(text):
         return os.path.abspath(text).removesuffix(f"/{ROOT}") or "/"
-    text = text.rstrip("/").removeprefix("s3+")  # as `trilith target` writes it
+    text = text.rstrip("/").removeprefix("s3+")  # `trilith target` writes URLs with this prefix
     parts = text.split("/")
     is_url = not text.startswith(TARGET)
     names = parts[3:] if is_url else [parts[0].removeprefix(TARGET), *parts[1:]]
     is_bad_url = is_url and (parts[0] not in ("http:", "https:") or {*text} & {*"@?#"})
-    if is_bad_url or not names or {*names} & {"", ".", ".."}:  # the text may have a password, and is not shown
-        raise Refused("BadDestination", "a destination is FOLDER, target:NAME[/PREFIX] or https://HOST/BUCKET[/PREFIX]")
+    # The message omits the text, which may contain a password.
+    if is_bad_url or not names or {*names} & {"", ".", ".."}:
+        raise Refused(
+            "BadDestination",
+            "the backup destination must have the form FOLDER, target:NAME[/PREFIX] or https://HOST/BUCKET[/PREFIX]",
+        )
     if is_url:
         require_endpoint("/".join(parts[:3]))
     return text.removesuffix(f"/{ROOT}") if len(names) > 1 else text
@@ -77,10 +84,11 @@ def open_destination(
     key_file: Path | None = None,
     progress: Meter | None = None,
 ) -> Iterator[Destination]:
-    """Open a destination with the keys of a cluster and those in `key_file`. Only a target needs that cluster to run.
-    Its scratch folder is made in `parent`.
+    """Open a backup destination, with the cluster keys of `config` and of `key_file`.
 
-    Raises Refused (BadDestination, NoSuchTarget, NoClusterKey, NoKeys), and the errors of the store.
+    The cluster must be running only if the destination is a target. The scratch folder is created in `parent`. Raises
+    Refused (BadDestination, NoSuchTarget, NoClusterKey, NoKeys) if the destination is invalid or a key is missing. The
+    errors of the store propagate.
     """
     name = canonical(text)
     own_file = None if config is None else config.path(config.identity.cluster_key)
@@ -100,8 +108,11 @@ def _bucket(name: str, config: Config | None, keys: list[ClusterKeys]) -> Bucket
         set_proxy(config.outbound)
     if name.startswith(TARGET):
         if config is None:
-            advice = "without one, give https://HOST/BUCKET[/PREFIX], with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"
-            raise Refused("NoSuchTarget", f"only a running cluster knows {name}; {advice}")
+            advice = (
+                "without a cluster, specify https://HOST/BUCKET[/PREFIX], and set AWS_ACCESS_KEY_ID and "
+                "AWS_SECRET_ACCESS_KEY"
+            )
+            raise Refused("NoSuchTarget", f"{name} can only be looked up in a running cluster; {advice}")
         target_name, *prefix = name.removeprefix(TARGET).split("/")
         with connect(replace(config, chunkd=())) as cluster:
             targets = {one.name: one for one in cluster.call(read_targets, cluster.admin.meta) if one.kind == "s3"}
@@ -109,7 +120,11 @@ def _bucket(name: str, config: Config | None, keys: list[ClusterKeys]) -> Bucket
             raise Refused("NoSuchTarget", f"there is no S3 target {target_name!r}; `trilith target add` adds one")
         login = destination_of(target, Sealer(*keys[0].all))
     elif not keys:
-        raise Refused("NoClusterKey", "a backup in a bucket is encrypted; give its cluster.key by --cluster-key-file")
+        raise Refused(
+            "NoClusterKey",
+            "a backup in a bucket is encrypted; supply the cluster.key of the backed-up cluster with "
+            "--cluster-key-file",
+        )
     else:
         url = urlsplit(name)
         _, bucket, *prefix = url.path.split("/")
@@ -119,7 +134,11 @@ def _bucket(name: str, config: Config | None, keys: list[ClusterKeys]) -> Bucket
 
 
 def _from_environment(endpoint: str, bucket: str) -> tuple[Target, senders.Destination]:
-    """A target with the keys, authorities and region that S3 clients use. The store may name another region."""
+    """Build a target for a bucket URL from the credentials, CA certificates and region in the AWS environment
+    variables.
+
+    If the store reports another region, that region is used.
+    """
     with as_caller():
         access = with_environment_keys(endpoint, "a backup at a URL")
         ca = Path(access.ca_file).read_text("ascii", "ignore") if access.ca_file else ""
@@ -129,22 +148,23 @@ def _from_environment(endpoint: str, bucket: str) -> tuple[Target, senders.Desti
     try:
         with TargetClient(target, login) as client:
             client.headers("GET", path_of(bucket), query={"list-type": "2", "max-keys": "1"})
-    except Refused as error:  # a refusal for another reason comes again
+    except Refused as error:  # any other cause of the refusal is reported by the next request
         target = replace(target, region=(error.detail or {}).get("region", region))
-        if (bare := endpoint.replace(f"://{bucket}.", "://", 1)) != endpoint:  # https://BUCKET.HOST/BUCKET
+        # A virtual-hosted URL: https://BUCKET.HOST/BUCKET.
+        if (bare := endpoint.replace(f"://{bucket}.", "://", 1)) != endpoint:
             return replace(target, virtual_host=True), dataclasses.replace(login, url=bare)
     return target, login
 
 
 def scratch_parent(config: Config | None) -> Path:
-    """The folder for a command's temporary files."""
+    """Return the folder in which a command creates its temporary files."""
     return Path(tempfile.gettempdir()) if config is None else roomy_folder(Path(config.home), Path(config.base))
 
 
 def remove_abandoned_scratch(parent: Path) -> None:
-    """Delete the scratch folders of killed commands, because each may have a copy of the metadata."""
+    """Delete the scratch folders that killed commands have left, because each may contain a copy of the metadata."""
     for lock in parent.glob(f"{_SCRATCH}*/lock"):
-        with suppress(OSError):  # in use, or another user's
+        with suppress(OSError):  # skip a folder that is in use or belongs to another user
             if lock.parent.lstat().st_uid == os.getuid():
                 os.close(lock_file(lock))
                 shutil.rmtree(lock.parent)
@@ -152,7 +172,8 @@ def remove_abandoned_scratch(parent: Path) -> None:
 
 @contextmanager
 def scratch_folder(parent: Path) -> Iterator[Path]:
-    """A temporary folder. If this process is killed, the next call removes that folder."""
+    """Create a temporary folder for the duration of the context. If this process is killed, the next call removes
+    it."""
     remove_abandoned_scratch(parent)
     with tempfile.TemporaryDirectory(prefix=_SCRATCH, dir=parent, ignore_cleanup_errors=True) as name:
         descriptor = lock_file(Path(name, "new"))
@@ -162,6 +183,7 @@ def scratch_folder(parent: Path) -> Iterator[Path]:
         except OSError as error:
             if error.errno not in FULL or error.filename:
                 raise
-            raise OSError(error.errno, error.strerror, name) from error  # the error of a write names no file
+            # Add the path, which the error of a failed write lacks.
+            raise OSError(error.errno, error.strerror, name) from error
         finally:
             os.close(descriptor)

@@ -1,7 +1,7 @@
-"""Removes runs, and frees the space that the remaining ones do not need.
+"""Removes backup runs, and frees the space that the remaining runs do not need.
 
-Each step leaves all remaining runs whole, and the next removal finishes an interrupted one. Nothing is freed unless
-the list of chunks of every remaining run could be read.
+Each step leaves all remaining runs intact, and the next removal finishes an interrupted removal. Nothing is freed
+unless the chunk list of every remaining run could be read.
 """
 
 import heapq
@@ -22,8 +22,11 @@ _SPARE_INDEX_FILES = 16
 
 
 class Removal(msgspec.Struct):
-    """The runs that were `removed`. The destination has refused to delete the `locked` runs, and `locked_bytes` that no
-    run needs."""
+    """The result of removing backup runs.
+
+    `removed` lists the deleted runs, and `locked` the runs that the destination refused to delete. `locked_bytes` is
+    the size of the unneeded files that it refused to delete.
+    """
 
     removed: list[str] = []
     locked: list[str] = []
@@ -32,14 +35,18 @@ class Removal(msgspec.Struct):
 
 
 def surplus(runs: Iterable[Run], cluster_id: str, keep: int) -> list[str]:
-    """The names of a cluster's runs before its newest `keep`. Its newest run without a loss is never among them."""
+    """Return the names of a cluster's backup runs that are older than its newest `keep` runs.
+
+    The newest intact run is never included.
+    """
     own = [run for run in runs if run.metadata.cluster_id == cluster_id]
     whole = [run for run in own if run.is_whole][-1:]
     return [run.name for run in own[:-keep] if run not in whole]
 
 
 def remove_runs(destination: Destination, names: Collection[str]) -> Removal:
-    """Remove these runs, and what interrupted commands have left. Raises as `Destination` and `Lock`."""
+    """Remove these backup runs, and the leftovers of interrupted commands. The errors of `Destination` and `Lock`
+    propagate."""
     with Lock(destination.store, exclusive=True).held() as lock:
         done = Removal()
         for name in names:
@@ -71,7 +78,7 @@ class _Freeing:
     def run(self) -> None:
         destination, store = self._destination, self._destination.store
         needed = SortedRecords(destination.scratch)
-        for run in self._runs:  # merged one by one, so that the scratch folder has each id at most twice
+        for run in self._runs:  # merge run by run, so the scratch files hold each id at most twice
             merged = heapq.merge(needed, destination.chunk_ids(run))
             needed = SortedRecords(destination.scratch, (chunk_id for chunk_id, _ in groupby(merged)))
         live, _, missing = self._catalog.select(needed)
@@ -79,10 +86,10 @@ class _Freeing:
         destination.progress.start("freeing space", None)
         kept = tuple(f"states/{run.name}." for run in self._runs)
         for file in chain(store.files("states"), store.files(UNFINISHED)):
-            # A short unfinished file may be a lock that is being written.
+            # Skip tiny unfinished files, which may be lock files that another process is writing.
             if not file.name.startswith(kept) and file.size > blobs.OVERHEAD_BYTES:
                 self._count(file.size, is_deleted=self._delete(file.name))
-        # Dead packs go first, because a full destination has no room for new ones.
+        # Delete the unreferenced packs first, because a full destination has no space for rewritten packs.
         dead = ([pack] for pack in self._sparse(live) if not pack.live)
         sparse = in_packs((pack for pack in self._sparse(live) if pack.live), _Pack.live_bytes)
         for groups in (dead, sparse):
@@ -94,17 +101,18 @@ class _Freeing:
         self._compact_index()
 
     def _sparse(self, live: SortedRecords) -> Iterator[_Pack]:
-        """The packs of which less than half is needed."""
+        """Yield the packs in which less than half of the data is still needed."""
         lookup = Lookup(live)
         for pack_id, size, entries in self._catalog.packs():
-            if not entries and self._lacks_chunks:  # it could not be read, and may have these chunks
+            if not entries and self._lacks_chunks:  # keep an unreadable pack, which may contain the missing chunks
                 continue
             pack = _Pack(pack_id, size, decode_entries(lookup.take(pack_id)))
             if not pack.live or 2 * pack.live_bytes() < size:
                 yield pack
 
     def _replace(self, packs: list[_Pack]) -> list[tuple[_Pack, bool]]:
-        """Copy the needed chunks of packs to new ones, and delete the packs. One with a damaged chunk stays."""
+        """Copy the needed chunks of `packs` into new packs, and delete the old packs. A pack with a damaged chunk is
+        kept."""
         read = [(pack, self._catalog.read(pack.live) if pack.live else []) for pack in packs]
         whole = [(pack, contents) for pack, contents in read if len(contents) == len(pack.live)]
         chunks = ((one.chunk_id, one.data) for _, contents in whole for one in contents)
@@ -113,13 +121,13 @@ class _Freeing:
         return [(pack, self._delete(pack_name(pack.pack_id))) for pack, _ in whole]
 
     def _compact_index(self) -> None:
-        """Write the index again if it is damaged, mostly stale or in too many files."""
+        """Rewrite the index if it is damaged, mostly stale, or split over too many files."""
         catalog, entries, packs = self._catalog, 0, 0
         for some in self._remaining():
             entries, packs = entries + len(some), packs + 1
         files_max = 2 * (entries // INDEX_ENTRIES + packs // INDEX_PACKS) + _SPARE_INDEX_FILES
         is_due = catalog.damaged or catalog.indexed > 2 * entries or len(catalog.index_files) > files_max
-        # Under object lock the old files would stay, and each removal would add a whole index.
+        # Skip the rewrite under Object Lock: the old files would stay, and each removal would add another full index.
         if is_due and not self._done.locked and not self._done.locked_bytes:
             for some in self._remaining():
                 catalog.add_to_index(some)

@@ -1,9 +1,12 @@
-"""What a run does for the earlier runs: it reads back a share of their files, and repairs the damage.
+"""Scrubs a backup: each run reads back a share of the files of earlier runs, and repairs any damage.
 
-* Each pack and each run has a place on a ring, by the hash of its name. A run reads on from where the last one stopped.
-* A run also reads the files that a verdict names, and the files that the last run could not repair.
-* A damaged chunk counts as missing, so the run sends it again if the cluster has it.
-* The manifest and the ids of a run are made again from its metadata. What cannot be repaired is noted in the manifest.
+* Each pack and each run has a position on a hash ring, given by its name. A run continues reading where the last run
+  stopped.
+* A run also reads the files that the last run could not repair, and the files listed in a **verdict**: a damage report
+  that another command has stored in the destination.
+* A damaged chunk counts as missing, so the run uploads it again if the cluster still has it.
+* The manifest and the chunk list of a run can be rebuilt from its metadata. Damage that cannot be repaired is recorded
+  in the manifest.
 """
 
 import secrets
@@ -23,27 +26,31 @@ from cluster.limits import MIB
 from metaraft.backup.backup_file import read_manifest
 
 TURN_MS = 30 * 86_400_000
-"""Runs at equal intervals read each file within this time."""
+"""The time within which every file of a backup is read back once, if the runs happen at regular intervals."""
 
 SHARE_BYTES_MIN = 64 * MIB
-"""Each run reads about this much at least, and so all of a small backup."""
+"""The approximate minimum that each run reads back. A small backup is therefore read back in full by every run."""
 
 _RING = 1 << 32
 _SETTLED = ".settled"
-"""The suffix of an empty file that ends a verdict which the store refuses to delete."""
+"""The suffix of an empty marker file that marks a damage report as handled, if the store refuses to delete the
+report."""
 
 _NAMES_MAX = 10_000
-"""Damaged files in one list. After a full list, the next run reads everything."""
+"""The maximum number of damaged files in one damage report. After a full report, the next run reads back everything."""
 
 
 def store_verdict(destination: Destination) -> None:
-    """Name the damaged files to the next run."""
+    """Store a list of the damaged files in the destination, so that the next backup run repairs them."""
     names = sorted(destination.damaged)[:_NAMES_MAX]
     destination.write(f"verdicts/{secrets.token_hex(12)}", msgspec.json.encode(names))
 
 
 class Mending:
-    """The state of a destination before a run. `suspects` has the files that are known to be damaged."""
+    """Reads back and repairs the files of earlier backup runs during a new run.
+
+    `suspects` lists the files that are already known to be damaged.
+    """
 
     def __init__(self, destination: Destination) -> None:
         self._destination = destination
@@ -61,7 +68,7 @@ class Mending:
                 self._length = _RING
 
     def read_packs(self, catalog: Catalog, now_ms: int, *, everything: bool) -> None:
-        """Read this run's share of the packs. The catalog then lacks the damaged chunks."""
+        """Read back this run's share of the packs. Afterwards, `catalog` reports the damaged chunks as missing."""
         stored_bytes = sum(size for _, size, _ in catalog.packs()) + sum(run.metadata.size for run in self.runs)
         interval_ms = abs(now_ms - self.runs[-1].metadata.state_time_ms) if self.runs else 0
         shares = min(TURN_MS // max(1, interval_ms), stored_bytes // SHARE_BYTES_MIN)
@@ -69,14 +76,17 @@ class Mending:
             shares = 1
         self._length = self._length or -(-_RING // max(1, shares))
         catalog.find_damaged(catalog.select_packs(self._is_due), skips_archived=not everything)
-        if self._destination.lacks_key and self._length < _RING:  # any pack may be under that key
+        if self._destination.lacks_key and self._length < _RING:  # any other pack may need the same unknown key
             self.read_packs(catalog, now_ms, everything=True)
 
     def mend(self, catalog: Catalog, new: Run) -> Run:
-        """Repair all files but the packs, after the chunks of the `new` run were sent. Returns its complete
-        manifest."""
+        """Repair all files except the packs, after the chunks of the `new` run have been uploaded.
+
+        Returns the manifest of the new run, with the results of the repair added.
+        """
         destination = self._destination
-        for name in () if destination.lacks_key else catalog.damaged:  # another index file has their entries by now
+        # Their entries have been rewritten to another index file.
+        for name in () if destination.lacks_key else catalog.damaged:
             destination.write(name, b"")
         has_news = bool(self.verdicts or destination.damaged.keys() - self._known)
         for name, error in self.unreadable.items():
@@ -100,12 +110,18 @@ class Mending:
         )
 
     def settle(self) -> None:
-        """Delete the verdicts, after the new manifest is written. Raises Corrupt (BackupDamaged) for a later one."""
+        """Delete the damage reports that this run has handled. Call this after the new manifest is written.
+
+        Raises Corrupt (BackupDamaged) if another command has stored a new report in the meantime.
+        """
         for name in self.verdicts:
             if not self._destination.store.delete(name, or_hide=True):
                 self._destination.store.write(name + _SETTLED, [])
         if self._list_verdicts():
-            raise Corrupt("BackupDamaged", "another command has found damage during this run; the next run mends it")
+            raise Corrupt(
+                "BackupDamaged",
+                "another command found damage in the backup during this run; the next backup run repairs it",
+            )
 
     def _list_verdicts(self) -> list[str]:
         sizes = {file.name: file.size for file in self._destination.store.files("verdicts")}
@@ -115,7 +131,7 @@ class Mending:
         return name in self.suspects or (zlib.crc32(name.encode()) - self._start) % _RING < self._length
 
     def _examine(self, run: Run, catalog: Catalog, *, reads_metadata: bool) -> Run:
-        """The manifest with what the run lacks now."""
+        """Check an earlier run, and return its manifest updated with the chunks and files that are now missing."""
         destination, missing = self._destination, None
         with suppress(Corrupt):
             missing = catalog.select(destination.chunk_ids(run)).missing
@@ -126,13 +142,17 @@ class Mending:
             for _ in destination.read_parts(f"{run.name}.metadata", run.metadata_parts if reads_metadata else 0):
                 pass
         except Corrupt as error:
-            # Ids that are gone for good would keep each removal from freeing anything.
+            # Drop a permanently lost chunk list from the manifest, or it would stop every later removal from freeing
+            # space.
             has_ids = missing is not None or _may_pass(error)
             return replace(run, damage=error.message, id_parts=run.id_parts if has_ids else 0)
         return run
 
     def _described(self, run: Run, catalog: Catalog, missing: SortedRecords | None) -> Run:
-        """The manifest of the run whose metadata was fetched. Its ids are written again unless `missing` is known."""
+        """Return a run's manifest, recomputed from its downloaded metadata.
+
+        If `missing` is None, the run's chunk list is written again too.
+        """
         destination = self._destination
         with open_rows(destination.scratch / "metadata", destination.advance) as rows:
             if missing is None:
@@ -143,7 +163,8 @@ class Mending:
             return replace(run, damage="", lost=loss_of(rows, missing, destination.scratch))
 
     def _rebuild(self, name: str, catalog: Catalog, cause: Corrupt) -> None:
-        """Make a manifest again. If the metadata is damaged too, nothing can read the run, and it is removed."""
+        """Rebuild a damaged manifest from the run's metadata. If the metadata is damaged too, the run is unusable and
+        is removed."""
         destination, file = self._destination, self._destination.scratch / "metadata"
         listed = {one.name for one in destination.store.files("states")}
         parts = next(number for number in count() if f"states/{name}.metadata.{number}" not in listed)
@@ -173,5 +194,5 @@ class Mending:
 
 
 def _may_pass(error: Corrupt | Refused) -> bool:
-    """Whether the store has failed to read a file, which may be intact."""
+    """Return whether the store merely failed to read a file, so that the file may still be intact."""
     return "unread" in (error.detail or {})

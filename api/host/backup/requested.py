@@ -1,6 +1,8 @@
-"""`python -m api.host.backup.requested FOLDER ls|get REQUEST HOST`: answers one request of the operator port.
+"""Lists or restores objects of a full backup for one request to the operator port.
 
-The request is JSON, and HOST has made the last run. Standard output has the result, or an error and the exit code 1.
+The command line is `python -m api.host.backup.requested FOLDER ls|get REQUEST HOST`. REQUEST is JSON, and HOST is the
+host that made the last backup run. The result is printed to standard output. On failure, the error is printed there
+instead, and the exit code is 1.
 """
 
 import sys
@@ -66,7 +68,9 @@ def main(folder: str, verb: str, text: str, host: str) -> None:
         code, message = (
             (error.code, error.message) if isinstance(error, TrilithError) else ("BadDestination", str(error))
         )
-        message += f"; its last run was made on {host}, so use the console of that host" * (code == "BadDestination")
+        message += f"; the last backup to this destination was made on {host}, so use the console of that host" * (
+            code == "BadDestination"
+        )
         sys.stdout.buffer.write(msgspec.json.encode((code, message)))
         sys.exit(1)
 

@@ -1,4 +1,4 @@
-"""Reads the chunks, and the objects that reference them, from the rows of a backup file."""
+"""Reads the chunks, and the objects that reference them, from the metadata in a backup file."""
 
 import heapq
 from collections.abc import Callable, Iterator
@@ -19,12 +19,16 @@ from metaraft.rows.schema import Kind, Reader, parse_scheme, space_key
 from metaraft.snapshot.snapshot_file import open_snapshot
 
 NAMED_MAX = 1000
-"""The most lost objects that are named. With the longest keys they still fit into a manifest."""
+"""The maximum number of lost objects that are listed by name. Even with the longest keys, they fit into a manifest."""
 
 
 @contextmanager
 def open_rows(file: Path, on_row: Callable[[], object] = int) -> Iterator[Reader]:
-    """`on_row` is called for each row of a scan, because a scan of a large database takes hours."""
+    """Open a metadata backup file, and yield a reader for its rows.
+
+    `on_row` is called for each scanned row, so that the caller can report progress: a scan of a large database takes
+    hours.
+    """
 
     class Watched(LmdbReader):
         def scan(self, start: bytes, stop: bytes) -> Iterator[tuple[bytes, bytes]]:
@@ -37,7 +41,8 @@ def open_rows(file: Path, on_row: Callable[[], object] = int) -> Iterator[Reader
 
 
 def referenced(rows: Reader) -> Iterator[tuple[bytes, int]]:
-    """The id and size of each referenced chunk, in order, and once for all its schemes."""
+    """Yield the id and size of each referenced chunk, sorted by id. A chunk stored under several schemes appears
+    once."""
 
     def under(scheme: bytes) -> Iterator[tuple[bytes, int]]:
         is_coded = isinstance(parse_scheme(scheme), Coded)
@@ -50,22 +55,25 @@ def referenced(rows: Reader) -> Iterator[tuple[bytes, int]]:
 
 
 def bucket_codings(rows: Reader) -> set[Scheme]:
-    """The codings that buckets have."""
+    """Return the erasure codings that the buckets use."""
     buckets = (decode_bucket(row) for _, row in rows_below(rows, space_key(DEFAULT_SPACE, Kind.BUCKET)))
     return {bucket.scheme for bucket in buckets if isinstance(bucket.scheme, Coded)}
 
 
 def rows_of(rows: Reader, chunk_id: bytes) -> list[ListedChunk]:
-    """A referenced chunk under each of its schemes."""
+    """Return the metadata rows of a referenced chunk, one for each scheme under which it is stored."""
     found = find_chunks(rows, DEFAULT_SPACE, FindChunks((chunk_id,)), 0).chunks
     return [chunk for chunk in found if chunk.chunk_id == chunk_id]
 
 
 def loss_of(rows: Reader, missing: SortedRecords, scratch: Path) -> Loss:
-    """The objects that reference the chunks with these ids. A chunk that only deleted objects had is no loss."""
+    """Return the objects that are lost because they reference the `missing` chunks.
+
+    A chunk that only deleted objects referenced does not count as lost.
+    """
     if not missing:
         return Loss()
-    uses = SortedRecords(scratch)  # of a chunk's id and an object's number
+    uses = SortedRecords(scratch)  # each record is a chunk id followed by an object number
     for number, (_, references) in enumerate(_objects(rows)):
         for chunk_id in (chunk_id for reference in references for chunk_id in reference.chunk_ids):
             uses.add(chunk_id + number.to_bytes(8))
@@ -81,7 +89,7 @@ def loss_of(rows: Reader, missing: SortedRecords, scratch: Path) -> Loss:
 
 
 def _objects(rows: Reader) -> Iterator[tuple[tuple[LostObject, int], Iterator[Reference]]]:
-    """Each version and upload that has chunks, with its revision and its references."""
+    """Yield each object version and upload that has chunks, with its revision and its chunk references."""
 
     def name(one: Reference) -> tuple[LostObject, int]:
         return LostObject(one.bucket, one.key, version_of(one), one.upload_id.hex()), one.revision

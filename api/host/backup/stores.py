@@ -1,4 +1,4 @@
-"""The files of a destination, in a folder or in a bucket. Several threads may use one store."""
+"""Stores the files of a backup destination in a folder or in an S3 bucket. The stores are thread-safe."""
 
 import hashlib
 import os
@@ -23,21 +23,24 @@ from cluster.volumes import is_on_own_drive
 from metaraft.protocol.locks import Lock, Retention
 
 FILE_BYTES_MAX = 32 * MIB
-"""No file of a destination is longer."""
+"""The maximum size of any file in a backup destination."""
 
 UNFINISHED = "unfinished"
-"""The folder in which files are written before they get their names."""
+"""The subfolder in which files are written before they are renamed to their final names."""
 
 HOLE = b"\0"
-"""A file with this content takes no block in a folder, so a full drive accepts it."""
+"""File content that is stored as a sparse file in a folder. It needs no disk block, so even a full drive accepts it."""
 
 _READ_ATTEMPTS = 4
 _VERSIONS_MAX = 100_000
-"""Versions of one file. A lock of an earlier release gains one each minute."""
+"""The maximum number of versions of one file that a delete removes.
+
+A lock file of an earlier release gains one version each minute.
+"""
 
 
 class Listed(NamedTuple):
-    """A file. `written_s` is a time of the store's clock."""
+    """A file in a listing of a backup store. `written_s` is its modification time, by the store's clock."""
 
     name: str
     size: int
@@ -45,27 +48,33 @@ class Listed(NamedTuple):
 
 
 class Store(Protocol):
-    """All methods raise OSError or the errors of `S3Client`."""
+    """The storage of a backup destination's files. All methods may raise OSError or the errors of `S3Client`."""
 
     def write(self, name: str, pieces: Sequence[Buffer]) -> None:
         """Write a file, atomically and durably."""
 
     def read(self, name: str, start: int = 0, stop: int = FILE_BYTES_MAX) -> bytes:
-        """What a file has of this range; nothing if it is missing."""
+        """Return the bytes of a file from `start` to `stop`, or empty bytes if the file is missing."""
 
     def files(self, folder: str) -> Iterator[Listed]:
-        """All files below a folder, in any order."""
+        """Yield all files below a folder, in any order."""
 
     def delete(self, name: str, *, or_hide: bool = False) -> bool:
-        """Delete a file for good, and return whether the store allows that. `or_hide` accepts a delete marker."""
+        """Delete a file permanently, and return whether the store allowed it.
+
+        With `or_hide`, hiding the file with a delete marker also counts as success.
+        """
 
     def try_flock(self, held: ExitStack, *, exclusive: bool) -> bool:
-        """Lock the store in the kernel until `held` closes. False if it is busy, or not on a drive of this machine."""
+        """Try to lock the store with flock(2) until `held` closes.
+
+        Returns False if the lock is busy, or if the store is not on a local drive.
+        """
         return False
 
 
 class FolderStore(Store):
-    """A folder that only its owner can enter. The first write creates it."""
+    """A backup store in a local folder that only its owner can access. The first write creates the folder."""
 
     def __init__(self, root: Path) -> None:
         self._root = root
@@ -76,7 +85,7 @@ class FolderStore(Store):
         file, draft = self._root / name, self._root / UNFINISHED / secrets.token_hex(8)
         with self._creating:
             if self._has_written:
-                draft.parent.stat()  # if the drive was unmounted, the rest must not go to the folder beneath it
+                draft.parent.stat()  # fails if the drive was unmounted, so nothing is written into its mount point
             _create_folder(draft.parent)
             self._has_written = True
             _create_folder(file.parent)
@@ -87,9 +96,10 @@ class FolderStore(Store):
                 else:
                     opened.writelines(pieces)
                 sync_file(opened)
-                os.posix_fadvise(opened.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)  # the cache is for the cluster
+                # Leave the page cache to the cluster's data.
+                os.posix_fadvise(opened.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
             draft.replace(file)
-        except OSError as error:  # the error of a write names no file
+        except OSError as error:  # add the path, which the error of a failed write lacks
             raise OSError(error.errno, error.strerror, str(self._root)) from error
         finally:
             with suppress(OSError):
@@ -101,7 +111,8 @@ class FolderStore(Store):
             with (self._root / name).open("rb") as opened:
                 opened.seek(start)
                 data = opened.read(max(0, min(stop, os.fstat(opened.fileno()).st_size) - start))
-                os.posix_fadvise(opened.fileno(), start, len(data), os.POSIX_FADV_DONTNEED)  # a cache would hide damage
+                # Cached pages would hide damage from later reads.
+                os.posix_fadvise(opened.fileno(), start, len(data), os.POSIX_FADV_DONTNEED)
                 return data
         except FileNotFoundError:
             return b""
@@ -109,7 +120,7 @@ class FolderStore(Store):
     def files(self, folder: str) -> Iterator[Listed]:
         with suppress(FileNotFoundError), os.scandir(self._root / folder) as entries:
             for entry in entries:
-                with suppress(FileNotFoundError):  # deleted meanwhile
+                with suppress(FileNotFoundError):  # the file was deleted during the listing
                     if entry.is_dir():
                         yield from self.files(f"{folder}/{entry.name}")
                     else:
@@ -142,7 +153,7 @@ def _create_folder(folder: Path) -> None:
 
 
 class BucketStore(Store):
-    """The keys below `prefix` in a bucket. All uploads together send `bytes_per_s` at most, unless that is 0."""
+    """A backup store in an S3 bucket, below `prefix`. All uploads share a limit of `bytes_per_s`, unless that is 0."""
 
     def __init__(self, connect: Callable[[], S3Client], bucket: str, prefix: str, bytes_per_s: int = 0) -> None:
         self._connect = connect
@@ -159,14 +170,14 @@ class BucketStore(Store):
 
     def write(self, name: str, pieces: Sequence[Buffer]) -> None:
         data = b"".join(pieces)
-        headers = md5_header(hashlib.md5(data, usedforsecurity=False).digest())  # object lock requires it
+        headers = md5_header(hashlib.md5(data, usedforsecurity=False).digest())  # Object Lock requires Content-MD5
         with self._client() as client:
             client.headers(
                 "PUT", self._path(name), headers=headers, body=lambda: _Body(data, self._allow), size=len(data)
             )
 
     def read(self, name: str, start: int = 0, stop: int = FILE_BYTES_MAX) -> bytes:
-        attempts = _READ_ATTEMPTS  # the client does not repeat a request whose response breaks off
+        attempts = _READ_ATTEMPTS  # the S3 client does not retry a response that breaks off
         while True:
             try:
                 with self._client() as client:
@@ -189,16 +200,25 @@ class BucketStore(Store):
             for one in page.all("Contents"):
                 size, written_ms = one.value("Size") or "", parse_iso_ms(one.value("LastModified") or "")
                 if not size.isdecimal() or written_ms is None:
-                    raise Unavailable("BadAnswer", f"the listing of {self._bucket} lacks a size or a time")
+                    raise Unavailable(
+                        "BadAnswer",
+                        f"the listing of the bucket {self._bucket} has an entry without a valid size or modification "
+                        "time",
+                    )
                 yield Listed((one.value("Key") or "").removeprefix(f"{self._prefix}/"), int(size), written_ms / 1000)
             if page.value("IsTruncated") != "true":
                 return
             if (token := page.value("NextContinuationToken") or "") in ("", query.get("continuation-token")):
-                raise Unavailable("BadAnswer", f"the listing of {self._bucket} does not end")
+                raise Unavailable(
+                    "BadAnswer",
+                    f"the listing of the bucket {self._bucket} does not end: the store returned no new continuation "
+                    "token",
+                )
             query["continuation-token"] = token
 
     def delete(self, name: str, *, or_hide: bool = False) -> bool:
-        # A delete marker would free no space, and would hide a file that object lock is meant to keep.
+        # Delete by version id first. A delete marker would free no space, and would hide a file that Object Lock
+        # protects.
         for by_version in (True, False) if or_hide else (True,):
             try:
                 self._delete(self._path(name), by_version=by_version)
@@ -211,25 +231,29 @@ class BucketStore(Store):
         return False
 
     def retention(self, file: Listed) -> Retention | None:
-        """The retention of a file, as the file or else the bucket's default shows it. Each needs another right.
-        Raises Refused if the bucket has versions, and so may be locked, but the key has neither right."""
+        """Return the Object Lock retention of a file, from its headers or else from the bucket's default.
+
+        The two sources need different permissions. Raises Refused if the bucket is versioned, and so may be locked, but
+        the access key has neither permission.
+        """
         with self._client() as client:
             headers = client.headers("HEAD", path := self._path(file.name))
             if (found := lock_in(headers).retention) is not None:
                 return found
             try:
                 default = parse_configuration(client.document(path_of(self._bucket), {"object-lock": ""})).default
-            except TrilithError as error:  # stores without object lock answer in many ways
+            except TrilithError as error:  # stores without Object Lock return many different errors
                 if status_of(error) == "403" and headers.get("x-amz-version-id", "null") != "null":
                     _require_readable_retention(client, path)
                 return None
         return None if default is None else default.starting(int(1000 * file.written_s))
 
     def retain(self, retention: Retention, name: str) -> None:
-        """Lock a file at least this long."""
+        """Extend the Object Lock retention of a file so that it lasts at least as long as `retention`."""
         with self._client() as client:
             present = lock_in(client.headers("HEAD", self._path(name)))
-            mode = (lasting_lock(present, 1000 * time.time()).retention or retention).mode  # a change needs a bypass
+            # Keep the mode; changing it needs a bypass.
+            mode = (lasting_lock(present, 1000 * time.time()).retention or retention).mode
             raise_lock(client, self._path(name), {}, present, Lock(Retention(mode, retention.until_ms)))
 
     def _delete(self, path: str, *, by_version: bool) -> None:
@@ -255,7 +279,7 @@ class BucketStore(Store):
         self._idle.append(client)
 
     def _allow(self, size: int) -> int:
-        """Wait until some of `size` bytes may be sent, and return their number."""
+        """Wait until the bandwidth limit allows sending, and return how many of the `size` bytes may be sent."""
         if not self._bytes_per_s:
             return size
         size = min(size, max(KIB, self._bytes_per_s // 8))
@@ -282,5 +306,8 @@ def _require_readable_retention(client: S3Client, path: str) -> None:
         client.document(path, {"retention": ""})
     except TrilithError as error:
         if status_of(error) == "403":
-            message = "without s3:GetObjectRetention, the key cannot see whether the bucket is locked"
+            message = (
+                "the access key lacks the permission s3:GetObjectRetention, which is needed to check whether the "
+                "bucket uses Object Lock"
+            )
             raise Refused("AccessDenied", message) from error

@@ -17,20 +17,21 @@ from cluster.limits import MIB
 from cluster.machine import memory_bytes
 
 RECORDS_IN_MEMORY = 16_384
-"""Records that are sorted at once (under 2 MB)."""
+"""The number of records that are sorted in memory at a time. They need less than 2 MB."""
 
 _RECORDS_PER_READ = 32
 _MERGED_MAX = 1024
-"""Sorted stretches that are merged at once (under 3 MB)."""
+"""The maximum number of sorted runs that are merged in one pass. Their buffers need less than 3 MB."""
 
 
 class SortedRecords:
-    """A set of records of equal size, in an unnamed file of `folder`. Each iteration yields them in byte order."""
+    """A set of equally sized records, stored in an unnamed temporary file in `folder`. Iteration yields them in byte
+    order."""
 
     def __init__(self, folder: Path, records: Iterable[bytes] = ()) -> None:
         self._file = tempfile.TemporaryFile(dir=folder)  # noqa: SIM115 - closed with this object
         weakref.finalize(self, self._file.close)
-        self._bounds = [0]  # of the sorted stretches in the file
+        self._bounds = [0]  # file offsets at which the sorted runs start and end
         self._unsorted: list[bytes] = []
         self._size = 0
         for record in records:
@@ -53,7 +54,10 @@ class SortedRecords:
         return self._merged(self._bounds)
 
     def index(self) -> Callable[[bytes], list[bytes]]:
-        """A function that finds the present records by their beginning, in any order and from any thread."""
+        """Return a thread-safe function that finds the records with a given prefix, among the records added so far.
+
+        Unlike with `Lookup`, the prefixes may be requested in any order.
+        """
         self._append(iter(self))
         del self._bounds[:-2]
         offsets = range(self._bounds[0], self._bounds[1], self._size or 1)
@@ -84,14 +88,14 @@ class SortedRecords:
 
 
 class Lookup:
-    """Finds sorted records by their beginnings, which must be asked for in ascending order."""
+    """Finds records by prefix in a sorted stream. The prefixes must be requested in ascending order."""
 
     def __init__(self, records: Iterable[bytes]) -> None:
         self._records = iter(records)
         self._next = next(self._records, None)
 
     def take(self, beginning: bytes) -> list[bytes]:
-        """The records with this beginning."""
+        """Advance the stream to the given prefix, and return the records that start with it."""
         found = []
         while self._next is not None and (head := self._next[: len(beginning)]) <= beginning:
             if head == beginning:
@@ -101,19 +105,26 @@ class Lookup:
 
 
 def split(data: bytes, size: int) -> Iterator[bytes]:
-    """The whole records of `size` bytes in `data`."""
+    """Split `data` into records of `size` bytes, ignoring an incomplete record at the end."""
     return (data[start : start + size] for start in range(0, len(data) - size + 1, size))
 
 
 def packs_at_once() -> int:
-    """How many packs a backup works on. Each takes about 50 MiB, and a server may share the memory limit."""
+    """Return how many packs a backup processes concurrently.
+
+    Each pack needs about 50 MiB, and the backup may share its memory limit with a server.
+    """
     return max(1, min(4, memory_bytes() // (384 * MIB)))
 
 
 def in_threads[T, R](
     function: Callable[[T], R], items: Iterable[T], threads: int = 0, stop: Callable[[], object] = lambda: None
 ) -> Iterator[R]:
-    """As `map`, with several calls at once. When it raises, no call is running; `stop` may end them early."""
+    """Apply `function` to the items in several threads, and yield the results in order, like `map`.
+
+    An error is raised only after all running calls have finished. `stop` is called before that wait, and can abort the
+    calls early.
+    """
     threads = threads or packs_at_once()
     running: deque[Future[R]] = deque()
     with ThreadPoolExecutor(threads) as pool, ExitStack() as ending:

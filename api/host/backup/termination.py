@@ -1,4 +1,7 @@
-"""Lets SIGTERM end a run as Ctrl-C does, so that the run releases its hold and its lock, and records its end."""
+"""Makes SIGTERM interrupt a backup run like Ctrl-C.
+
+The run can then release its hold on garbage collection and its lock, and record that it was interrupted.
+"""
 
 import os
 import signal
@@ -10,14 +13,15 @@ from contextlib import ExitStack, contextmanager, suppress
 from cluster.tasks import running_time
 
 _STOP_S = 10
-"""Time after SIGTERM to release the hold and the lock, which otherwise expire."""
+"""How long a backup has after SIGTERM to release its lock and its hold on garbage collection, which otherwise
+expire."""
 
 
 @contextmanager
 def interrupted_by_sigterm() -> Iterator[None]:
-    """SIGTERM raises KeyboardInterrupt in this block, and ends the process `_STOP_S` later."""
+    """Make SIGTERM raise KeyboardInterrupt within this block, and force the process to exit `_STOP_S` later."""
     with ExitStack() as restoring:
-        with suppress(ValueError):  # only the main thread gets signals
+        with suppress(ValueError):  # only the main thread can install signal handlers
             restoring.callback(signal.signal, signal.SIGTERM, signal.signal(signal.SIGTERM, _interrupt))
         yield
 

@@ -1,10 +1,10 @@
-"""Brings objects of a run back into a running cluster, with the ids and dates of their versions.
+"""Restores objects from a backup run into a running cluster, with their original version ids and dates.
 
-* Without `overwrite`, a key that is served keeps its answer. The exception is a previous version that an unfinished
-  attempt of the same command has written, so an interrupted command can be repeated.
-* A write always becomes the newest version of its key. So `plan_key` writes only what is newer than all that the key
-  has. With `overwrite`, the saved current version is the one exception.
-* Each write is conditional on the current object, so the write of a client is never replaced unasked.
+* Without `overwrite`, a key that has a current object keeps that object. The exception is an older version that an
+  interrupted attempt of the same command has written, so an interrupted command can be repeated.
+* A write always becomes the newest version of its key. So `plan_key` writes only versions that are newer than all
+  existing versions of the key. The only exception is the backup's current version, with `overwrite`.
+* Each write is conditional on the current object, so a client's concurrent write is never replaced by accident.
 """
 
 import time
@@ -50,8 +50,12 @@ from metaraft.rows.schema import setting_key
 
 
 class Plan(NamedTuple):
-    """The versions that a key gets, the oldest first. Without any, it may get the saved current version `again`, under
-    a new id and date, or lose the delete `markers` that hide that version."""
+    """The steps that restore one key.
+
+    `writes` are the versions to write, the oldest first. If there are none, `again` may specify that the backup's
+    current version is written again under a new id and date, or `markers` may list the delete markers to remove so that
+    this version becomes visible.
+    """
 
     writes: list[ListedVersion]
     again: bool
@@ -62,8 +66,11 @@ class Plan(NamedTuple):
 def plan_key(
     saved: list[ListedVersion], live: list[ListedVersion], *, overwrite: bool, began: float = inf
 ) -> Plan | None:
-    """Both lists have the newest version first. The first attempt of this restore `began` at that revision. None means
-    that the key has something else, and stays as it is."""
+    """Plan the restore of one key from its `saved` and `live` versions, both sorted newest first.
+
+    `began` is the revision at which the first attempt of this restore began. Returns None if the key has a different
+    object that must be kept.
+    """
     known, there, current = {*map(_identity, saved)}, {*map(_identity, live)}, saved[0]
     markers = [*takewhile(lambda one: one.delete_marker and _identity(one) not in known, live)]
     rest = live[len(markers) :]
@@ -92,12 +99,15 @@ def _identity(version: ListedVersion) -> tuple[str, int, str]:
 
 
 def get_into(config: Config, saved: SavedRun, name: Name, into: str, *, overwrite: bool = False) -> Extracted:
-    """Bring back what `name` chooses, and create the bucket `into` if it is missing. Raises as `SavedRun` and the
-    metadata; Refused (LevelTooLow), Unavailable (TooFewDisks)."""
+    """Restore the objects that `name` selects into the bucket `into`, which is created if it is missing.
+
+    Raises Refused (LevelTooLow) if the feature level is too low, and Unavailable (TooFewDisks) if a chunk cannot be
+    stored. The errors of `SavedRun` and of the metadata client propagate.
+    """
     source, keys = saved.ask(GetBucket(name.bucket)).bucket, saved.chosen(name)
     set_proxy(config.outbound)
     with connect(config) as cluster:
-        cluster.call(cluster.client.require_level, ORIGINALS_LEVEL, "a version with its former id and date")
+        cluster.call(cluster.client.require_level, ORIGINALS_LEVEL, "restoring a version with its original id and date")
         notes = _provide_bucket(cluster, saved, source, into)
         bucket = cluster.call(cluster.admin.meta.read, GetBucket(into)).bucket
         command = repr((saved.run.name, name, bucket.bucket_id)).encode()
@@ -110,25 +120,37 @@ def get_into(config: Config, saved: SavedRun, name: Name, into: str, *, overwrit
         with suppress(OSError):
             record.unlink()
     if lost := len(writer.lost_locks):
-        notes.append(f"{into} has no object lock, so a retention or legal hold is gone from {lost:,} of the versions")
+        notes.append(
+            f"{into} has no object lock, so {lost:,} of the versions were restored without their retention or legal "
+            "hold"
+        )
     if done.left_out and bucket.versioning == "off":
-        notes.append(f"{into} has no versioning, and takes only current versions")
+        notes.append(f"{into} has no versioning, so only current versions were restored")
     elif done.left_out:
-        notes.append("a former version cannot go below a later one; a new bucket gets all versions in their order")
+        notes.append(
+            "an older version cannot be inserted below a newer one; restore into a new bucket to get all versions in "
+            "order"
+        )
     if may_expire:
-        notes.append(f"the lifecycle rules of {into} count from the former dates, and may delete the objects again")
+        notes.append(
+            f"the lifecycle rules of {into} use the original dates of the restored objects, "
+            "and may delete the objects again"
+        )
     return replace(done, notes=notes)
 
 
 def _has_rule(cluster: Connection, bucket: str, prefix: str) -> bool:
-    """Whether an enabled lifecycle rule may act on a key with this prefix."""
+    """Return whether an enabled lifecycle rule may apply to a key with this prefix."""
     found = decode(cluster.call(cluster.admin.meta.read, GetLifecycle(bucket)))
     covered = () if found is None else Rules(found, day_ms=1).version_prefixes
     return any(one.startswith(prefix) or prefix.startswith(one) for one in covered)
 
 
 def _first_revision(record: Path, present: int) -> int:
-    """The revision at which the first unfinished attempt began. A lost record only makes `plan_key` write less."""
+    """Return the revision at which the first attempt of this restore began, which is kept in the file `record`.
+
+    If the file is lost, the only effect is that `plan_key` writes fewer versions.
+    """
     with suppress(OSError, ValueError):
         return int(record.read_text())
     with suppress(OSError):
@@ -137,27 +159,32 @@ def _first_revision(record: Path, present: int) -> int:
 
 
 def _provide_bucket(cluster: Connection, saved: SavedRun, source: Bucket, name: str) -> list[str]:
-    """Create a missing bucket, and describe that. Access rules and object lock return only under the same name."""
+    """Create the bucket `name` if it is missing, and return messages for the user about that.
+
+    Access rules and Object Lock are restored only if the bucket has its original name.
+    """
     meta = cluster.admin.meta
     with suppress_refused("NoSuchBucket"):
         cluster.call(meta.read, GetBucket(name))
         return []
     scheme, disks = source.scheme, cluster.call(cluster.admin.space).disks
     if not_carried(scheme, disks) if isinstance(scheme, Coded) else scheme.disks > len(taking_disks(disks, 0)):
-        scheme = Replicated(cluster.admin.config.copies)  # this cluster is smaller than the saved one
+        # This cluster has too few disks for the bucket's original scheme.
+        scheme = Replicated(cluster.admin.config.copies)
     command = CreateBucket(name, source.owner, scheme, source.region, {}, None, source.encryption)
     command, lacks = replace(command, compression=source.compression), "access rules and object lock"
     if name == source.name:
         start = setting_key(source.space, source.bucket_id, "")
         settings = {key.removeprefix(start).decode(): value for key, value in rows_below(saved.rows, start)}
-        # The links of a bucket end with it, and some may have been revoked after the backup.
+        # Do not restore share links: they are invalid once their bucket is deleted, and some may have been revoked
+        # after the backup.
         settings = {name: value for name, value in settings.items() if not name.startswith(LINK_SETTINGS)}
         command = replace(command, settings=settings, lock=source.lock)
         lacks = "lifecycle rules, replication, notifications, quotas and snapshots"
     cluster.call(meta.commit, command)
     if source.versioning != "off":
         cluster.call(meta.commit, SetVersioning(name, source.versioning))
-    smaller = [f"{name} has this cluster's number of copies, because its former scheme needs more disks"]
+    smaller = [f"{name} uses this cluster's default number of copies, because its original protection needs more disks"]
     return [f"the bucket {name} was created, without {lacks}", *smaller * (scheme != source.scheme)]
 
 
@@ -193,7 +220,7 @@ class _Keys:
             version = self.saved.version(self.source, by_revision[listed.revision])
             try:
                 newest = self.writer.write(key, version, original, _unchanged(newest))
-            except (Corrupt, Refused) as error:  # the later versions must come nevertheless
+            except (Corrupt, Refused) as error:  # continue, so that the later versions are still restored
                 if error.code == "PreconditionFailed":
                     return Taken("newer")
                 is_left = listed == current and isinstance(newest, ObjectDone) and not newest.delete_marker
@@ -202,7 +229,7 @@ class _Keys:
         if damage is not None:
             raise damage
         for marker in plan.markers:
-            # The condition protects an object that has replaced a marker with the id null.
+            # The condition protects an object that has replaced a delete marker with the version id "null".
             with suppress_refused("PreconditionFailed"):
                 self.writer.commit(DeleteObject(self.bucket.name, key, _unchanged(None), Which.of(id_of(marker))))
         size, left_out = sum(one.size for one, _ in writes), plan.left_out + len(by_revision) - len(versions)
@@ -220,7 +247,8 @@ class _Keys:
             query = replace(query, after_key=key, after_revision=page.next_after[1], limit=1000)
 
     def _is_current(self, listed: ListedVersion, newest: ListedVersion) -> bool:
-        """Whether the key's newest version is a copy of a saved version, as an earlier command has made it."""
+        """Return whether the key's newest version is a copy of the saved version `listed`, written by an earlier
+        command."""
         if (newest.etag, newest.delete_marker) != (listed.etag, listed.delete_marker):
             return False
         if listed.delete_marker:
@@ -231,7 +259,7 @@ class _Keys:
         return described(live) == described(self.saved.version(self.source, listed))
 
     def _heal(self, listed: ListedVersion, live_id: str) -> bool:
-        """Store the lost chunks of a version that the bucket has, and return whether there were any."""
+        """Restore the lost chunks of a version that still exists in the bucket. Returns whether any were lost."""
         cluster, name = self.cluster, ObjectName(self.bucket.name, listed.key, Which.of(live_id))
         if not listed.size or not cluster.call(self._is_unreadable, name):
             return False
@@ -240,8 +268,13 @@ class _Keys:
                 for chunk_id in cluster.call(lost_among, cluster.admin, ids):
                     fill_chunks(cluster, [self.saved.chunk(chunk_id)])
         if cluster.call(self._is_unreadable, name):
-            fault = f"the version {live_id} was rewritten after the run, and no disk serves it"
-            raise Corrupt("NoGoodCopy", f"{fault}; delete that version and repeat this, or use another bucket")
+            fault = (
+                f"the version {live_id} cannot be read from any disk, and was rewritten after this backup, "
+                "so the backup cannot repair it"
+            )
+            raise Corrupt(
+                "NoGoodCopy", f"{fault}; delete that version and run the command again, or restore into another bucket"
+            )
         return True
 
     async def _is_unreadable(self, name: ObjectName) -> bool:

@@ -1,7 +1,8 @@
-"""Writes objects of a run as files.
+"""Restores objects from a backup run as files in a local folder.
 
-* No key reaches outside the folder: a key that is no plain path is refused, and no link in the folder is followed.
-* A file gets its name only when all its bytes are verified. It has the date of its object.
+* No key can escape the folder: a key that is not a plain relative path is refused, and symbolic links in the folder are
+  not followed.
+* A file gets its final name only after all its bytes are verified. Its modification time is the date of its object.
 """
 
 import errno
@@ -26,12 +27,16 @@ _BAD_NAME = (errno.ENOTDIR, errno.EISDIR, errno.ELOOP, errno.ENAMETOOLONG, errno
 def get_files(
     saved: SavedRun, name: Name, folder: Path, *, overwrite: bool = False, customer_key: bytes | None = None
 ) -> Extracted:
-    """Write the current objects that `name` chooses. Raises as `SavedRun`; OSError."""
+    """Write the current objects that `name` selects as files in `folder`.
+
+    Raises OSError if a file cannot be written. The errors of `SavedRun` propagate.
+    """
     keys, is_roots = saved.chosen(name), is_output_of_root(folder)
     files = _Files(saved, name, folder, overwrite, customer_key, as_caller if is_roots else nullcontext)
     with files.rights():
         folder.mkdir(parents=True, exist_ok=True)
-    return saved.take_all(keys, files.take, 1 if is_roots else 0)  # all threads share the permissions
+    # One thread for root, since switching users affects all threads.
+    return saved.take_all(keys, files.take, 1 if is_roots else 0)
 
 
 @dataclass(frozen=True)
@@ -50,16 +55,16 @@ class _Files:
         *folders, file = path.split("/")
         is_folder = not file and not listed.size
         if not all(map(is_file_name, folders if is_folder else (*folders, file))):
-            raise _unsafe("it is no path below a folder")
+            raise _unsafe("the key is not a valid relative path")
         below = ListObjects(self.name.bucket, f"{listed.key}/", limit=1)
         if listed.key != self.name.key and not is_folder and self.saved.ask(below).objects:
-            raise _unsafe("other keys need it as their folder")
+            raise _unsafe("other keys need this name as their folder")
         try:
             with self._entered(folders) as parent:
                 return Taken("restored", 1) if is_folder else self._place(listed, parent, file)
         except OSError as error:
             if error.errno in _BAD_NAME:
-                raise _unsafe(f"{self.folder / path} is not possible, or leads through a link") from error
+                raise _unsafe(f"{self.folder / path} is not a usable file name, or leads through a link") from error
             raise OSError(error.errno, error.strerror, _path_in(error) or str(self.folder / path)) from error
 
     @contextmanager
@@ -78,7 +83,10 @@ class _Files:
             os.close(parent)
 
     def _has_content(self, listed: ListedVersion, parent: int, file: str) -> bool:
-        """A damaged file keeps its date and its size."""
+        """Return whether an existing file has the content of the saved version.
+
+        Comparing the date and size is not enough, because a damaged file keeps both.
+        """
         with self.rights():
             descriptor = os.open(file, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK, dir_fd=parent)
         with open(descriptor, "rb") as opened:
@@ -112,9 +120,9 @@ class _Files:
 
 
 def _path_in(error: OSError) -> str:
-    """The file of an error, if it is named in full, as the files of the backup are."""
+    """Return the path in an OSError if it is absolute, as the paths of the backup's own files are, or else ""."""
     return name if os.path.isabs(name := str(error.filename)) else ""
 
 
 def _unsafe(reason: str) -> Refused:
-    return Refused("UnsafeKey", f"{reason}; with this key, and `-` as the FOLDER, the content is printed")
+    return Refused("UnsafeKey", f"{reason}; to print this object instead, specify its key, and `-` as the FOLDER")

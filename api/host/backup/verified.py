@@ -1,4 +1,4 @@
-"""Verifies the metadata of a backup, describes its contents, and names what a restore would lose."""
+"""Verifies the metadata of a backup, describes its contents, and reports what a restore would lose."""
 
 from contextlib import nullcontext
 from datetime import UTC, datetime
@@ -22,7 +22,7 @@ from metaraft.backup.backup_file import Manifest, read_manifest, verify
 from metaraft.protocol.iam.model import AccessKey
 
 KEYS_SHOWN_MAX = 20
-"""The most access keys that the text output lists. The JSON output lists all."""
+"""The maximum number of access keys that the text output lists. The JSON output lists all of them."""
 
 
 class Key(msgspec.Struct):
@@ -35,7 +35,11 @@ class Key(msgspec.Struct):
 
 
 class SealedKey(msgspec.Struct):
-    """A named key. `cluster_keys` has the hashes of the cluster keys that it needs, and `opens` is as for `Key`."""
+    """A named encryption key in a backup.
+
+    `cluster_keys` lists the hashes of the cluster keys that encrypt it. `opens` says whether the given cluster key
+    decrypts it, and is None if no cluster key was given.
+    """
 
     name: str
     cluster_keys: list[str]
@@ -43,7 +47,7 @@ class SealedKey(msgspec.Struct):
 
 
 class Verified(msgspec.Struct):
-    """The contents of a backup file. `kinds` has the number of rows of each kind."""
+    """The contents of a verified metadata backup file. `kinds` has the number of rows of each kind."""
 
     snapshot: Manifest
     kinds: dict[str, int]
@@ -53,8 +57,10 @@ class Verified(msgspec.Struct):
 
 
 def verify_backup(file: Path, cluster_key_file: Path | None, bar: Meter | None = None) -> Verified:
-    """Verify every byte and every row of a file. Raises Corrupt if the file is damaged, and Refused if it is no
-    backup that this release can read."""
+    """Verify every byte and every row of a metadata backup file, and return a summary of its contents.
+
+    Raises Corrupt if the file is damaged, and Refused if it is not a backup that this release can read.
+    """
     sealer = None if cluster_key_file is None else Sealer(*read_cluster_keys(cluster_key_file).all)
     with meter() if bar is None else nullcontext(bar) as progress:
         progress.start(f"verifying {file.name}", read_manifest(file).size)
@@ -71,31 +77,43 @@ def verify_backup(file: Path, cluster_key_file: Path | None, bar: Meter | None =
 
 
 def check_named_keys(found: Verified, key_file: Path | None, *, may_lose: bool) -> None:
-    """Raises Refused (NoClusterKey) if the cluster key does not open all named keys, unless that loss is accepted."""
+    """Check that the cluster key decrypts all named keys in the backup.
+
+    Raises Refused (NoClusterKey) otherwise. With `may_lose`, only print the loss.
+    """
     lost = [key for key in found.named_keys if not key.opens]
     if not lost:
         return
     names = ", ".join(key.name for key in lost[:KEYS_SHOWN_MAX]) + (", ..." if len(lost) > KEYS_SHOWN_MAX else "")
-    lack = "no --cluster-key-file was given" if key_file is None else f"{key_file} lacks it"
-    reason = f"the objects under the named keys {names} need {needed_cluster_keys(lost)}, and {lack}"
+    lack = "no --cluster-key-file was given" if key_file is None else f"{key_file} lacks that key"
+    reason = f"the objects encrypted with the named keys {names} need {needed_cluster_keys(lost)}, and {lack}"
     if not may_lose:
-        advice = "give the cluster.key from the time of this backup, or --lose-encrypted. Nothing was restored"
+        advice = (
+            "supply the cluster.key from the time of this backup, or use --lose-encrypted to restore without them. "
+            "Nothing was restored"
+        )
         raise Refused("NoClusterKey", f"{reason}; {advice}")
     say(f"lost: {reason}")
 
 
 def say_lost_keys(lost: list[Key]) -> None:
-    """Name the access keys that a restored cluster cannot decrypt."""
+    """Print the access keys whose secrets the restored cluster cannot decrypt."""
     for key in lost[:KEYS_SHOWN_MAX]:
-        say(f"lost: access key {shown(key.access_key)} of user {shown(key.user)}: it opens under another cluster key")
+        say(
+            f"lost: access key {shown(key.access_key)} of user {shown(key.user)}: "
+            "its secret is encrypted with another cluster key"
+        )
     if len(lost) > KEYS_SHOWN_MAX:
-        say(f"lost: {plural(len(lost) - KEYS_SHOWN_MAX, 'more access key')}; --json names them")
+        say(f"lost: {plural(len(lost) - KEYS_SHOWN_MAX, 'more access key')}; --json lists them")
     if lost:
-        say("they work again under the old file (--cluster-key-file); else replace them: trilith key remove, key add")
+        say(
+            "these access keys work again if you restore with the old cluster key (--cluster-key-file); "
+            "otherwise replace them with `trilith key remove` and `trilith key add`"
+        )
 
 
 def needed_cluster_keys(keys: list[SealedKey]) -> str:
-    """A phrase that names the cluster keys which these named keys need."""
+    """Return a phrase that lists the cluster keys which are needed to decrypt these named keys."""
     hashes = sorted({each for key in keys for each in key.cluster_keys})
     return f"the cluster key{'s' * (len(hashes) > 1)} {', '.join(hashes)}"
 
@@ -109,7 +127,11 @@ def _opens(sealer: Sealer, key: AccessKey) -> bool:
 
 
 def fetch_verified(destination: Destination, run: Run) -> tuple[Path, Path | None, Verified]:
-    """Fetch and verify the backup file of a run. Also returns a file with the cluster keys for that run, if any."""
+    """Download and verify the metadata of a backup run.
+
+    Returns the metadata file, a file with the cluster keys for that run (None if no key is known), and a summary of the
+    contents.
+    """
     file, key_file = destination.scratch / "metadata", None
     destination.fetch_metadata(run, file)
     if (keys := destination.keys_of(run)) is not None:
@@ -118,7 +140,7 @@ def fetch_verified(destination: Destination, run: Run) -> tuple[Path, Path | Non
 
 
 def key_file_opens(destination: Destination, run: Run, key_file: Path) -> bool:
-    """Whether a restore with this file alone would have the cluster key that was current at the run."""
+    """Return whether `key_file` alone gives a restore the cluster key that was current at the time of the run."""
     keys = read_cluster_keys(readable(key_file))
     alone = Destination(destination.name, destination.store, destination.scratch, keys, progress=destination.progress)
     return run.cluster_keys[0] in {one.hex() for one in alone.keys}
@@ -130,12 +152,12 @@ def say_damage(verdict: Verdict) -> None:
 
 
 def name_loss(loss: Loss) -> str:
-    """Print the lost objects, and return a summary."""
+    """Print the lost objects, and return a one-line summary of the loss."""
     for one in loss.named:
         which = f"upload {one.upload_id}" if one.upload_id else f"version {one.version_id}"
         say(shown(f"lost: {one.bucket}/{one.key} {which}"))
     if more := loss.objects - len(loss.named):
-        say(f"lost: {more} more")
+        say(f"lost: {more} more objects")
     return f"the backup lacks {plural(loss.chunks, 'chunk')} of {plural(loss.objects, 'object')}"
 
 

@@ -1,4 +1,4 @@
-"""Finds out whether a run can be restored."""
+"""Checks whether a backup run can be restored, and reports damage to the cluster."""
 
 from contextlib import suppress
 from pathlib import Path
@@ -21,7 +21,11 @@ from metaraft.backup.runs import find_record, record_damage
 
 
 class Verdict(msgspec.Struct, frozen=True):
-    """What a restore of `run` would lose. The chunks were `read`, or only found. `damaged` describes files."""
+    """The result of verifying a backup run.
+
+    `lost` is what a restore of `run` would lose. `read` is true if the chunks were read back, and false if only their
+    presence was checked. `damaged` describes the damaged files.
+    """
 
     run: Run
     read: bool
@@ -30,9 +34,9 @@ class Verdict(msgspec.Struct, frozen=True):
 
 
 def verify_content(destination: Destination, run: Run, metadata: Path, *, read: bool) -> Verdict:
-    """Look for all chunks of a run, whose verified backup file is `metadata`. Raises as `Destination`.
+    """Check that the destination has all chunks of a backup run. `metadata` is the run's verified metadata file.
 
-    Without `read`, only the packs that are known to be damaged are read.
+    Without `read`, only the packs that are known to be damaged are read back. The errors of `Destination` propagate.
     """
     catalog = Catalog(destination)
     if read:
@@ -50,15 +54,15 @@ def verify_content(destination: Destination, run: Run, metadata: Path, *, read: 
 
 
 def report_damage(destination: Destination, config: Config | None) -> bool:
-    """Tell the next run about the damage that it does not know, and record a failure in the cluster, which then is due
-    for a run. Without `config`, that is the cluster of the newest run, if it is on this host.
+    """Report newly found damage to the next backup run, and record a failure in the cluster, which makes a new run due.
 
-    Returns False if the cluster could not be told.
+    If `config` is None, the cluster of the newest run is used, provided that it is on this host. Returns False if the
+    cluster could not be notified.
     """
     newest = destination.runs({})[-1:]
     if not (news := sorted(destination.damaged.keys() - {name for run in newest for name in run.damaged_files})):
         return True
-    with suppress(TrilithError, OSError):  # after a failure without a verdict, the run reads everything
+    with suppress(TrilithError, OSError):  # if no report is stored, the next run reads back everything
         store_verdict(destination)
     with suppress(TrilithError, OSError):
         if config is None and newest and newest[0].folder and other_owner(Path(newest[0].folder)) is None:
@@ -70,8 +74,16 @@ def report_damage(destination: Destination, config: Config | None) -> bool:
 
 
 def report_absence(name: str, config: Config) -> None:
-    """Record a failure if a destination has no run, although this host has made its last one. Raises TrilithError."""
+    """Record a backup failure for a destination that has no runs, if this host made the last successful backup to it.
+
+    Raises TrilithError if the cluster cannot be reached.
+    """
     with connect(replace(config, chunkd=())) as cluster:
         good = cluster.call(find_record, cluster.admin.meta, name).good
         if good is not None and good.full and good.host == host_name(config):
-            cluster.call(record_damage, cluster.admin.meta, name, "it has no run; its drive may not be mounted")
+            cluster.call(
+                record_damage,
+                cluster.admin.meta,
+                name,
+                "the destination has no backup run; its drive may not be mounted",
+            )

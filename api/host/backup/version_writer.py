@@ -1,9 +1,9 @@
-"""Writes one saved version into a bucket of a running cluster.
+"""Writes one object version from a backup into a bucket of a running cluster.
 
-* Chunks are stored as the backup has them, under the bucket's present scheme. So SSE-C needs no key.
-* An object key is wrapped again, because its named key may have been rotated since the run.
-* A plain version is encrypted on its way if the bucket demands that.
-* A version keeps its lock, and does not get the default retention of the bucket.
+* Chunks are stored unchanged, under the bucket's current scheme. So SSE-C objects are restored without their key.
+* An object key is wrapped again, because its named key may have been rotated since the backup.
+* An unencrypted version is encrypted during the restore if the bucket requires encryption.
+* A version keeps its Object Lock settings, and does not get the default retention of the bucket.
 """
 
 import hashlib
@@ -62,13 +62,17 @@ from metaraft.state.uploads import NONCE_BYTES
 _OPERATOR = Principal("", "root", "backup")
 
 _ENDED = Retention("GOVERNANCE", 0)
-"""A write with this retention does not get the bucket's default. It protects nothing, so it can be removed."""
+"""An already expired retention, which keeps a write from getting the bucket's default retention.
+
+It protects nothing, so it can be removed after the write.
+"""
 
 
 class VersionWriter:
-    """Writes versions of the saved bucket `source` into `bucket`, for any number of threads.
+    """Writes versions of the backed-up bucket `source` into `bucket`. Thread-safe.
 
-    `lost_locks` has the revisions of the written versions that were protected, if the bucket has no object lock.
+    If `bucket` has no Object Lock, `lost_locks` lists the revisions of the written versions that were locked in the
+    backup.
     """
 
     def __init__(self, cluster: Connection, saved: SavedRun, source: Bucket, bucket: Bucket) -> None:
@@ -85,7 +89,7 @@ class VersionWriter:
         self._cluster.call(self._keys.aclose)
 
     def commit[R](self, command: Command[R]) -> R:
-        """Commit a command, unless the name of the bucket has passed to another bucket."""
+        """Commit a command, unless the bucket has been deleted and its name reused in the meantime."""
 
         async def send() -> R:
             deadline, buckets = self._cluster.admin.meta.deadline(), {self._bucket.name: self._bucket.bucket_id}
@@ -94,7 +98,10 @@ class VersionWriter:
         return self._cluster.call(send)
 
     def write(self, key: str, version: Version, original: Original, condition: Condition) -> ObjectDone:
-        """Raises as `SavedRun`, `store_files`, `KeyService` and the commands."""
+        """Write one backed-up version under `key`, with the id and date in `original`, if `condition` holds.
+
+        The errors of `SavedRun`, `store_files`, `KeyService` and the metadata commands propagate.
+        """
         bucket, lock = self._bucket, version.lock or Lock()
         if bucket.lock is None or isinstance(version.body, DeleteMarker):
             done = self._write(key, replace(version, lock=None), original, condition)
@@ -108,7 +115,8 @@ class VersionWriter:
         return done
 
     def finish(self, key: str, which: Which) -> None:
-        """Complete the write of a version, if an earlier command was killed before it had removed `_ENDED`."""
+        """Remove the placeholder retention `_ENDED` from a version, if an earlier command was killed before it
+        could."""
         if self._bucket.lock is not None:
             with suppress_refused("NoSuchKey", "NoSuchVersion"):
                 query = GetObject(self._bucket.name, key, with_holders=False, which=which)
@@ -117,7 +125,7 @@ class VersionWriter:
                     self._remove_ended(key, which)
 
     def _remove_ended(self, key: str, which: Which) -> None:
-        with suppress_refused("ObjectLocked"):  # a client has set a retention meanwhile
+        with suppress_refused("ObjectLocked"):  # a client has set a real retention in the meantime
             self.commit(SetRetention(self._bucket.name, key, None, which))
 
     def _write(self, key: str, version: Version, original: Original, condition: Condition) -> ObjectDone:
@@ -161,7 +169,8 @@ class VersionWriter:
         return self.commit(command)
 
     async def _encryption(self, key: str, version: Version) -> tuple[Encryption | None, ObjectKey | None]:
-        """The encryption of the new version, and its object key if the content is still to be encrypted."""
+        """Return the encryption settings of the new version, and its object key if the content must still be
+        encrypted."""
         call, old, body = Call(_OPERATOR, self._cluster.admin.meta.deadline(), ""), version.encryption, version.body
         if old is None:
             if (choice := chosen(None, self._bucket)) is None:
@@ -171,7 +180,7 @@ class VersionWriter:
             sizes = [(number or place, size) for place, (number, size) in enumerate(parts_of(body), 1)]
             return new.of_object(sizes, {}), new.key
         if old.mode == "customer":
-            chosen(Choice(old.mode), self._bucket)  # only checks that the bucket allows it
+            chosen(Choice(old.mode), self._bucket)  # only checks that the bucket allows SSE-C
             return old, None
         try:
             secret = await self._keys.unwrap(old, call)
@@ -181,7 +190,7 @@ class VersionWriter:
         return replace(old, key=await self._keys.wrap(old.mode, old.key.name, old.context, secret, call)), None
 
     def _upload(self, whole: PutObject, version: Version, scheme: Scheme, new_key: ObjectKey | None) -> ObjectDone:
-        """Do in parts what the command `whole` describes."""
+        """Write the object that the PutObject command `whole` describes as a multipart upload."""
         bucket, key, encryption = whole.bucket, whole.key, whole.encryption
         shared = {name: getattr(whole, name) for name in CreateUpload.__struct_fields__ if hasattr(whole, name)}
         upload_id = self.commit(CreateUpload(nonce=os.urandom(NONCE_BYTES), **shared)).upload.upload_id
@@ -198,7 +207,7 @@ class VersionWriter:
             described = (whole.etag, whole.checksums, whole.condition, *seals, whole.original)
             return self.commit(CompleteUpload(bucket, key, upload_id, len(numbers), tuple(numbers), *described))
         except BaseException:
-            with suppress(TrilithError):  # the steward aborts it later
+            with suppress(TrilithError):  # if this abort fails, the steward aborts the upload later
                 self.commit(AbortUpload(bucket, key, upload_id))
             raise
 
@@ -218,12 +227,13 @@ class VersionWriter:
 
 
 class _Chunks:
-    """The chunks of one command. They are renewed until the commit, as the chunks of a client's upload are."""
+    """The chunks that were stored for one metadata command. They are renewed until the commit, as in a client's
+    upload."""
 
     def __init__(self, cluster: Connection, scheme: Scheme) -> None:
         self.scheme = scheme
         self._cluster = cluster
-        self._files: dict[tuple[bytes, int], list[StoredChunk]] = {}  # by the id and size of their chunk
+        self._files: dict[tuple[bytes, int], list[StoredChunk]] = {}  # keyed by chunk id and chunk size
         self._renewed_at = time.monotonic()
 
     def store(self, content: Content) -> None:
@@ -245,7 +255,10 @@ class _Chunks:
         )
 
     async def _renew(self, admin: Admin) -> None:
-        """A file that is not renewed keeps its acknowledgement, which the commit refuses if it is too old."""
+        """Renew the stored replicas and fragments, so that garbage collection does not delete them before the commit.
+
+        A file that cannot be renewed keeps its old acknowledgement, which the commit refuses if it is too old.
+        """
         seen, held, renewed = (await admin.space()).revision, defaultdict[bytes, list[bytes]](list), set()
         for file in (file for files in self._files.values() for file in files):
             for ack in file.acks:

@@ -22,7 +22,7 @@ def test_a_crash_of_the_child_is_reported(tmp_path, monkeypatch, capfd):
     crashing.chmod(0o700)
     monkeypatch.setattr(sys, "executable", str(crashing))
     assert compare_counters(SimpleNamespace(base=str(tmp_path))) is None
-    assert "ended by signal 11" in capfd.readouterr().err
+    assert "killed by signal 11" in capfd.readouterr().err
 
 
 def test_an_interrupted_check_lets_its_child_clean_up(tmp_path, monkeypatch):

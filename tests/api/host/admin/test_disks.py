@@ -58,7 +58,7 @@ def test_a_stopped_cluster_does_not_take_the_disk_of_a_removed_node(config: Conf
     ]
     for arguments in (["chunk-3"], ["chunk-9", "--directory", str(folder)]):
         refused = run(config, *arguments)
-        assert "chunk-3 is a disk already, which the running cluster must take back" in refused.output
+        assert "chunk-3 is a disk already, and can only be added back while the cluster" in refused.output
     assert (folder / "format").read_bytes() == disk
     assert len(load(Path(config.base, FILE_NAME)).chunkd) == 4
 

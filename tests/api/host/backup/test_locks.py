@@ -67,7 +67,7 @@ def test_a_refusal_says_when_a_foreign_lock_ends_and_which_files_end_it_at_once(
     FolderStore(tmp_path).write(name := "locks/exclusive-abc-7-1-0a0b0c0d000000", [b"x"])
     os.utime(tmp_path / name, (then := time.time() - 17.5 * 60, then))
     with (
-        pytest.raises(Unavailable, match="ends in 3 minutes") as raised,
+        pytest.raises(Unavailable, match="expires in 3 minutes") as raised,
         Lock(FolderStore(tmp_path), exclusive=False).held(),
     ):
         pass
