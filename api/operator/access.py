@@ -1,13 +1,15 @@
-"""Checks policies and explains decisions, on the operator port.
+"""Operator API routes that validate policies and explain authorization decisions.
 
-    POST /access/check?bucket=&kind=                 200 {"statements": 2, "warnings": [...]}, or why it is refused
+    POST /access/check?bucket=&kind=                200 {"statements": 2, "warnings": [...]}, or the validation error
     POST /access/explain?user=&action=&resource=    200 {"allowed": true, "reason": "..."}
 
-Both routes use the code that authorizes real requests, and change nothing. A policy in the body of `explain` replaces
-the bucket's policy. With `user`, the caller is a key of that user that has no policy of its own; the response has a
-`note` if the user has no working key. With `access_key`, the caller is that key. With neither, the caller is anonymous.
-A parameter with a colon in its name, such as `aws:SourceIp`, sets a condition key. All other condition keys have the
-values of the `explain` request itself.
+Both routes use the code that authorizes real requests, and change nothing. A policy in the body of `explain` is
+evaluated instead of the bucket's policy.
+
+The query of `explain` selects the simulated caller. With `user`, the caller is an unrestricted access key of that user,
+and the response has a `note` if the user has no usable key. With `access_key`, the caller is that key. With neither,
+the caller is anonymous. A parameter with a colon in its name, such as `aws:SourceIp`, sets a condition key. All other
+condition keys have the values of the `explain` request itself.
 """
 
 import time
@@ -54,14 +56,14 @@ from metaraft.protocol.iam.queries import (
 
 
 def access_blueprint(access: BucketAccess, meta: AccessMetadata, issuers: tuple[OidcConfig, ...]) -> Blueprint:
-    """The routes that check policies and explain decisions."""
+    """Return the routes that validate policies and explain authorization decisions."""
     providers = [provider_of(each.issuer) for each in issuers]
     blueprint = Blueprint("access", __name__, url_prefix="/access")
 
     @blueprint.post("/check")
     @described(action="trilith:ReadUsers", body=dict[str, Any], returns=PolicyChecked, query=("bucket", "kind"))
     async def check_policy() -> ResponseReturnValue:
-        """Check the policy in the body: that of a user, of a bucket, or the trust policy of a role."""
+        """Validate the policy in the request body as a user policy, a bucket policy, or the trust policy of a role."""
         call, query, document = request.call(), request.parameters("bucket", "kind"), await _document()
         kind = _kind(query)
         if kind == "bucket":
@@ -78,7 +80,8 @@ def access_blueprint(access: BucketAccess, meta: AccessMetadata, issuers: tuple[
         query=("action", "resource", "user", "access_key"),
     )
     async def explain() -> ResponseReturnValue:
-        """Why a request is allowed or denied. A policy in the body replaces that of the bucket."""
+        """Explain why a request would be allowed or denied. A policy in the body is used instead of the bucket
+        policy."""
         call, query = request.call(), parse_query(request.query_string)
         conditions = {name.lower(): value for name, value in query.items() if ":" in name}
         own = {name: value for name, value in query.items() if ":" not in name}
@@ -100,10 +103,15 @@ async def _document() -> bytes:
 
 
 async def _of_user(meta: Metadata, query: Mapping[str, str], call: Call) -> tuple[Caller, str]:
-    """The caller of a user's key that has no policy of its own, and a note if no key of the user works."""
+    """Return a caller that simulates an unrestricted access key of the user in `query`, and a remark for the response.
+
+    The remark is empty unless the user has no usable access key.
+    """
     name = query["user"]
     if "access_key" in query:
-        raise Refused("InvalidArgument", "user and access_key name a caller each; give one of them")
+        raise Refused(
+            "InvalidArgument", "the parameters user and access_key cannot be combined; specify only one of them"
+        )
     try:
         listed = await read(meta, ListAccessKeys(Entity("user", "", name)), call)
         found = await _identity(meta, listed, call)
@@ -115,23 +123,26 @@ async def _of_user(meta: Metadata, query: Mapping[str, str], call: Call) -> tupl
         raise Refused("NoSuchUser", f"there is no user {name[:80]!r}") from None
     note = ""
     if all(map(_unusable, listed.keys)):
-        note = f"the user {name!r} has no access key that works; this is the answer for a new one"
+        note = f"the user {name!r} has no usable access key; this result applies to a newly created key"
     return replace(identity_of(found).caller, key_policy=None), note
 
 
 async def _of_key(meta: Metadata, query: Mapping[str, str], call: Call) -> Caller | str:
-    """The caller that `access_key` identifies, or the reason why every request with that key is refused."""
+    """Return the caller for the `access_key` in `query`, or the reason why every request with that key is refused."""
     access_key = query.get("access_key")
     if access_key is None:
         return ANONYMOUS.caller
-    if access_key == call.principal.name:  # the id of the account of all administrators
+    if access_key == call.principal.name:  # the principal name of every administrator is the root access key
         return Principal(access_key, "root").caller
     found = await read(meta, GetIdentity(access_key), call)
     return _unusable(found.key) or identity_of(found).caller
 
 
 async def _identity(meta: Metadata, listed: AccessKeysFound, call: Call) -> IdentityFound:
-    """What `GetIdentity` returns for a key of the user. Without a key, the policies are read one by one."""
+    """Return the user and all policies that apply to it, in the form of a `GetIdentity` result.
+
+    `GetIdentity` needs an access key, so the policies of a user without keys are read one by one.
+    """
     if listed.keys:
         return await read(meta, GetIdentity(listed.keys[0].access_key), call)
     user = listed.user
@@ -160,18 +171,24 @@ async def _managed(meta: Metadata, source: Entity, policy: ManagedPolicy, call: 
 
 
 def _unusable(key: AccessKey) -> str:
-    """Why a key does not work; empty if it does."""
+    """Return the reason why an access key cannot be used, or the empty string if it is usable."""
     if not key.active:
         return "the access key is inactive"
     return "the access key has expired" if 0 < key.expires_ms <= time.time() * 1000 else ""
 
 
 def _kind(query: Mapping[str, str]) -> Kind:
-    """What the policy is checked as. Raises Refused (InvalidArgument)."""
+    """Return the kind of policy (bucket, identity or trust) that the query parameters select.
+
+    Raises Refused (InvalidArgument) if `kind` is not `trust`, or is combined with `bucket`.
+    """
     if "kind" not in query:
         return "bucket" if "bucket" in query else "identity"
     if query["kind"] != "trust" or "bucket" in query:
-        raise Refused("InvalidArgument", "kind can only be trust, for the policy of a role, and excludes bucket")
+        raise Refused(
+            "InvalidArgument",
+            "the parameter kind can only be 'trust' (the trust policy of a role), and cannot be combined with bucket",
+        )
     return "trust"
 
 
@@ -181,26 +198,37 @@ async def _parse(meta: AccessMetadata, document: bytes, kind: Kind) -> Policy:
     except Refused as error:
         if kind == "trust" or (error.detail or {}).get("element") != "Principal":
             raise
-        hint = "to check it as that of a bucket, name the bucket; as that of a role, the kind trust"
+        hint = (
+            "to check a bucket policy, specify the bucket; to check the trust policy of a role, specify the kind trust"
+        )
         raise Refused(error.code, f"{error.message}; {hint}") from None
 
 
 def _check_of(action: str, resource: str, context: Context) -> Check:
-    """The decision to be explained. Raises Refused (InvalidArgument)."""
+    """Return the authorization check for an S3 action on a resource.
+
+    Raises Refused (InvalidArgument) unless `action` is exactly one S3 action and `resource` has the form that it needs.
+    """
     try:
         actions = matching_actions(action if ":" in action else action_of(action))
     except PolicyFault as fault:
-        raise Refused("InvalidArgument", f"action: {fault}") from None
+        raise Refused("InvalidArgument", f"invalid action: {fault}") from None
     name = next(iter(actions), "")
     if len(actions) != 1 or not (name.startswith("s3:") or name in PAST_ACTIONS):
-        raise Refused("InvalidArgument", f"action is {action[:80]!r}; it must be one of S3, such as s3:GetObject")
+        raise Refused(
+            "InvalidArgument", f"action is {action[:80]!r}; it must be a single S3 action, such as s3:GetObject"
+        )
     bucket, _, key = resource.removeprefix("arn:aws:s3:::").removeprefix("s3://").partition("/")
     match ACTIONS[name]:
         case "object" if not (bucket and key):
-            raise Refused("InvalidArgument", f"{name} is about an object: the resource must be BUCKET/KEY")
+            raise Refused("InvalidArgument", f"{name} applies to an object: the resource must be BUCKET/KEY")
         case "bucket" if not bucket or key:
-            hint = f"; for a part of it, add the condition key s3:prefix={key}" if key and "List" in name else ""
-            raise Refused("InvalidArgument", f"{name} is about a bucket: the resource must be BUCKET{hint}")
+            hint = (
+                f"; to check a prefix of the bucket, add the condition key s3:prefix={key}"
+                if key and "List" in name
+                else ""
+            )
+            raise Refused("InvalidArgument", f"{name} applies to a bucket: the resource must be BUCKET{hint}")
         case "object" | "bucket":
             return Check(name, bucket, key, context)
         case _:

@@ -1,9 +1,9 @@
-"""Runs a Quart application behind `api.runtime.server.port`, which keeps the limits and the logs of both ports.
+"""Runs a Quart application behind `api.runtime.server.port`, which enforces the limits and writes the request logs.
 
 Quart's own ASGI adapter is not used. It reads the whole request body into memory before authentication, and its
-timeouts cut long transfers. Here a body is read only when a view asks for it, with that view's limit.
+timeouts abort long transfers. With this adapter, a body is read only when a view requests it, with that view's limit.
 
-Routing is exact: it sees the path before percent-decoding, never redirects, and adds neither HEAD nor OPTIONS.
+Routing is exact: it matches the path before percent-decoding, never redirects, and adds neither HEAD nor OPTIONS.
 """
 
 import time
@@ -35,35 +35,40 @@ NO_STORE = {"cache-control": "no-store"}
 
 
 class OperatorRequest(TrioRequest):
-    """Quart's request. `message` is the same request in the form that the other APIs take, and has the unread body."""
+    """A Quart request that wraps `message`, the project's own request object, which holds the unread body."""
 
     principal = ANONYMOUS
     administers = False
     key: RequestKey | None = None
-    """Set if the body was encrypted. The response is then encrypted too, because it may have a new secret."""
+    """The encryption key of the request body, if the body was encrypted. The response is then encrypted with this key
+    too, because it may contain a new secret."""
 
     def __init__(self, message: Request) -> None:
         # Werkzeug would route `get` as `GET`, and `//status` as `/status`.
         method = message.method if message.method.isupper() else "UNKNOWN"
         path = message.path.decode("latin-1")
         path = f"/%2F{path[2:]}" if path.startswith("//") else path
-        unused: Any = {}  # the ASGI scope, and the function for HTTP/2 pushes
+        unused: Any = {}  # placeholder for the ASGI scope and the HTTP/2 push function
         headers = Headers(message.headers)
         super().__init__(
             method, message.scheme, path, message.query, headers, "", "1.1", unused, send_push_promise=unused
         )
-        del self.body  # nothing fills it, so `get_data` would wait forever
+        del self.body  # Quart's body is never filled, so `get_data` would wait forever
         self.message = message
         self._authority = Authority[Call]()
 
     def parameters(self, *known: str) -> dict[str, str]:
-        """The query parameters. Raises Refused (InvalidArgument) for one that is repeated or not `known`."""
+        """Return the query parameters. Raises Refused (InvalidArgument) if a parameter is repeated or not in
+        `known`."""
         query = parse_query(self.message.query)
         known_parameters(query, *known)
         return query
 
     def call(self, idempotency: str | None = None) -> Call:
-        """The context of the operation that this request starts. Its reads and commits confirm the authorization."""
+        """Return the context for the operation that this request starts.
+
+        Metadata reads and commits that use the context also confirm that the request's authorization is still valid.
+        """
         message = self.message
         return Call(
             self.principal,
@@ -76,7 +81,7 @@ class OperatorRequest(TrioRequest):
         )
 
     def context(self, conditions: dict[str, str] | None = None) -> Context:
-        """What policies can test about this request. `conditions` replace or add condition keys."""
+        """Return the context in which policy conditions are evaluated. `conditions` replace or add condition keys."""
         return Context(self.message.client, lambda: common_facts(self.message, time.time()) | (conditions or {}))
 
 
@@ -85,7 +90,7 @@ request = cast("OperatorRequest", quart.request)
 
 
 class OperatorResponse(TrioResponse):
-    """Quart's response, with only the headers that a view sets. `source` has its stream, length and error code."""
+    """A Quart response without default headers. `source` holds the body stream, its length and the error code."""
 
     automatically_set_content_length = False
     default_mimetype = None  # type: ignore[assignment]  # Werkzeug allows None
@@ -93,7 +98,7 @@ class OperatorResponse(TrioResponse):
 
 
 def to_quart(source: Response) -> OperatorResponse:
-    """The response of another API as the result of a view. A stream is passed on unread."""
+    """Wrap one of the project's own responses so that a Quart view can return it. A stream is passed on unread."""
     response = OperatorResponse(source.body, source.status, Headers(source.headers))
     response.source = source
     return response
@@ -106,7 +111,10 @@ class _ExactRule(QuartRule):
 
 
 class LazyMap(QuartMap):
-    """Compiles its routes at their first use. Each takes half a millisecond, and many processes use none."""
+    """A URL map that compiles its routes on first use.
+
+    Compiling a route takes half a millisecond, and many processes never use their routes.
+    """
 
     def __init__(self, **options: Any) -> None:
         super().__init__(**options)
@@ -116,14 +124,17 @@ class LazyMap(QuartMap):
         self._waiting.append(rulefactory)
 
     def update(self) -> None:
-        """Werkzeug calls this before it matches or lists the routes."""
+        """Compile the pending routes. Werkzeug calls this method before it matches or lists routes."""
         while self._waiting:
             super().add(self._waiting.pop(0))
         super().update()
 
 
 class _Name(BaseConverter):
-    """`<name:x>` is one segment, which may be empty. Names are ASCII, so one that is not UTF-8 is simply not found."""
+    """The URL converter `<name:x>`, which matches one path segment, possibly empty, and percent-decodes it.
+
+    Valid names are ASCII, so a segment that is not UTF-8 is simply not found.
+    """
 
     regex = "[^/]*"
     part_isolating = True
@@ -133,14 +144,14 @@ class _Name(BaseConverter):
 
 
 class _Rest(BaseConverter):
-    """`<rest:x>` is the rest of the path, still percent-encoded."""
+    """The URL converter `<rest:x>`, which matches the rest of the path and leaves it percent-encoded."""
 
     regex = ".*"
     part_isolating = False
 
 
 class _Subpath(BaseConverter):
-    """`<subpath:x>` is like `rest`, but is either empty or begins with a slash."""
+    """The URL converter `<subpath:x>`, which matches the rest of the path if it is empty or begins with a slash."""
 
     regex = "(?:/.*)?"
 
@@ -155,10 +166,12 @@ class AdaptedQuart(QuartTrio):
 
     json_provider_class = _Json
     response_class = OperatorResponse
-    url_map_class = LazyMap  # type: ignore[assignment]  # it takes the same keywords
-    url_rule_class = _ExactRule  # type: ignore[assignment]  # it takes the same keywords
-    full_dispatch_request = quart.Quart.full_dispatch_request  # QuartTrio's catches a group that has a Cancelled
-    handle_user_exception = quart.Quart.handle_user_exception  # type: ignore[assignment]  # QuartTrio's handles one error of a group, and drops the rest
+    url_map_class = LazyMap  # type: ignore[assignment]  # LazyMap accepts the same keywords
+    url_rule_class = _ExactRule  # type: ignore[assignment]  # _ExactRule accepts the same keywords
+    # QuartTrio's override catches exception groups that contain Cancelled.
+    full_dispatch_request = quart.Quart.full_dispatch_request
+    # QuartTrio's override handles one error of an exception group and drops the others.
+    handle_user_exception = quart.Quart.handle_user_exception  # type: ignore[assignment]
 
     def __init__(self) -> None:
         super().__init__(__name__, static_folder=None)
@@ -167,10 +180,10 @@ class AdaptedQuart(QuartTrio):
         self.url_map.converters |= {"name": _Name, "rest": _Rest, "subpath": _Subpath}
 
     async def respond(self, message: Request) -> Response:
-        """The response to a request. An exception without an error handler is raised."""
+        """Dispatch a request to its view and return the response. An exception without an error handler propagates."""
         async with self.request_context(received := OperatorRequest(message)) as context:
             response = await self.full_dispatch_request(context)
-        assert isinstance(response, OperatorResponse), "views and error handlers return this application's responses"
+        assert isinstance(response, OperatorResponse), "views and error handlers must return an OperatorResponse"
         headers = tuple((name.lower(), value) for name, value in response.headers)
         body = await response.get_data(as_text=False)
         if received.key is not None and body and response.status_code < 300:

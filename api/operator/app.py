@@ -1,7 +1,7 @@
-"""The operator API: a Quart application with one blueprint per subject.
+"""The operator API: a Quart application with one blueprint per kind of resource.
 
-A request needs the root key, or a policy that allows the action in the `@described` of its route. A path that does not
-exist needs the root key too.
+A request needs the root key, or a policy that allows the action in the `@described` decorator of its route. A request
+for a path that does not exist needs the root key too.
 """
 
 from collections.abc import Awaitable, Callable, Iterable
@@ -39,9 +39,10 @@ SUBJECTS: Subjects = {
     b"trace": (b"/trace",),
     b"users": (b"/users", b"/keys"),
 }
-"""The valid first segments of paths.
+"""The valid first segments of request paths.
 
-Each names an operation in the metrics, and maps to the prefixes that a 404 below it suggests.
+Each segment is also the name of an operation in the metrics. It maps to the path prefixes whose routes a 404 response
+suggests for an unknown path that starts with the segment.
 """
 
 
@@ -52,7 +53,8 @@ def operator_app(
     subjects: Subjects,
     is_exempt: Callable[[Request], Awaitable[bool]] | None = None,
 ) -> AdaptedQuart:
-    """The application. `is_exempt` selects the requests that are authenticated by something other than a key."""
+    """Build the operator API application. `is_exempt` selects the requests that do not authenticate with an access
+    key."""
     app = AdaptedQuart()
     for blueprint in blueprints:
         app.register_blueprint(blueprint)

@@ -1,4 +1,4 @@
-"""Storage classes on the operator port. `GET /status` lists them, and has the `disk_id` that names a disk here."""
+"""Operator API routes that change storage classes. `GET /status` lists the classes and each disk's `disk_id`."""
 
 from typing import Annotated
 
@@ -17,7 +17,7 @@ type _DiskId = Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f]{32}$", max_length
 
 
 class NewClass(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The body of a request that adds a storage class. Without `disks` the class shares those of STANDARD."""
+    """The body of a request that adds a storage class. Without `disks`, the class shares the disks of STANDARD."""
 
     name: Annotated[str, msgspec.Meta(max_length=64)]
     copies: Annotated[int, msgspec.Meta(ge=2, le=COPIES_MAX)] | None = None
@@ -33,7 +33,7 @@ class ClassChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 def classes_blueprint(meta: Metadata, config: Config) -> Blueprint:
-    """The routes of storage classes."""
+    """Return the routes that add, change and remove storage classes."""
     blueprint = Blueprint("classes", __name__)
 
     @blueprint.post("/classes")
@@ -49,7 +49,7 @@ def classes_blueprint(meta: Metadata, config: Config) -> Blueprint:
     @blueprint.put("/classes/<name:name>")
     @described(body=ClassChange, status=204)
     async def change_class(name: str) -> ResponseReturnValue:
-        """Replace the disks of a storage class. Those that are left out return to STANDARD."""
+        """Replace the disks of a storage class. Disks that are left out return to the class STANDARD."""
         call, body = begin("trilith:SetClassDisks"), await read_body(ClassChange, config.limits)
         await meta.commit(SetClassDisks(name, tuple(map(bytes.fromhex, body.disks))), deadline=call.deadline)
         return "", 204
@@ -68,7 +68,11 @@ def _scheme(body: NewClass, config: Config) -> Scheme:
     if body.coded is None:
         return Replicated(body.copies or config.copies)
     if body.copies is not None:
-        raise Refused("InvalidArgument", "a class has either copies or a coding")
+        raise Refused(
+            "InvalidArgument", "a storage class can have either a number of copies or erasure coding, not both"
+        )
     if (match := CODING.fullmatch(body.coded)) is None or body.coded == "auto":
-        raise Refused("InvalidArgument", f"coded is {body.coded[:40]!r}; it must be like 4+2")
+        raise Refused(
+            "InvalidArgument", f"`coded` is {body.coded[:40]!r}; it must be an erasure coding scheme such as 4+2"
+        )
     return Coded(int(match[1]), int(match[2]))

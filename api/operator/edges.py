@@ -1,4 +1,4 @@
-"""Edges on the operator port, as JSON."""
+"""Operator API routes that list, register and remove edge caches."""
 
 from collections.abc import Awaitable, Callable
 
@@ -25,13 +25,13 @@ from metaraft.protocol.commands.edges import AddEdge, RemoveEdge
 def edges_blueprint(
     meta: Metadata, config: Config, listener: Callable[[], Listener], status: Callable[[], Awaitable[StatusFacts]]
 ) -> Blueprint:
-    """The routes of edges."""
+    """Return the routes that list, register and remove edges."""
     blueprint = Blueprint("edges", __name__)
 
     @blueprint.get("/edges")
     @described(action="trilith:ReadStatus", returns=EdgeList)
     async def list_edges() -> ResponseReturnValue:
-        """All edges, with their last reports."""
+        """List all edges, each with its latest status report."""
         found = await read_edges(MetaCalls(meta, until=begin("admin:ListEdges").deadline))
         return jsonify(EdgeList(edge_facts(found))), NO_STORE
 
@@ -42,21 +42,25 @@ def edges_blueprint(
         call, body = begin("admin:AddEdge"), await read_body(NewEdge, config.limits)
         call.notes.resource = f"/edges/{body.name}"
         token = await new_token(body)
-        # No idempotency key: a repeated request has another secret, and must not get the result of the first.
+        # This commit has no idempotency key: a retried request generates a different secret, so it must not receive the
+        # result of the first attempt.
         await commit(meta, AddEdge(token.name, digest_of(token.secret)), call)
         return jsonify(EdgeAdded(token.name, token.text(), token.origins)), 201, NO_STORE
 
     @blueprint.delete("/edges/<name:name>")
     @described()
     async def remove_edge(name: str) -> ResponseReturnValue:
-        """Remove an edge. Its token is refused from the next request on."""
+        """Remove an edge. Its token is rejected from the next request on."""
         call = begin("admin:RemoveEdge")
         await commit(meta, RemoveEdge(name), call, call.commit_key("RemoveEdge", "", "", name))
         return "", 204
 
     async def new_token(body: NewEdge) -> Token:
         if len(body.origins) > ORIGINS_MAX:
-            raise Refused("InvalidArgument", f"an edge has at most {ORIGINS_MAX} origins, not {len(body.origins)}")
+            raise Refused(
+                "InvalidArgument",
+                f"an edge can have at most {ORIGINS_MAX} origins, but {len(body.origins)} were specified",
+            )
         own = await trio.to_thread.run_sync(listener)
         origins, is_fixed = tuple(map(check_origin, body.origins)), True
         if not origins:

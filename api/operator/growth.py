@@ -21,25 +21,25 @@ from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.queries.buckets import ListBuckets
 
 SAMPLE_S = 300.0
-"""The pause between two samples."""
+"""The interval between two samples."""
 
 KEPT_EVERY_S = 6 * 3600
 KEPT_MAX = 5
 
 BUCKETS_MAX = 1000
-"""A sample has the sizes of only the largest buckets."""
+"""The maximum number of bucket sizes in a sample. Only the largest buckets are recorded."""
 
 NAMED_MAX = 5
 
 MEASURED_S_MIN = 6 * 3600
-"""A shorter measurement gives no forecast, because a first upload says nothing about the next days."""
+"""The minimum measuring time for a forecast, because an initial upload says nothing about the following days."""
 
 FORECAST_S_MAX = 1000 * 86400
-"""Logs alone fill any drive at some time."""
+"""The longest time for which a full drive is forecast. Over a longer time, log files alone would fill any drive."""
 
 
 class Sample(msgspec.Struct, frozen=True):
-    """The bytes of all drives, and of the objects in each bucket, at a Unix time."""
+    """The total and used bytes of all drives, and the size of each bucket, at the Unix time `at_s`."""
 
     at_s: float
     total: int
@@ -48,7 +48,7 @@ class Sample(msgspec.Struct, frozen=True):
 
 
 class Growth:
-    """The samples of the API process `name`."""
+    """Samples the space usage for the API process `name`, stores the samples, and computes the growth rate."""
 
     def __init__(self, config: Config, name: str, meta: MetaCalls) -> None:
         self._meta = meta
@@ -58,7 +58,7 @@ class Growth:
         self._due_at = -math.inf
 
     async def maybe_sample(self, facts: StatusFacts) -> None:
-        """Take a sample if one is due, and if all disks have reported their space. Raises nothing."""
+        """Take a sample if one is due and all disks have reported their space. Never raises."""
         space, is_whole = facts.capacity, facts.leader and all(one.bytes_total for one in facts.chunkds)
         if space is None or not is_whole or trio.current_time() < self._due_at:
             return
@@ -76,18 +76,21 @@ class Growth:
                 await self._file.write(self._kept)
 
     def facts(self, room_bytes: int | None) -> GrowthFacts | None:
-        """None until there are two samples."""
+        """Return the growth rate and the forecast, or None until there are two samples."""
         return None if self._latest is None else growth_between(self._kept[0], self._latest, room_bytes)
 
 
 def kept_after(kept: list[Sample], new: Sample) -> list[Sample]:
-    """The samples to keep. The measurement begins again with other drives, or if the clock was set back."""
+    """Return the samples to retain after the sample `new` was taken.
+
+    The measurement starts over if the total size of the drives has changed, or if the clock was set back.
+    """
     kept = [one for one in kept if one.at_s < new.at_s and math.isclose(one.total, new.total, rel_tol=0.01)]
     return kept if kept and new.at_s < kept[-1].at_s + KEPT_EVERY_S else [*kept, new][-KEPT_MAX:]
 
 
 def growth_between(old: Sample, new: Sample, room_bytes: int | None) -> GrowthFacts | None:
-    """None if the samples are too close."""
+    """Return the growth between two samples, or None if they are less than `SAMPLE_S` apart."""
     if (span_s := new.at_s - old.at_s) < SAMPLE_S:
         return None
     unlisted = min(old.buckets.values()) if len(old.buckets) == BUCKETS_MAX else 0

@@ -1,21 +1,21 @@
-"""Health checks on both ports, without authentication, at the paths that monitoring for MinIO uses.
+"""Unauthenticated health checks on both ports, at the same paths as in MinIO.
 
 | `/minio/health/` | 200 if |
 |---|---|
-| `live` | this process runs, and the supervisor has not given up the metadata or all disks |
-| `cluster` | a quorum of members takes changes, and by their last status enough disks can take a write |
-| `ready` | the same, and this process has reached the cluster since its start |
+| `live` | this process runs, and the supervisor has not given up on the metadata or on all disks |
+| `cluster` | a quorum of members accepts writes, and enough disks were writable at their last status |
+| `ready` | as `cluster`, and this process has reached the cluster since it started |
 | `cluster/read` | this process reaches a quorum of members and a disk, so it can serve reads and deletes |
 | `status` | the state of the cluster is `ok` |
-| `cluster?maintenance=true` | this host may stop (`api.operator.status.stopping`); otherwise 412 |
-| `cluster/read?caught-up=true` | as `cluster/read`, but the host that has started last must have caught up |
+| `cluster?maintenance=true` | this host can be stopped safely (`api.operator.status.stopping`); otherwise 412 |
+| `cluster/read?caught-up=true` | as `cluster/read`, and the most recently started host has caught up |
 
-All but `live` and `maintenance` also need the port for other machines to be open, if the cluster has one. A check that
-fails gets 503, with the reason in a header. Checks are neither counted as requests nor subject to the limit on requests
-in progress, so a busy process still passes them.
+All checks except `live` and `maintenance` also need the port for other machines to be open, if the cluster has one. A
+failed check returns 503, with the reason in a header. Checks are not counted as requests, and the limit on concurrent
+requests does not apply to them, so a busy process still passes them.
 
-The certificate of the cluster's authority for clients (`cluster.local.public`) and the numbers of the ports
-(`api.runtime.http.ports`) are served in the same way.
+The CA certificate for clients (`cluster.local.public`) and the port numbers (`api.runtime.http.ports`) are served in
+the same way.
 """
 
 import os
@@ -49,7 +49,7 @@ from metaraft.protocol.client import MetaClient
 from metaraft.protocol.model import Replicated, SpaceInfo
 
 CACHE_S = 1.0
-"""How long the result of a metadata query is reused. Anybody may send checks, so they must not cost a query each."""
+"""How long the result of a metadata query is cached. Health checks need no key, so each must not cost a query."""
 
 PROBE_S = 3.0
 _STARTING_POLL_S = 0.05
@@ -58,17 +58,18 @@ CHECKS = (b"/minio/health/live", b"/minio/health/ready", b"/minio/health/cluster
 PATHS = (*CHECKS, b"/minio/health/status", AUTHORITY_PATH.encode(), PORTS_PATH.encode())
 _METHODS = frozenset({"GET", "HEAD", "OPTIONS"})
 
-_NEEDED = "this host is needed; see `trilith host list`"
-"""The true reason may name a bucket, which a request without a key must not learn."""
+_NEEDED = "this host cannot be stopped safely; see `trilith host list`"
+"""The generic reason of a failed maintenance check. The specific reason may contain a bucket name, which must not be
+revealed to an unauthenticated client."""
 
 
 class PortApp(QuartTrio):
     """The application of one port. It serves the health checks, and passes all other requests to `port`.
 
-    `is_s3` says whether a request belongs to S3, where the path of a health check names an object.
+    `is_s3` returns whether a request is an S3 request. In an S3 request, the path of a health check is an object key.
     """
 
-    url_map_class = LazyMap  # type: ignore[assignment]  # it takes the same keywords
+    url_map_class = LazyMap  # type: ignore[assignment]  # LazyMap accepts the same keywords
 
     def __init__(self, port: ObjectPort, health: Blueprint, is_s3: Callable[[HTTPScope], bool]) -> None:
         super().__init__(__name__, static_folder=None)
@@ -90,13 +91,14 @@ class PortApp(QuartTrio):
         return scope["raw_path"] in PATHS and scope["method"] in _METHODS and not self._is_s3(scope)
 
     async def _check(self, scope: Any, send: Any) -> None:
-        with suppress(ClientDisconnectedError):  # a probe that gives up is no error of this process
-            # A check never reads its body: Quart would buffer all of it, whatever MAX_CONTENT_LENGTH says.
+        with suppress(ClientDisconnectedError):  # a monitor that disconnects early is not a server error
+            # Never let Quart read the body of a health check: it would buffer all of it, regardless of
+            # MAX_CONTENT_LENGTH.
             await self.asgi_app(scope, trio.sleep_forever, send)
 
 
 class HostChecks(Protocol):
-    """The checks that need a survey of all hosts (`api.operator.status.host_checks`)."""
+    """The health checks that need the state of all hosts. `api.operator.status.host_checks` implements them."""
 
     async def trouble(self) -> str | None: ...
 
@@ -106,7 +108,7 @@ class HostChecks(Protocol):
 
 
 class Health:
-    """Decides the health checks. While `STARTING_FILE` exists, a check waits for `PROBE_S`, and then fails."""
+    """Evaluates the health checks. While `STARTING_FILE` exists, a check waits for up to `PROBE_S` and then fails."""
 
     def __init__(self, config: Config, meta: MetaClient, nodes: Nodes, process: Process, host: HostChecks) -> None:
         self._starting: Path | None = config.path(config.run) / STARTING_FILE
@@ -122,14 +124,15 @@ class Health:
         self._refusal: str | None = None
 
     async def failure(self, check: str) -> str | None:
-        """Why a check fails, or None if it passes."""
-        with trio.move_on_after(PROBE_S):  # a monitor may allow only a few failures
-            while self._starting is not None and self._starting.exists():  # noqa: ASYNC110 - another process
+        """Return the reason why a health check fails, or None if it passes."""
+        with trio.move_on_after(PROBE_S):  # wait for startup, because a monitor may tolerate only a few failures
+            # Another process removes the file.
+            while self._starting is not None and self._starting.exists():  # noqa: ASYNC110
                 await trio.sleep(_STARTING_POLL_S)
             self._starting = None
         if self._starting is not None:
-            return "the start is still setting up the cluster"
-        if os.path.exists(self._failed):  # noqa: ASYNC240 - the kernel has the folder cached
+            return "the cluster is still starting up"
+        if os.path.exists(self._failed):  # noqa: ASYNC240 - the directory is cached, so this does not block
             return "the metadata or all disks have failed; see `trilith status`"
         if check == "live":
             return None
@@ -138,12 +141,12 @@ class Health:
         if check == "status":
             return await self.host.trouble()
         if check == "ready" and not self._process.bucket_made.is_set():
-            return "this process has not reached a quorum since its start"
+            return "this process has not reached a quorum of members since it started"
         found = await self._space()
         if isinstance(found, str):
             return found
         if check == "read":
-            return None if self._nodes.up() else "this process reaches no disk"
+            return None if self._nodes.up() else "this process cannot reach any disk"
         return await self._write_failure(found)
 
     async def _write_failure(self, space: SpaceInfo) -> str | None:
@@ -152,10 +155,10 @@ class Health:
         async with self._lock:
             if self._refusal is None:
                 self._refusal = await self._meta.leader_refusal()
-            return f"the metadata takes no writes ({self._refusal})" if self._refusal else None
+            return f"the metadata members do not accept writes ({self._refusal})" if self._refusal else None
 
     async def _space(self) -> SpaceInfo | str:
-        """The disks in the metadata, or why the metadata is unavailable."""
+        """Return the registered disks, cached for `CACHE_S`, or the reason why the metadata is unavailable."""
         async with self._lock:
             if (now := trio.current_time()) - self._read_at > CACHE_S:
                 try:
@@ -167,7 +170,7 @@ class Health:
 
 
 def health_blueprint(health: Health, ids: Iterator[str], config: Config, process: Process, port: PortName) -> Blueprint:
-    """The routes of a port that need no key. `ids` yields request ids."""
+    """Return the routes of a port that need no authentication. `ids` yields request ids."""
     tls = config.path(config.identity.tls)
     blueprint, log = Blueprint("health", __name__), RequestLog()
 
@@ -194,16 +197,19 @@ def health_blueprint(health: Health, ids: Iterator[str], config: Config, process
 
     @blueprint.get(AUTHORITY_PATH)
     async def authority() -> Response:
-        """The certificate of the authority that has issued the cluster's certificate for clients."""
+        """Return the certificate of the CA that issued the cluster's TLS certificate for clients."""
         if not has_authority(tls):
-            return Response("this cluster has issued no certificate for clients\n", 404, content_type="text/plain")
+            return Response(
+                "this cluster has not issued a TLS certificate for clients\n", 404, content_type="text/plain"
+            )
         return Response((tls / AUTHORITY).read_bytes(), content_type="application/x-pem-file")
 
     @blueprint.get(PORTS_PATH)
     async def ports() -> Response:
         document = msgspec.json.encode(PortsDocument(config.cluster_id, port, process.ports))
         headers = {"cache-control": "no-store"}
-        if request.args.get("cluster") == config.cluster_id:  # the console looks for the object port
+        # Lets the console probe for the object port across origins.
+        if request.args.get("cluster") == config.cluster_id:
             headers["access-control-allow-origin"] = "*"
         return Response(document, headers=headers, content_type="application/json")
 

@@ -1,7 +1,7 @@
-"""Recent events of the cluster: the differences between its states, which this API process reads every `STEP_S`.
+"""Derives recent cluster events from changes of the status, which this API process polls every `STEP_S`.
 
-The events are kept in memory, so each process has only those since its own start. A change that is undone within one
-step is missed.
+The events are kept in memory, so each process has only the events since it started. A change that is undone between two
+polls is missed.
 """
 
 import time
@@ -18,13 +18,13 @@ from api.runtime.openapi.operations import described
 from cluster.idle import doze, idle_since
 
 STEP_S = 5
-"""A step costs a call to each member, and one query (not measured)."""
+"""The polling interval. Each poll costs one call to each member and one query (not measured)."""
 
 SETTLED_STEP_S = 300
-"""The step of an idle process while the status is settled. A node that fails ends the idle time."""
+"""The polling interval of an idle process while the status is stable. A node failure wakes the process."""
 
 EVENTS_MAX = 100
-"""Older events are only counted (a rolling restart of ten hosts)."""
+"""The number of events that are kept, enough for a rolling restart of ten hosts. Older events are only counted."""
 
 type Kind = Literal[
     "node_up",
@@ -46,9 +46,9 @@ _NODE_STATES: dict[str, _Change] = {
     "failed": ("node_failed", "has failed"),
     "read_only": ("node_failed", "is read-only"),
     "new_disk": ("node_failed", "has a new disk that is not in use"),
-    "refusing": ("node_failed", "refuses commands"),
+    "refusing": ("node_failed", "rejects writes"),
 }
-"""The event for each state of a node. Other states, such as `starting`, are transient and make no event."""
+"""The event kind and text for each node state. Other states, such as `starting`, are transient and cause no event."""
 
 
 class Event(msgspec.Struct, frozen=True):
@@ -60,7 +60,7 @@ class Event(msgspec.Struct, frozen=True):
 
 
 class History:
-    """Records the events. `now` is the wall clock; `counts` has the number of all events by kind."""
+    """Polls the status and records events. `now` is the wall clock; `counts` has the total number of events by kind."""
 
     def __init__(
         self,
@@ -80,7 +80,7 @@ class History:
         self._made: tuple[int, int] | None = None
 
     def recent(self) -> list[Event]:
-        """The events that are kept, the newest first."""
+        """Return the recent events, newest first."""
         return list(self._recent)
 
     async def run(self) -> None:
@@ -97,9 +97,9 @@ class History:
         return is_current and self._health == "ok" and self._is_settled()
 
     async def poll(self) -> None:
-        """Read the state, and record how it differs from the previous one.
+        """Read the status, and record an event for each change since the previous poll.
 
-        The first poll records only faults of nodes.
+        The first poll records only node faults.
         """
         facts = await self._read()
         changes = [*self._of_nodes(facts), *self._of_leader(facts), *self._of_repair(facts.repair)]
@@ -107,7 +107,7 @@ class History:
         if before is None:
             changes = [(kind, text) for kind, text in changes if kind in ("node_down", "node_full", "node_failed")]
         elif facts.state != before:
-            changes.append(("health_changed", f"The cluster is {facts.state}; it was {before}"))
+            changes.append(("health_changed", f"The cluster state changed from {before} to {facts.state}"))
         for kind, text in changes:
             self._recent.appendleft(Event(int(1000 * self._now()), kind, text))
             self.counts[kind] += 1
@@ -127,21 +127,21 @@ class History:
                 yield "leader_changed", f"{member.name} is the leader of term {member.term}"
 
     def _of_repair(self, repair: RepairFacts | None) -> Iterator[_Change]:
-        if repair is None:  # not known without a leader
+        if repair is None:  # the repair progress is unknown without a leader
             return
         before, self._made = self._made, (repair.made, repair.made_bytes)
         # Detects a repair that began and ended between two polls.
         has_progressed = repair.made > 0 and before not in (None, self._made)
         if not self._is_repairing and (has_progressed or (repair.left and repair.step != "done")):
             self._is_repairing = True
-            yield "repair_begun", "A repair has begun"
+            yield "repair_begun", "A repair has started"
         if self._is_repairing and repair.step == "done":
             self._is_repairing = False
-            yield "repair_done", f"The repair has ended; replicas made: {repair.made:,}"
+            yield "repair_done", f"The repair has finished; replicas created: {repair.made:,}"
 
 
 def history_blueprint(events: History, process: str) -> Blueprint:
-    """The route of the console's list of events. `process` is the name of this API process."""
+    """Return the route that lists recent events for the console. `process` is the name of this API process."""
     blueprint = Blueprint("events", __name__)
 
     @blueprint.get("/events<subpath:_ignored>")
@@ -153,7 +153,7 @@ def history_blueprint(events: History, process: str) -> Blueprint:
 
 
 def _node_states(facts: StatusFacts) -> Iterator[tuple[str, str, str]]:
-    """Name, state and reason of each process."""
+    """Yield the name, the state and the reason for that state of each node."""
     for member in facts.members:
         if not member.up:
             yield member.name, "down", ""

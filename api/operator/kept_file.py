@@ -1,5 +1,7 @@
-"""A small JSON file beside the logs, in which an API process keeps observations over a restart. A server has
-it in each of its folders."""
+"""A small JSON file next to the logs, in which an API process persists observations across restarts.
+
+`trilith server` keeps a copy of the file in each of its folders.
+"""
 
 import os
 from collections.abc import Callable
@@ -18,7 +20,7 @@ _WAIT_S = 2.0
 
 
 class KeptFile[T]:
-    """The process can do without the file. So no method raises, or waits long for a drive."""
+    """A best-effort JSON file. The process works without it, so no method raises an error or waits long for a drive."""
 
     def __init__(self, config: Config, name: str, shape: type[T]) -> None:
         self._config = config
@@ -36,7 +38,7 @@ class KeptFile[T]:
         return self._stored
 
     async def write(self, value: T) -> None:
-        """Store a value, unless it is empty or the file has it. The caller must not change the value afterwards."""
+        """Store a value, unless it is empty or already stored. The caller must not modify the value afterwards."""
 
         def store(files: list[Path]) -> T:
             for file in files:

@@ -1,4 +1,4 @@
-"""Named keys on the operator port, as JSON (`api.core.kms.schema`)."""
+"""Operator API routes that manage the named keys for SSE-KMS. The JSON bodies are in `api.core.kms.schema`."""
 
 from copy import replace
 
@@ -17,19 +17,20 @@ from cluster.limits import Limits
 
 
 def kms_blueprint(keys: KeyAdministration, limits: Limits) -> Blueprint:
-    """The routes of named keys."""
+    """Return the routes that manage named encryption keys."""
     blueprint = Blueprint("kms", __name__)
 
     @blueprint.errorhandler(Refused)
     async def refuse(error: Refused) -> ResponseReturnValue:
         response = error_response(error, request.message.request_id)
-        # The object port answers 400, because there a 404 would mean that the object is missing.
+        # Return 404 for a missing key. The object port returns 400 instead, because a 404 there would mean that the
+        # object is missing.
         return to_quart(replace(response, status=404) if error.code == "NoSuchNamedKey" else response)
 
     @blueprint.get("/kms")
     @described(action="trilith:ReadNamedKeys", returns=NamedKeyList)
     async def list_named_keys() -> ResponseReturnValue:
-        """All named keys with their uses."""
+        """List all named keys, and what uses each key."""
         return jsonify(await keys.show_all(begin("kms:ListKeys"))), NO_STORE
 
     @blueprint.post("/kms")
@@ -46,13 +47,13 @@ def kms_blueprint(keys: KeyAdministration, limits: Limits) -> Blueprint:
     @blueprint.get("/kms/<name:name>")
     @described(action="trilith:ReadNamedKeys", returns=NamedKeyEntry)
     async def get_named_key(name: str) -> ResponseReturnValue:
-        """One named key with its uses."""
+        """Return one named key, and what uses it."""
         return jsonify(await keys.show(name, begin("kms:DescribeKey"))), NO_STORE
 
     @blueprint.put("/kms/<name:name>")
     @described(action="trilith:ManageNamedKeys", body=KeyChangeBody, returns=NamedKeyEntry)
     async def change_named_key(name: str) -> ResponseReturnValue:
-        """Enable or disable a key, or change its users or its place in Vault."""
+        """Enable or disable a key, or change which users may use it or where it is stored in Vault."""
         call, body = begin("kms:UpdateKey"), await read_body(KeyChangeBody, limits)
         await keys.change(name, body, call)
         return jsonify(await keys.show(name, call)), NO_STORE
@@ -60,7 +61,7 @@ def kms_blueprint(keys: KeyAdministration, limits: Limits) -> Blueprint:
     @blueprint.post("/kms/<name:name>/rotate")
     @described(action="trilith:ManageNamedKeys", returns=NamedKeyEntry)
     async def rotate_named_key(name: str) -> ResponseReturnValue:
-        """Give a key a new version."""
+        """Rotate a key by creating a new version of it."""
         call = begin("kms:RotateKey")
         warning = await keys.rotate(name, call)
         entry = await keys.show(name, call)
@@ -70,10 +71,10 @@ def kms_blueprint(keys: KeyAdministration, limits: Limits) -> Blueprint:
     @blueprint.delete("/kms/<name:name>")
     @described(action="trilith:ManageNamedKeys", query=("in_use",))
     async def remove_named_key(name: str) -> ResponseReturnValue:
-        """Remove a key. A key that objects use is removed only with `in_use=true`."""
+        """Remove a key. Removing a key that objects still use requires `in_use=true`."""
         call, in_use = begin("kms:DeleteKey", "in_use"), parse_query(request.query_string).get("in_use", "false")
         if in_use not in ("true", "false"):
-            raise Refused("InvalidArgument", f"in_use is {in_use[:40]!r}; true and false are allowed")
+            raise Refused("InvalidArgument", f"in_use is {in_use[:40]!r}; it must be true or false")
         await keys.remove(name, call, in_use=in_use == "true")
         return "", 204
 

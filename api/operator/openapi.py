@@ -1,4 +1,4 @@
-"""`GET /openapi.json`: the OpenAPI document of the operator API, made from the routes of its application."""
+"""`GET /openapi.json`: the OpenAPI document of the operator API, generated from the application's routes."""
 
 import re
 from typing import Any
@@ -9,19 +9,19 @@ from api.protocols.rest.schema import ErrorBody
 from api.runtime.openapi.document import Json, Route, document
 from api.runtime.openapi.operations import ANY_KEY, described, operation_of
 
-_TEXT = "Administers a Trilith cluster. It is served on the operator port, by default 9001."
+_TEXT = "The API for administering a Trilith cluster. It is served on the operator port, by default 9001."
 
 _NEEDS = {"": "Needs the root key.", ANY_KEY: "Needs any valid key."}
 
 
 def openapi_blueprint() -> Blueprint:
-    """The route of the document."""
+    """Return the route that serves the OpenAPI document."""
     blueprint = Blueprint("openapi", __name__)
 
     @blueprint.get("/openapi.json")
     @described(action=ANY_KEY, returns=dict[str, Any])
     async def get_openapi() -> ResponseReturnValue:
-        """This document."""
+        """Return the OpenAPI document of the operator API."""
         if "openapi" not in current_app.extensions:
             current_app.extensions["openapi"] = _document(current_app)
         return jsonify(current_app.extensions["openapi"])
@@ -30,7 +30,7 @@ def openapi_blueprint() -> Blueprint:
 
 
 def _document(app: Quart) -> Json:
-    """The document of the described routes of an application."""
+    """Build the OpenAPI document from the application's routes that have a `@described` decorator."""
     routes = [
         Route(
             method,

@@ -13,7 +13,7 @@ from cluster.ports import parse_listen
 
 
 class Process:
-    """The state of this process. `in_flight` and `connections` return the current numbers."""
+    """The state of this API process. `in_flight` and `connections` return the current request and connection counts."""
 
     def __init__(self, node: ApiConfig, in_flight: Callable[[], int], connections: Callable[[], int]) -> None:
         self.name = node.name
@@ -21,16 +21,16 @@ class Process:
             "object": parse_listen(node.object_listen)[1],
             "operator": parse_listen(node.operator_listen)[1],
         }
-        """The configured numbers, until the ports are open."""
+        """The port numbers of this process. Until the ports are open, these are the configured numbers."""
         self.since = time.monotonic()
         self._in_flight = in_flight
         self._connections = connections
         self.bucket_made = trio.Event()
         self.extras: list[tuple[int, int]] = []
-        """The requests and the connections of each extra process (`api.operator.extras`)."""
+        """The number of requests in progress and of connections in each extra API process (`api.operator.extras`)."""
 
     def facts(self) -> ApiFacts:
-        """The current state."""
+        """Return the status of this API process, including the load of its extra processes."""
         up_s = round(time.monotonic() - self.since, 1)
         requests, connections = map(sum, zip((self._in_flight(), self._connections()), *self.extras, strict=True))
         return ApiFacts(self.name, os.getpid(), up_s, requests, connections, len(self.extras))

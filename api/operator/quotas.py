@@ -1,4 +1,4 @@
-"""The quotas and rate limits of users on the operator port, as JSON."""
+"""Operator API routes for the quotas and rate limits of users."""
 
 from quart import Blueprint, ResponseReturnValue, jsonify
 
@@ -13,19 +13,19 @@ from cluster.limits import Limits
 
 
 def quotas_blueprint(quotas: Quotas, limits: Limits) -> Blueprint:
-    """The routes of quotas."""
+    """Return the routes that read and change the quotas and rate limits of users."""
     blueprint = Blueprint("quotas", __name__)
 
     @blueprint.get("/users/<name:name>/quota")
     @described(action="trilith:ReadUsers", returns=QuotaList)
     async def get_user_quota(name: str) -> ResponseReturnValue:
-        """The quota of a user."""
+        """Return the quota of a user."""
         return await listed(name, begin("admin:GetQuota").deadline)
 
     @blueprint.put("/users/<name:name>/quota")
     @described(action="trilith:ManageQuotas", body=QuotaChange, returns=QuotaList)
     async def change_user_quota(name: str) -> ResponseReturnValue:
-        """Change the limits that the body names. Null removes a limit."""
+        """Change the quota limits that are specified in the body. A null value removes a limit."""
         call, body = begin("admin:SetQuota"), await read_body(QuotaChange, limits)
         await quotas.set(quota_command("user", name, body), call)
         return await listed(name, call.deadline)
@@ -33,13 +33,13 @@ def quotas_blueprint(quotas: Quotas, limits: Limits) -> Blueprint:
     @blueprint.get("/users/<name:name>/limits")
     @described(action="trilith:ReadUsers", returns=RateLimits)
     async def get_user_rate_limits(name: str) -> ResponseReturnValue:
-        """The rate limits of a user."""
+        """Return the rate limits of a user."""
         return jsonify(rate_limits(await quotas.rates_of_user(name, begin("admin:GetRateLimits")))), NO_STORE
 
     @blueprint.put("/users/<name:name>/limits")
     @described(action="trilith:ManageQuotas", body=RateLimits, returns=RateLimits)
     async def change_user_rate_limits(name: str) -> ResponseReturnValue:
-        """Change the rate limits that the body names. Null removes a limit."""
+        """Change the rate limits that are specified in the body. A null value removes a limit."""
         call, body = begin("admin:SetRateLimits"), await read_body(RateLimits, limits)
         await quotas.set(rates_command("user", name, body), call)
         return jsonify(rate_limits(await quotas.rates_of_user(name, call))), NO_STORE

@@ -18,19 +18,25 @@ from cluster.volumes import Capacity
 from metaraft.protocol.messages import CatchUp, MirrorStatus
 
 type Severity = Literal["unavailable", "degraded", "unknown", "advice", "fact"]
-"""The worst first. A subject that is `unknown` degrades the state. `advice` does not, and a `fact` needs no action."""
+"""The severities of findings, worst first.
+
+`unknown` means that a section of the status could not be read, and makes the cluster state `degraded`. `advice` does
+not affect the state. A `fact` is informational and needs no action.
+"""
 
 
 class Finding(msgspec.Struct, frozen=True):
-    """Something that a `subject` of the status has found.
+    """A problem, recommendation or piece of information in the status. `subject` is the status section that reports it.
 
-    `host` and `folder` are those of the node at fault, or else of the responding process; empty means unknown, or the
-    only host. `command` runs on that host. It repairs the fault, or examines one whose cause is outside the cluster.
-    `since` is the start, if the cluster has stored it. The responding process has `seen` it from that time on.
-    A `passing` problem is expected to end without an operator, as after the orderly stop of a host. `progress`
-    marks work that the cluster does by itself, such as a repair: the state is not `ok` yet, but nothing is to be done.
-    `cause` names the failed drive or the lost host that a finding is about, and stays the same while the text changes.
-    `details` has the consequences, which are then no findings of their own.
+    * `host` and `folder` locate the faulty node, or else the responding process. Empty means unknown, or the only host.
+    * `command` is to be run on that host. It fixes the fault, or diagnoses it if the cause is outside the cluster.
+    * `since` is when the problem began, if the cluster has stored that. `seen` is when the responding process first
+      observed it.
+    * `passing` marks a temporary problem that needs no administrator, such as after the clean shutdown of a host.
+    * `progress` marks automatic work, such as a repair: the state is not `ok` yet, but no action is needed.
+    * `cause` identifies the failed drive or lost host that the finding is about. It stays the same when the text
+      changes.
+    * `details` lists the consequences of that cause, which are then not reported as separate findings.
     """
 
     severity: Severity
@@ -48,27 +54,32 @@ class Finding(msgspec.Struct, frozen=True):
 
     @property
     def is_problem(self) -> bool:
-        """Whether it keeps the state from being `ok`."""
+        """Whether this finding prevents the cluster state from being `ok`."""
         return self.severity not in ("advice", "fact")
 
     @property
     def line(self) -> str:
-        """The text with the command."""
+        """The text of the finding, followed by the suggested command if there is one."""
         return f"{self.text}; run `{self.command}`{self.host and ' on '}{self.host}" if self.command else self.text
 
 
 class MemberFacts(msgspec.Struct):
     """The state of a metadata member, from its `MemberStatus`.
 
-    Members with the same `applied` must have the same `set_hash`. `compared` is the newest index at which a majority
-    was found to be equal. The current scrub has read `walk_rows` rows, and the last scrub ended at `walked_ms` (wall
-    clock). `error` says why the member cannot be reached, or how its database is corrupt. `host` is where this process
-    reaches the member; it is empty for a Unix socket. A member that is `joining` was added, and is not counted yet.
-    `refusal` is the code, and `shortage` the description, of its own lack of room.
-    `mirror` is null if the member is down, or of a release without mirrors. `is_foreign` means that another cluster
-    answers at its address. `sync_s` is the usual duration of a sync of its disk.
-    `catch_up` is null unless the member lags far. Its rows fill `database_bytes` of `map_bytes`. `page_s` is how long
-    it waits for a page that does not fit into memory, or 0. A whole scrub takes `walk_s`, or 0 if that is not known.
+    * Members with the same `applied` index must have the same `set_hash`, a checksum of all metadata rows.
+    * `compared` is the newest log index at which a majority of the members was found to have equal data.
+    * The current scrub has read `walk_rows` rows. The last scrub finished at `walked_ms` (wall clock). A full scrub
+      takes `walk_s`, which is 0 if unknown.
+    * `error` is the reason why the member is unreachable, or describes the corruption of its database.
+    * `host` is the address at which this process reaches the member. It is empty for a Unix socket.
+    * `joining` means that the member was added, but does not count towards the quorum yet.
+    * If the member itself has no free space for writes, `refusal` is the error code and `shortage` the description.
+    * `mirror` is null if the member is down, or runs a release without mirrors.
+    * `is_foreign` means that a different cluster responds at the member's address.
+    * `sync_s` is the typical duration of an fsync on the member's drive.
+    * `catch_up` is null unless the member lags far behind the leader.
+    * The database uses `database_bytes` of its maximum size `map_bytes`.
+    * `page_s` is the time to read a database page that does not fit into memory, or 0.
     """
 
     name: str
@@ -105,27 +116,28 @@ class MemberFacts(msgspec.Struct):
 
     @property
     def drive_fault(self) -> str:
-        """Why its drive takes no writes, unless it is only full."""
+        """The reason why the member's drive rejects writes. Empty if the drive works or is merely full."""
         return self.shortage if self.refusal in ("DriveReadOnly", "DriveHangs") else ""
 
 
 class ChunkdFacts(msgspec.Struct):
     """The state of a chunk daemon and its disk.
 
-    `bad` counts the corrupt replicas that are not restored yet. `errors` counts the failed disk calls and the corrupt
-    replicas since the daemon's start. `latency_ms` is the average time to the first byte of recent reads.
+    `bad` counts the corrupt replicas that are not repaired yet. `errors` counts the failed disk operations and the
+    corrupt replicas since the daemon started. `latency_ms` is the average time to the first byte of recent reads.
 
-    `down_since_ms` is the state time at which the disk went down; `timings.absent_after_s` later the disk is `absent`.
-    `draining` counts the chunks that a draining disk still has. It is None if the disk is not draining, or the chunks
-    are not counted yet.
+    `down_since_ms` is the time, on the cluster's clock, at which the disk went down. The disk counts as `absent` once
+    it has been down for `timings.absent_after_s`. `draining` counts the chunks that remain on a draining disk. It is
+    None if the disk is not draining, or if its chunks have not been counted yet.
 
-    The last scrub ended at `scrubbed_ms` (wall clock). The present scrub is `scrub_percent` done, and ends in about
-    `scrub_seconds_left`. `verifier` counts the replicas that the daemon has verified since its start.
+    The last scrub finished at `scrubbed_ms` (wall clock). The current scrub is `scrub_percent` done, and will finish in
+    about `scrub_seconds_left`. `verifier` counts the replicas that the daemon has verified since it started.
 
     While the daemon is `loading` the list of its chunks, `chunks` is too low and `packs` is None.
 
-    `host` is where other nodes reach the daemon. It is empty for a Unix socket, and for a daemon of another host while
-    there is no leader. `folder` and `drive` are those that the daemon has last reported, and are empty if unknown.
+    `host` is the address at which other nodes reach the daemon. It is empty for a Unix socket, and for a daemon on
+    another host while there is no leader. `folder` and `drive` are the daemon's last reported values, or empty if
+    unknown.
     """
 
     name: str
@@ -159,12 +171,12 @@ class ChunkdFacts(msgspec.Struct):
 
     @property
     def drive_fault(self) -> str:
-        """Why its drive takes no writes, unless it is only full."""
+        """The reason why the disk's drive rejects writes. Empty if the drive works or is merely full."""
         return (self.reason or self.state) if self.state in ("failed", "read_only") else ""
 
 
 class ApiFacts(msgspec.Struct):
-    """This API process, together with the extra processes that it has started under load."""
+    """The status of the responding API process, including the extra processes that it has started under load."""
 
     name: str
     pid: int
@@ -175,8 +187,11 @@ class ApiFacts(msgspec.Struct):
 
 
 class LostObjectsFacts(msgspec.Struct):
-    """The versions and uploads with lost chunks. `names` has the first ones as `BUCKET/KEY`, with a remark in
-    parentheses for a version or an upload. With `at_least`, the search continues."""
+    """The object versions and multipart uploads that have lost chunks.
+
+    `names` lists the first few as `BUCKET/KEY`, with a remark in parentheses for a version or an upload. `at_least`
+    means that the search is still running, so `count` is a lower bound.
+    """
 
     count: int
     names: list[str]
@@ -184,10 +199,11 @@ class LostObjectsFacts(msgspec.Struct):
 
 
 class UnderReplicatedFacts(msgspec.Struct):
-    """Chunks with fewer reachable replicas than their bucket requires.
+    """The number of chunks that have fewer reachable replicas than their bucket requires.
 
-    Among them, `lost` have no good replica, and `unreachable` have replicas only on disks that are down. With
-    `at_least`, there may be more chunks than were found so far. `chunks` is None if none was found yet.
+    Of these `chunks`, `lost` have no intact replica, and `unreachable` have replicas only on disks that are down.
+    `at_least` means that the search is incomplete, so the numbers are lower bounds. `chunks` is None if an incomplete
+    search has found nothing yet.
     """
 
     chunks: int | None
@@ -197,8 +213,11 @@ class UnderReplicatedFacts(msgspec.Struct):
 
 
 class ServiceFacts(msgspec.Struct):
-    """An API process or a steward of any host. `role` is `api` or `steward`; `state` is `up`, `down` or `unknown`.
-    From level 4 on, a steward works on some of the 64 `slices`."""
+    """The status of an API process or a steward on any host.
+
+    `role` is `api` or `steward`; `state` is `up`, `down` or `unknown`. From feature level 4 on, the background work is
+    divided into 64 partitions, and `slices` is the number that a steward works on.
+    """
 
     name: str
     role: str
@@ -208,8 +227,10 @@ class ServiceFacts(msgspec.Struct):
 
 
 class WorkerFacts(msgspec.Struct):
-    """A loop of background work in a `process`, with its last success and its last error (Unix time). `state` is
-    `starting`, `paused`, `ok`, `retrying`, `failing` or `stuck`."""
+    """The status of a background worker in a `process`, with the Unix times of its last success and its last error.
+
+    `state` is `starting`, `paused`, `ok`, `retrying`, `failing` or `stuck`.
+    """
 
     name: str
     process: str
@@ -220,12 +241,13 @@ class WorkerFacts(msgspec.Struct):
 
 
 class HostFacts(msgspec.Struct):
-    """A host with the names of its nodes. `name` is its address, and is empty in a cluster on one machine.
+    """The status of a host, with the names of its nodes. `name` is its address, and is empty in a single-machine
+    cluster.
 
-    `state` is `up`, `degraded` if a part of it does not work, or `down` if nothing of it responds. `remedy` is the
-    command that replaces a host that is down, or that shows the cause on a degraded one. The bytes are
-    those of the disks that respond. `folder` is the cluster's folder on the host, if it is known. `needed` says why the
-    host may not stop at present, and is empty if it may.
+    `state` is `up`, `degraded` if a part of the host does not work, or `down` if none of its nodes responds. `remedy`
+    is the command that replaces a host that is down, or that shows the cause on a degraded host. The byte counts
+    include only disks that respond. `folder` is the cluster folder on the host, if known. `needed` is the reason why
+    the host cannot be stopped safely now, and is empty if it can.
     """
 
     name: str
@@ -241,7 +263,8 @@ class HostFacts(msgspec.Struct):
 
 
 class ProtectionFacts(msgspec.Struct):
-    """Whether the layout survives the loss of any one host, and of any one drive. `summary` says it in sentences."""
+    """Whether the data survives the loss of any one host, and of any one drive. `summary` explains this in
+    sentences."""
 
     survives_host: bool
     survives_drive: bool
@@ -250,8 +273,11 @@ class ProtectionFacts(msgspec.Struct):
 
 
 class RoomFacts(msgspec.Struct):
-    """What the plan of an import needs to know. New buckets are `coded`, like `4+2`, or else keep `copies`.
-    `free_bytes` is the space that new replicas can use on all disks together; None means unknown."""
+    """The cluster's free space and default redundancy, which an import needs for its plan.
+
+    New buckets use the erasure coding scheme `coded`, such as `4+2`, or else keep `copies` replicas. `free_bytes` is
+    the total space on all disks that new replicas can use; None means unknown.
+    """
 
     level: int
     copies: int
@@ -260,9 +286,12 @@ class RoomFacts(msgspec.Struct):
 
 
 class CodingFacts(msgspec.Struct):
-    """An erasure coding that this many `buckets` use. Any `m` disks may be lost if the disks can carry it.
-    `usable_bytes` estimates how many more bytes of objects fit with it; None means unknown. Without `buckets`, only
-    objects that await their rewrite have it."""
+    """An erasure coding scheme with `k` data and `m` parity fragments, and the number of `buckets` that use it.
+
+    `carried` means that there are enough disks for the scheme; any `m` disks may then be lost. `usable_bytes` estimates
+    how many more bytes of objects fit with this scheme; None means unknown. If `buckets` is 0, only objects that are
+    waiting to be rewritten still use the scheme.
+    """
 
     k: int
     m: int
@@ -272,12 +301,16 @@ class CodingFacts(msgspec.Struct):
 
 
 class ClassFacts(msgspec.Struct):
-    """A storage class. `scheme` is like `4+2` or `3 copies`; for STANDARD it is the default of new buckets.
+    """The status of a storage class. `scheme` is like `4+2` or `3 copies`; for STANDARD it is the default of new
+    buckets.
 
-    `disks` take its data; they are STANDARD's if it `shares_disks`. `used_bytes` is what is used on those disks, or if
-    it shares them, what its content takes by its scheme. `usable_bytes` estimates how much more content fits. With all
-    files in place it survives the loss of `survives_disks` disks, or of a zone if it `survives_zone`; but disks are
-    lost together if it `shares_drives`. `shortage` says why its disks cannot carry its scheme.
+    `disks` store the data of the class; they are the disks of STANDARD if `shares_disks` is true. `used_bytes` is the
+    used space on these disks or, for shared disks, the space that the objects of the class need with its scheme.
+    `usable_bytes` estimates how many more bytes of objects fit.
+
+    When no replica is missing, the class survives the loss of `survives_disks` disks, and of a zone if `survives_zone`
+    is true. `shares_drives` means that several of its disks are on one drive, and would fail together. `shortage` is
+    the reason why its disks are insufficient for its scheme.
     """
 
     name: str
@@ -294,13 +327,16 @@ class ClassFacts(msgspec.Struct):
     shares_drives: bool
     shortage: str | None
     copies: int
-    """Of each object; if the class is coded, of small objects."""
+    """The number of replicas of each object. In an erasure-coded class, it applies only to small objects."""
     coded: tuple[int, int] | None
 
 
 class RepairFacts(msgspec.Struct):
-    """The steward's work on the replicas: see `RepairProgress`. `seconds_left` is None while it is not known. The
-    last count of all replicas took `count_s`, and routine counts begin every `count_period_s`."""
+    """The progress of the steward's replica scan and repair. `RepairProgress` describes most fields.
+
+    `seconds_left` is None while it is unknown. The last replica scan took `count_s`, and routine scans start every
+    `count_period_s`.
+    """
 
     step: str
     chunks: int
@@ -322,14 +358,16 @@ class RepairFacts(msgspec.Struct):
 
     @property
     def is_counting(self) -> bool:
-        """Whether a count has begun and not ended."""
+        """Whether a replica scan is in progress."""
         return self.step == "counting" and self.checked not in (0, self.chunks)
 
 
 class BacklogFacts(msgspec.Struct):
-    """What some background `work` has `left` to do, and its rate, counted in a `unit` such as `replica`. None means
-    unknown. `seconds_left` assumes that the rate holds and that no work is added. The oldest item has been due for
-    `oldest_s`."""
+    """The backlog of one kind of background `work`: the items `left` and their rate, in a `unit` such as `replica`.
+
+    None means unknown. `seconds_left` assumes that the rate stays the same and that no work is added. The oldest item
+    has been due for `oldest_s`.
+    """
 
     work: str
     unit: str
@@ -350,15 +388,19 @@ class BacklogFacts(msgspec.Struct):
         left_bytes: int | None = None,
         bytes_per_s: float | None = None,
     ) -> Self:
-        """A backlog whose time left follows from the bytes, or from the count if the bytes are unknown."""
+        """Build a backlog, and estimate its remaining time from the bytes, or from the item count if they are
+        unknown."""
         amount, rate = (left_bytes, bytes_per_s) if left_bytes and bytes_per_s else (left, per_s)
         seconds_left = 0 if not left else int(amount / rate) if rate else None
         return cls(work, unit, left, per_s, left_bytes, bytes_per_s, seconds_left)
 
 
 class FeedFacts(msgspec.Struct):
-    """The change feeds of `buckets` store `bytes`, of which targets still need `backlog_bytes`; the cap is `bytes_max`.
-    The buckets in `full` refuse changes."""
+    """The total size of the change feeds of a number of `buckets`.
+
+    The feeds store `bytes`, of which `backlog_bytes` have not been delivered to targets yet. The limit is `bytes_max`.
+    The buckets in `full` reject writes.
+    """
 
     buckets: int
     bytes: int
@@ -368,7 +410,7 @@ class FeedFacts(msgspec.Struct):
 
 
 class RewriteFacts(msgspec.Struct):
-    """A bucket whose versions are being stored again. The other fields are those of `RewriteProgress`."""
+    """The progress of rewriting the objects of a bucket. `RewriteProgress` describes the fields."""
 
     bucket: str
     left: int
@@ -382,8 +424,11 @@ class RewriteFacts(msgspec.Struct):
 
 
 class LifecycleFacts(msgspec.Struct):
-    """Of the `buckets` with lifecycle rules, `backlog` have a scan that is due or in progress. The oldest of these has
-    been due for `backlog_s`, and none has advanced for `stalled_s`. The other numbers are sums over all scans."""
+    """The progress of the lifecycle scans.
+
+    Of the `buckets` with lifecycle rules, `backlog` have a scan that is due or in progress. The oldest such scan has
+    been due for `backlog_s`, and no scan has advanced for `stalled_s`. The other numbers are totals over all scans.
+    """
 
     buckets: int
     backlog: int
@@ -396,11 +441,11 @@ class LifecycleFacts(msgspec.Struct):
 
 
 class EncryptionFacts(msgspec.Struct):
-    """The named `keys`, and the versions and uploads that are `encrypted` with them.
+    """The number of named `keys`, and of the object versions and uploads that are `encrypted` with them.
 
-    `outdated` of these wait to be rewrapped after a rotation. `unreadable` counts others, whose key was removed.
-    `problems` says by the key's name why the responding process cannot use a key. `cluster_key_on_data_drive` is about
-    the host of that process.
+    Of the encrypted items, `outdated` still have to be rewrapped after a key rotation. `unreadable` counts other items,
+    whose key was removed. `problems` maps the name of a key to the reason why the responding process cannot use it.
+    `cluster_key_on_data_drive` refers to the host of that process.
     """
 
     keys: int
@@ -413,8 +458,10 @@ class EncryptionFacts(msgspec.Struct):
 
 
 class NotificationFacts(msgspec.Struct):
-    """The notifications to one target, over its `buckets`. `api.core.events.notifications.schema.Delivery` has the
-    rest."""
+    """The delivery status of the notifications to one target, aggregated over its `buckets`.
+
+    `api.core.events.notifications.schema.Delivery` describes the other fields.
+    """
 
     target: str
     buckets: int
@@ -429,9 +476,11 @@ class NotificationFacts(msgspec.Struct):
 
 
 class PastFacts(msgspec.Struct):
-    """The `buckets` that keep snapshots or a history, and the previous versions that they preserve; the bucket
-    `largest` has most. In `freeing` buckets some of them are no longer needed. `late_s` is the longest time for which a
-    scheduled snapshot has been due, and `late_bucket` is its bucket."""
+    """The number of `buckets` that have snapshots or a history, and the previous object versions that they preserve.
+
+    `largest` is the bucket that preserves the most. `freeing` counts the buckets in which some preserved versions are
+    no longer needed. `late_s` is the delay of the most overdue scheduled snapshot, and `late_bucket` is its bucket.
+    """
 
     buckets: int
     snapshots: int
@@ -445,8 +494,11 @@ class PastFacts(msgspec.Struct):
 
 
 class JobFacts(msgspec.Struct):
-    """A running restore, clone or rename: the keys that it has `changed` and `skipped`, the time since it last
-    advanced, and why it waits, if it does."""
+    """The progress of a running restore, clone or rename job.
+
+    `changed` and `skipped` count object keys. `stalled_s` is the time since the job last advanced. `obstacle` is the
+    reason why the job is waiting, or empty.
+    """
 
     id: int
     kind: str
@@ -458,10 +510,11 @@ class JobFacts(msgspec.Struct):
 
 
 class BackupFacts(msgspec.Struct):
-    """The backups to one destination, which has a schedule if there is an `every_s`.
+    """The status of the backups to one destination. `every_s` is the interval of its schedule, if it has one.
 
-    The last good backup began `age_s` ago. Unless it is `full`, it is `outdated` once some of its objects were
-    rewritten. `error` is that of the last of the `failures` since then. A running backup has a `progress` from 0 to 1.
+    The last successful backup started `age_s` ago. If it is not a `full` backup, it becomes `outdated` once some of its
+    objects are rewritten. `failures` counts the failed backups since then, and `error` is the error of the latest. A
+    running backup has a `progress` from 0 to 1.
     """
 
     destination: str
@@ -478,8 +531,11 @@ class BackupFacts(msgspec.Struct):
 
 
 class GrowthFacts(msgspec.Struct):
-    """The growth of the used space of all drives in the last `measured_s`, and the time until they are full at that
-    rate, unless that is unknown or years away. `buckets` has the bytes a day of the buckets that grow fastest."""
+    """The growth of the used space on all drives during the last `measured_s`.
+
+    `full_in_s` is the time until the drives are full at this rate, or None if that is unknown or years away. `buckets`
+    has the bytes per day of the fastest-growing buckets.
+    """
 
     measured_s: int
     bytes_per_day: int
@@ -490,22 +546,23 @@ class GrowthFacts(msgspec.Struct):
 class StatusFacts(msgspec.Struct):
     """The response to `GET /status`.
 
-    `ready`: the default bucket exists and each configured disk is registered, except for new ones that an operator
-    has yet to take into use.
-
-    `state`: `ok`, `degraded` or `unavailable`, by the worst of the `findings`; `reasons` says why. The subjects in
-    `unknown` could not be read, and their fields are null or missing. `level` is the feature level, and `level_max` the
-    level that it can be raised to; 0 means unknown.
-
-    `crowded` counts the chunks that are known to have several replicas on one host or drive. `wrong_zones` names the
-    disks whose zones allow that. `capacity` is that of the disks that respond.
-    `usable_bytes` estimates how many more bytes of objects fit with the default number of `copies`; None means unknown.
-    `bucket_copies` has each number of replicas that a bucket keeps, also of the small objects of coded buckets.
-    `protection` is None while the metadata is unavailable.
-
-    `notes` say what an operator should know although it does not affect the state. `clock_unconfirmed_s` is
-    `Clock.unconfirmed_ms` in seconds. `backups` is None below level 4. A restored cluster is `paused` until it is
-    resumed.
+    * `ready` means that the default bucket exists and each configured disk is registered, except for new disks that an
+      administrator has yet to put into service.
+    * `state` is `ok`, `degraded` or `unavailable`, according to the worst of the `findings`. `reasons` explains the
+      state.
+    * `unknown` lists the sections that could not be read. Their fields are null or missing.
+    * `level` is the feature level, and `level_max` is the level to which it can be raised. 0 means unknown.
+    * `crowded` counts the chunks that are known to have several replicas on one host or drive. `wrong_zones` lists the
+      disks whose zone settings allow that.
+    * `capacity` includes only the disks that respond.
+    * `usable_bytes` estimates how many more bytes of objects fit with the default number of `copies`. None means
+      unknown.
+    * `bucket_copies` lists each replica count that a bucket uses, including for small objects in erasure-coded buckets.
+    * `protection` is None while the metadata is unavailable.
+    * `notes` contain information for administrators that does not affect the state.
+    * `clock_unconfirmed_s` is `Clock.unconfirmed_ms` in seconds.
+    * `backups` is None below feature level 4.
+    * `paused` is true for a restored cluster until it is resumed.
     """
 
     cluster_id: str
@@ -555,7 +612,7 @@ class StatusFacts(msgspec.Struct):
 
     @property
     def own_host(self) -> HostFacts | None:
-        """The host of the API process that has responded; None until a disk of that host has responded."""
+        """The host of the responding API process, or None until a disk of that host has responded."""
         return next((host for host in self.hosts if self.api.name in host.services), None)
 
 
@@ -566,7 +623,7 @@ class HostList(msgspec.Struct):
 
 
 class LateError(msgspec.Struct):
-    """An error, with the HTTP `status` that it would have had."""
+    """An error that occurred after the response headers were sent, with the HTTP `status` that it would have had."""
 
     kind: Kind
     code: str
@@ -575,13 +632,13 @@ class LateError(msgspec.Struct):
 
 
 class LateFailure(msgspec.Struct):
-    """The body in place of the result, if slow work fails after the response has begun with status 200."""
+    """The body that replaces the result if a slow operation fails after the response has started with status 200."""
 
     error: LateError
 
 
 class KeyBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """The body of a request that adds a key. Only an import sets `external`, for a user of LDAP or an issuer."""
+    """The body of a request that adds an access key. Only an import sets `external`, for an LDAP or OpenID user."""
 
     access_key: str | None = None
     secret_key: str | None = None
@@ -598,8 +655,11 @@ class KeyBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=T
 
 
 class UserBody(KeyBody, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """The body of a request that adds a user. A user without permissions gets an account of its own, or with
-    `own_account` false belongs to the root key's account and may do nothing."""
+    """The body of a request that adds a user.
+
+    A user without permissions gets its own account. If `own_account` is false, such a user belongs to the account of
+    the root key instead, and may do nothing.
+    """
 
     name: str
     id: str | None = None
@@ -609,8 +669,10 @@ class UserBody(KeyBody, frozen=True, forbid_unknown_fields=True, kw_only=True):
 
 
 class UserChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The body of a request that changes the permissions of a user. `own_account` false alone moves a user from an
-    account of its own into that of the root key."""
+    """The body of a request that changes the permissions of a user.
+
+    A body with only `own_account` set to false moves the user from its own account into the account of the root key.
+    """
 
     buckets: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET
     rights: tuple[Right, ...] | msgspec.UnsetType = msgspec.UNSET
@@ -619,10 +681,12 @@ class UserChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     def __post_init__(self) -> None:
         if self.own_account is True:
-            raise ValueError("only a new user can get an account of its own")
+            raise ValueError(
+                "own_account cannot be set to true for an existing user; only a new user can get its own account"
+            )
         lacks_rights = self.grants is msgspec.UNSET and msgspec.UNSET in (self.buckets, self.rights)
         if lacks_rights and self.own_account is msgspec.UNSET:
-            raise ValueError("it needs buckets and rights, or grants")
+            raise ValueError("the body must contain either `buckets` and `rights`, or `grants`")
 
 
 class KeyChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -635,7 +699,8 @@ class KeyChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 class KeyAdded(msgspec.Struct, omit_defaults=True, kw_only=True):
     """The response to a request that adds a user (with the fields from `name` to `arn`) or a key (with `user`).
 
-    `secret_key` is present only if the server generated it. `warning` says why the key cannot use all its permissions.
+    `secret_key` is present only if the server generated it. `warning` explains why the key cannot use all its
+    permissions.
     """
 
     name: str | None = None
@@ -655,7 +720,8 @@ class KeyAdded(msgspec.Struct, omit_defaults=True, kw_only=True):
 
 
 class KeyDetails(msgspec.Struct):
-    """An access key. `rights` restrict it to a part of its user's permissions; None means that it has all of them."""
+    """The details of an access key. `rights` restricts it to a part of its user's permissions; None means
+    unrestricted."""
 
     access_key: str
     active: bool
@@ -679,8 +745,11 @@ class UserEntry(msgspec.Struct):
 
 
 class DetailedUserEntry(UserEntry):
-    """A user in a listing with `details=true`. `rights` is None for an IAM user without keys, who can do nothing.
-    `grants` is the part of the permissions that `PUT /users/{name}` replaces."""
+    """A user in a listing with `details=true`.
+
+    `rights` is None for an IAM user without access keys, who can do nothing. `grants` is the part of the permissions
+    that `PUT /users/{name}` replaces.
+    """
 
     rights: tuple[str, ...] | None = None
     keys: tuple[KeyDetails, ...] = ()
@@ -697,14 +766,14 @@ class UserPage[T: UserEntry](msgspec.Struct):
 
 
 class PolicyChecked(msgspec.Struct, omit_defaults=True):
-    """The response to `POST /access/check`. `warnings` name the parts that do not have the effect they seem to have."""
+    """The response to `POST /access/check`. `warnings` lists the parts of the policy that may not work as intended."""
 
     statements: int
     warnings: tuple[str, ...] = ()
 
 
 class Explanation(msgspec.Struct, omit_defaults=True):
-    """The response to `POST /access/explain`. It has a `note` if the user has no access key that works."""
+    """The response to `POST /access/explain`. It has a `note` if the user has no usable access key."""
 
     allowed: bool
     reason: str

@@ -1,4 +1,4 @@
-"""The route by which the console shows the settings of the cluster to the root key."""
+"""The route from which the console reads the cluster's settings. It needs the root key."""
 
 from quart import Blueprint, ResponseReturnValue
 
@@ -8,7 +8,7 @@ from cluster.local.shown_settings import shown_settings
 
 
 def settings_blueprint(config: Config) -> Blueprint:
-    """`config` has the settings that this process runs with."""
+    """Return the route that lists the settings in `config`, with which this process runs."""
     blueprint = Blueprint("settings", __name__)
 
     @blueprint.get("/settings")

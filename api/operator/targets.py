@@ -1,4 +1,4 @@
-"""Targets and notification rules on the operator port, as JSON."""
+"""Operator API routes for notification and replication targets, and for the notification rules of buckets."""
 
 from quart import Blueprint, ResponseReturnValue, jsonify
 
@@ -26,13 +26,13 @@ from cluster.limits import Limits
 
 
 def targets_blueprint(targets: Targets, limits: Limits) -> Blueprint:
-    """The routes of targets."""
+    """Return the routes that manage notification and replication targets."""
     blueprint = Blueprint("targets", __name__)
 
     @blueprint.get("/targets")
     @described(action="trilith:ReadTargets", returns=TargetList)
     async def list_targets() -> ResponseReturnValue:
-        """All targets, with the lag of each bucket."""
+        """List all targets, with the delivery lag of each bucket."""
         return jsonify(TargetList(await targets.entries(begin("admin:ListTargets")))), NO_STORE
 
     @blueprint.post("/targets")
@@ -46,37 +46,37 @@ def targets_blueprint(targets: Targets, limits: Limits) -> Blueprint:
     @blueprint.put("/targets/<name:name>")
     @described(action="trilith:ManageTargets", body=TargetChange, returns=TargetEntry)
     async def change_target(name: str) -> ResponseReturnValue:
-        """Change the fields that the body names."""
+        """Change the settings of a target that are specified in the body."""
         call, body = begin("admin:ChangeTarget"), await read_body(TargetChange, limits)
         return jsonify(await targets.change(name, body, call)), NO_STORE
 
     @blueprint.delete("/targets/<name:name>")
     @described(action="trilith:ManageTargets", query=("force",))
     async def remove_target(name: str) -> ResponseReturnValue:
-        """Remove a target; with `force=true` also its notification rules."""
+        """Remove a target. With `force=true`, also remove the notification rules that use it."""
         call, force = begin("admin:RemoveTarget", "force"), request.parameters("force").get("force", "false")
         if force not in ("true", "false"):
-            raise Refused("InvalidArgument", f"force is {force[:40]!r}; true and false are allowed")
+            raise Refused("InvalidArgument", f"force is {force[:40]!r}; it must be true or false")
         await targets.remove(name, call, force=force == "true")
         return "", 204
 
     @blueprint.post("/targets/<name:name>/test")
     @described(action="trilith:ManageTargets", returns=Tested)
     async def test_target(name: str) -> ResponseReturnValue:
-        """Try whether a target responds."""
+        """Test whether a target responds."""
         return jsonify(await targets.test(name, begin("admin:TestTarget")))
 
     @blueprint.post("/targets/<name:name>/replay")
     @described(action="trilith:ManageTargets", body=Replay, returns=MovedList)
     async def replay_events(name: str) -> ResponseReturnValue:
-        """Send the events since a time again."""
+        """Resend all events since a given time to a target."""
         call, body = begin("admin:ReplayEvents"), await read_body(Replay, limits)
         return jsonify(MovedList(await targets.replay(name, body.since, body.bucket, call)))
 
     @blueprint.post("/targets/<name:name>/skip")
     @described(action="trilith:ManageTargets", body=Skip | None, returns=MovedList)
     async def skip_events(name: str) -> ResponseReturnValue:
-        """Give up the oldest waiting event, or all."""
+        """Discard the oldest undelivered event of a target, or all undelivered events."""
         call, body = begin("admin:SkipEvents"), await read_body(Skip, limits)
         return jsonify(MovedList(await targets.skip(name, body, call)))
 
@@ -84,19 +84,19 @@ def targets_blueprint(targets: Targets, limits: Limits) -> Blueprint:
 
 
 def notifications_blueprint(notifications: Notifications, limits: Limits) -> Blueprint:
-    """The routes of the notification rules of buckets."""
+    """Return the routes that manage the notification rules of buckets."""
     blueprint = Blueprint("notifications", __name__, url_prefix="/notifications")
 
     @blueprint.get("/<name:bucket>")
     @described(action="trilith:ReadTargets", returns=RuleList)
     async def list_rules(bucket: str) -> ResponseReturnValue:
-        """The notification rules of a bucket."""
+        """List the notification rules of a bucket."""
         return _listed(await notifications.get(bucket, begin("s3:GetBucketNotification")))
 
     @blueprint.post("/<name:bucket>")
     @described(action="trilith:ManageTargets", body=RuleEntry, returns=RuleList)
     async def set_rule(bucket: str) -> ResponseReturnValue:
-        """Add a notification rule, or replace the one with its id."""
+        """Add a notification rule, or replace the existing rule with the same id."""
         call, body = begin("s3:PutBucketNotification"), await read_body(RuleEntry, limits)
         filters = tuple((name, value) for name, value in (("prefix", body.prefix), ("suffix", body.suffix)) if value)
         new = Rule(body.id, body.target, queue_arn(body.target), body.events, filters)

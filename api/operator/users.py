@@ -1,21 +1,21 @@
-"""Users and access keys on the operator port, as JSON.
+"""Operator API routes that manage users and access keys.
 
-    GET /users?after=&limit=&details=  pages by name, with access keys; details=true: with permissions, expiry and last
-    use POST /users                        {name, id?, display_name?, email?, own_account?, and the fields of a key}:
-    201 PUT /users/{name}                  {buckets, permissions}: 204; replaces its permissions. Or {own_account:
-    false} DELETE /users/{name}               204; also deletes its keys, but not its buckets POST /users/{name}/keys
-    {access_key?, secret_key?, expires?, description?, buckets?, permissions?, policy?}:
-                                       201
-    PUT /keys/{access_key}             {active?, expires?}: 204; expires null: never
-    DELETE /keys/{access_key}          204
+* `GET /users?after=&limit=&details=` lists users by name, with their access keys. `details=true` adds permissions,
+  expiry and last use (see `read_details`).
+* `POST /users` adds a user (201). The body is `{name, id?, display_name?, email?, own_account?}` plus the fields of a
+  key.
+* `PUT /users/{name}` replaces the user's permissions (204). The body is `{buckets, rights}`, or `{own_account: false}`.
+* `DELETE /users/{name}` deletes the user and its keys, but not its buckets (204).
+* `POST /users/{name}/keys` adds a key (201). The body is `{access_key?, secret_key?, expires?, description?}` plus
+  `{buckets?, rights?, policy?}`.
+* `PUT /keys/{access_key}` changes a key (204). The body is `{active?, expires?}`; a null `expires` means never.
+* `DELETE /keys/{access_key}` deletes a key (204).
 
-Keys and ids that are not given are generated. Only the response to that request has the generated secret. A user with
-`buckets` and `rights` has those permissions and no others. A key with `buckets` and `rights`, or with the policy
-document `policy`, is restricted to that part of its user's permissions. `grants`, a list of `{buckets, rights}`, gives
-different permissions on different buckets. After a change of permissions, the header `x-warning` names the policies
-that stay in force.
-
-`read_details` describes the permissions of users in a few words, and their access keys with expiry and last use.
+Keys and ids that are not specified are generated. A generated secret is returned only once, in the response to that
+request. A user with `buckets` and `rights` has those permissions and no others. A key with `buckets` and `rights`, or
+with the policy document `policy`, is restricted to that part of its user's permissions. `grants`, a list of
+`{buckets, rights}`, sets different permissions on different buckets. After a change of permissions, the header
+`x-warning` lists the policies that remain in effect.
 """
 
 import time
@@ -59,17 +59,20 @@ from metaraft.protocol.iam.queries import AppliedPolicy, GetIdentity
 from metaraft.protocol.queries.users import GetAccessKey
 
 KEYS_MAX = 200
-"""The most keys in one page of users, because each key costs a read. A page of a single user may have more."""
+"""The maximum number of access keys in one page of users, because each key costs a read.
+
+A page that contains a single user may have more keys.
+"""
 
 
 def users_blueprint(users: Users, meta: AccessMetadata, limits: Limits) -> Blueprint:
-    """The routes of users and their keys."""
+    """Return the routes that manage users and their access keys."""
     blueprint = Blueprint("users", __name__)
 
     @blueprint.get("/users")
     @described(action="trilith:ReadUsers", returns=UserPage[DetailedUserEntry], query=("limit", "after", "details"))
     async def list_users() -> ResponseReturnValue:
-        """One page of users, by name."""
+        """List one page of users, sorted by name."""
         call = begin("iam:ListUsers", "limit", "after", "details")
         return jsonify(await _page(users, meta, parse_query(request.query_string), call)), NO_STORE
 
@@ -97,7 +100,7 @@ def users_blueprint(users: Users, meta: AccessMetadata, limits: Limits) -> Bluep
     @blueprint.delete("/users/<name:name>")
     @described(action="trilith:ManageUsers")
     async def remove_user(name: str) -> ResponseReturnValue:
-        """Remove a user and its keys. Its buckets stay."""
+        """Remove a user and its access keys. The user's buckets are not deleted."""
         await users.remove(name, begin("iam:DeleteUser"))
         return "", 204
 
@@ -133,7 +136,10 @@ def users_blueprint(users: Users, meta: AccessMetadata, limits: Limits) -> Bluep
 
 
 def begin(action: str, *parameters: str) -> Call:
-    """Note the request's action for the audit log, refuse query parameters other than these, and return its call."""
+    """Record the request's action for the audit log, and return the request's `Call`.
+
+    Raises Refused (InvalidArgument) if the request has a query parameter that is not in `parameters`.
+    """
     request.message.notes.action = action
     call = request.call(idempotency_key(request.message.headers))
     request.parameters(*parameters)
@@ -141,18 +147,20 @@ def begin(action: str, *parameters: str) -> Call:
 
 
 async def read_body[T: msgspec.Struct](shape: type[T], limits: Limits) -> T:
-    """The request's body. Raises Refused (EntityTooLarge, MalformedJSON)."""
+    """Read the JSON body of the request and decode it as `shape`. Raises Refused (EntityTooLarge, MalformedJSON)."""
     raw = await read_whole(request.message, limits.json_body_bytes_max)
     try:
         return decode_json(raw or b"{}", shape)
     except ValueError as error:
         fields = ", ".join(shape.__struct_fields__)
-        raise Refused("MalformedJSON", f"the body is not valid ({error}); its fields are {fields}") from None
+        raise Refused(
+            "MalformedJSON", f"the request body is not valid ({error}); the allowed fields are {fields}"
+        ) from None
 
 
 async def _page(users: Users, meta: AccessMetadata, query: dict[str, str], call: Call) -> UserPage[UserEntry]:
     if query.get("details", "false") not in ("true", "false"):
-        raise Refused("InvalidArgument", f"details is {query['details'][:40]!r}; true and false are allowed")
+        raise Refused("InvalidArgument", f"details is {query['details'][:40]!r}; it must be true or false")
     found = await users.list(query.get("after", ""), page_limit(query, LIST_LIMIT_MAX), call)
     detailed, more, keys = query.get("details") == "true", found.more, 0
     entries: list[UserEntry] = []
@@ -175,21 +183,25 @@ async def _page(users: Users, meta: AccessMetadata, query: dict[str, str], call:
 
 
 async def _warning(users: Users, name: str, access_key: str, rights: Rights, call: Call) -> str | None:
-    """Why a new key cannot use all its permissions, or None if it can."""
+    """Return a warning if a new key has permissions that its user lacks, or None if the key can use all of them."""
     try:
         lacking = await users.lacking_rights(access_key, rights, call, request.context())
-    except TrilithError as error:  # the key exists, and only this response has its secret
-        return f"could not check that {name} has these rights: {error.code}"
+    except TrilithError as error:  # do not fail: the key already exists, and only this response has its secret
+        return f"could not check that the user {name} has these permissions: {error.code}"
     if not lacking:
         return None
     return (
-        f"a key may only do what its user may, and {name} lacks (at least in part) {'; '.join(map(str, lacking))}."
-        " `trilith user set` or a policy of the bucket gives a user rights"
+        f"a key cannot have more permissions than its user, and {name} lacks (at least in part) "
+        f"{'; '.join(map(str, lacking))}. Grant the user these permissions with `trilith user set` or with a bucket "
+        "policy"
     )
 
 
 def _rights(body: KeyBody) -> Rights | None:
-    """None means no restriction, so an empty list of grants is refused."""
+    """Return the permissions that the body specifies, or None if it sets no restriction.
+
+    An empty list of grants is rejected, so that it is never mistaken for no restriction.
+    """
     grants = _grants(body)
     return rights_of(*grants) if grants or body.grants is not msgspec.UNSET else None
 
@@ -201,7 +213,9 @@ def _grants(body: KeyBody | UserChange) -> tuple[Grant, ...]:
 
 def _new_key(body: KeyBody, rights: Rights | None) -> NewKey:
     if body.policy is not None and rights is not None:
-        raise Refused("InvalidArgument", "a key has either buckets and rights, or a policy")
+        raise Refused(
+            "InvalidArgument", "a key can be restricted either by buckets and permissions or by a policy, not both"
+        )
     policy = "" if body.policy is None else msgspec.json.encode(body.policy).decode()
     return NewKey(
         body.access_key, body.secret_key, _expires_ms(body.expires), body.description, rights, policy, body.external
@@ -209,17 +223,22 @@ def _new_key(body: KeyBody, rights: Rights | None) -> NewKey:
 
 
 def _expires_ms(text: str | None) -> int:
-    """When a key expires, 0 for None. Raises Refused (InvalidArgument)."""
+    """Parse the expiry time of a key into Unix milliseconds. Return 0 (never) for None.
+
+    Raises Refused (InvalidArgument) if the text is not an ISO 8601 time in the future.
+    """
     if text is None:
         return 0
     expires_ms = parse_iso_ms(text)
     if expires_ms is None or expires_ms <= time.time() * 1000:
-        raise Refused("InvalidArgument", f"expires is {text[:40]!r}; it must be a later time such as 2030-01-31T12:00Z")
+        raise Refused(
+            "InvalidArgument", f"expires is {text[:40]!r}; it must be a time in the future, such as 2030-01-31T12:00Z"
+        )
     return expires_ms
 
 
 def _key_added(key: Credentials, new: NewKey, rights: Rights | None, **fields: str | None) -> ResponseReturnValue:
-    """The response with a new key. It has the secret only if that was generated here."""
+    """Build the 201 response for a new access key. It contains the secret only if the server generated it."""
     added = KeyAdded(
         access_key=key.access_key,
         secret_key=key.secret_key if new.secret_key is None else None,
@@ -233,13 +252,13 @@ def _key_added(key: Credentials, new: NewKey, rights: Rights | None, **fields: s
 async def read_details(
     meta: AccessMetadata, user: User, access_keys: tuple[str, ...], call: Call
 ) -> tuple[tuple[str, ...] | None, tuple[KeyDetails, ...], tuple[Grant, ...]]:
-    """The `rights`, `keys` and `grants` of a `DetailedUserEntry`. A key that was removed meanwhile is left out."""
+    """Read the `rights`, `keys` and `grants` for a `DetailedUserEntry`. Keys that were just removed are skipped."""
     keys: list[KeyDetails] = []
     grants: tuple[Grant, ...] = ()
     rights = None if user.account else ("all in its own account",)
     for access_key in access_keys:
         try:
-            if not meta.access_revision:  # members at level 1 may not know policies
+            if not meta.access_revision:  # members at feature level 1 may not support policies
                 keys.append(_key_details((await read(meta, GetAccessKey(access_key), call)).key))
                 continue
             found = await read(meta, GetIdentity(access_key), call)
@@ -252,10 +271,11 @@ async def read_details(
             limit = () if found.boundary is None else (f"only within policy {found.boundary.name}",)
             rights = (*map(_in_words, found.policies), *limit)
             grants = _own_grants(found.policies)
-    if is_stand_in(user.name):  # the person has permissions without a key, and gets policies that are not stored here
+    # An LDAP or OpenID user has permissions without a key, and gets policies from the provider.
+    if is_stand_in(user.name):
         source = "directory" if user.path.startswith(LDAP_PATH) else "issuer"
         own = rights or (("its attached policies",) if user.attached else ())
-        rights = (f"what the {source} gives {shown_in(user.path)}", *own)
+        rights = (f"what the {source} grants to {shown_in(user.path)}", *own)
     return rights, tuple(keys), grants
 
 
@@ -281,5 +301,5 @@ def _key_details(key: AccessKey) -> KeyDetails:
         iso_time(key.expires_ms) if key.expires_ms else None,
         None if key.used is None else iso_time(key.used.used_ms),
         key.description,
-        str(rights_in(key.policy) or "a policy of its own") if key.policy else None,
+        str(rights_in(key.policy) or "restricted by its own policy") if key.policy else None,
     )

@@ -1,1 +1,1 @@
-"""What operators do to a running cluster, as functions that print nothing. Only `local` needs a particular host."""
+"""Administrative actions on a running cluster, as functions that print nothing and can run on any host."""

@@ -1,8 +1,8 @@
-"""What all actions share: the connections to the cluster, and the risks of a plan.
+"""The parts that all administrative actions share: the connections to the cluster, and plans with their risks.
 
-`plan_...` reads the cluster and changes nothing. `apply_...` carries out a plan, and refuses its risk unless the caller
-accepts it. A plan describes one moment, so plan again after a wait. Every function that takes an `Admin` also raises
-the errors of the metadata client.
+A `plan_...` function reads the cluster and changes nothing. An `apply_...` function carries out a plan, and fails if
+the plan has a risk that the caller has not accepted. A plan describes one moment, so plan again after a wait. Every
+function with an `Admin` parameter also raises the errors of the metadata client.
 """
 
 from collections.abc import AsyncIterator
@@ -24,10 +24,13 @@ from metaraft.protocol.model import SpaceInfo
 
 @asynccontextmanager
 async def connected(config: Config) -> AsyncIterator[tuple[MetaClient, Nodes]]:
-    """Connect, and wait until every chunk daemon has responded or timed out. Raises Refused (BadKeys)."""
+    """Connect to the members and the chunk daemons, and wait until every daemon has responded or timed out.
+
+    Raises Refused (BadKeys) if the host's keys cannot be loaded.
+    """
     me = operator_identity(config)
     meta = MetaClient(config, me)
-    nodes = Nodes.of(config, me, meta, HashLists(0))  # a command reads each chunk once, so a cache would not help
+    nodes = Nodes.of(config, me, meta, HashLists(0))  # no hash list cache: a command reads each chunk only once
     async with trio.open_nursery() as nursery:
         await nursery.start(meta.run)
         await nursery.start(nodes.run)
@@ -38,7 +41,7 @@ async def connected(config: Config) -> AsyncIterator[tuple[MetaClient, Nodes]]:
 
 
 class Admin:
-    """Open connections to the metadata and the chunk daemons. Scans report to `progress`."""
+    """The open connections to the metadata and the chunk daemons. Scans report their progress to `progress`."""
 
     def __init__(self, config: Config, meta: Metadata, nodes: Nodes, progress: Meter | None = None) -> None:
         self.config = config
@@ -47,12 +50,12 @@ class Admin:
         self.progress = progress or Meter(None)
 
     async def space(self) -> SpaceInfo:
-        """The current revision and disks."""
+        """Read the current metadata revision and the registered disks."""
         return await self.nodes.space.read(since=trio.current_time())
 
 
 class Risk(msgspec.Struct, frozen=True):
-    """Why an action is refused, with the code of the refusal and what to do instead."""
+    """The reason why an action is unsafe, with the error code for refusing it and advice on what to do instead."""
 
     refusal_code: str
     reason: str
@@ -60,31 +63,31 @@ class Risk(msgspec.Struct, frozen=True):
 
 
 class Plan(msgspec.Struct, frozen=True, kw_only=True):
-    """The base of plans. `warnings` name losses of protection that do not stop the action."""
+    """The base class of plans. `warnings` describe losses of redundancy that do not prevent the action."""
 
     risk: Risk | None = None
     warnings: tuple[str, ...] = ()
 
     def refuse_risk(self, *, accepted: bool = False) -> None:
-        """Raises Refused if there is a risk that is not accepted."""
+        """Fail if the plan has a risk that is not `accepted`, by raising Refused with the risk's code."""
         if self.risk is not None and not accepted:
             raise Refused(self.risk.refusal_code, f"{self.risk.reason}. {self.risk.advice}")
 
 
 class Observer:
-    """Learns what an action does while the action runs. This base class ignores everything, and confirms everything."""
+    """Receives the output of an action while it runs. This base class discards the output and confirms every change."""
 
     def line(self, text: str) -> None:
-        """A line of the result."""
+        """Receive one line of the action's result."""
 
     def note(self, text: str) -> None:
-        """A message about the progress, or advice."""
+        """Receive a progress message or a piece of advice."""
 
     def warn(self, plan: Plan) -> None:
-        """A plan with its warnings and its risk, before it is applied."""
+        """Receive a plan, with its warnings and its risk, before the plan is applied."""
 
     def confirm(self) -> None:
-        """The action has described a change that cannot be undone. Raise Refused to prevent that change."""
+        """Confirm an irreversible change that the action has just described. Raise Refused to prevent the change."""
 
 
 UNOBSERVED = Observer()

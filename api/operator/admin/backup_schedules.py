@@ -7,7 +7,7 @@ from metaraft.protocol.queries.backups import BackupsFound, ListBackups
 
 
 async def list_schedules(admin: Admin) -> ScheduleList:
-    """Each schedule with its last good run and its next run."""
+    """List each backup schedule with its last successful run and its next run."""
     found, paused = await admin.meta.read_or(ListBackups(), BackupsFound()), (await admin.space()).paused
     schedules = [
         ListedSchedule(

@@ -1,4 +1,4 @@
-"""Runs a check for a request of the operator API, in a process of its own (`RequestedWork`)."""
+"""Runs a check that was requested through the operator API, in a separate process (`RequestedWork`)."""
 
 import sys
 
@@ -15,20 +15,26 @@ _STATES = {str(code): state for state, code in CHECK_EXITS.items()}
 
 
 async def run_check(config: Config, request: CheckRequest, key: str) -> CheckOutcome:
-    """Start a check, unless the latest check has this idempotency key, and wait for its end. A cancel does not stop the
-    check. Raises Refused (CheckRunning, NoSuchBucket, CheckFailed), Unavailable (CheckFailed)."""
+    """Start a check and wait for its result. If the latest check has the idempotency `key`, wait for that check
+    instead.
+
+    Cancellation does not stop the check. Raises Refused if another check is running (CheckRunning), the bucket does not
+    exist (NoSuchBucket) or the check fails (CheckFailed), and Unavailable (CheckFailed) if it cannot be started.
+    """
     work = RequestedWork(config, CHECK)
     try:
         started = await trio.to_thread.run_sync(work.start, request, key, _command(config, request))
     except BlockingIOError:
-        raise Refused("CheckRunning", "this host already runs a check; `trilith check --latest` waits for it") from None
+        raise Refused(
+            "CheckRunning", "a check is already running on this host; `trilith check --latest` waits for its result"
+        ) from None
     except OSError as error:
         raise Unavailable("CheckFailed", f"the check cannot be started: {error}") from error
     return _outcome(request, await work.wait(started))
 
 
 def latest_check(config: Config) -> LatestCheck:
-    """The latest check that this host was asked for. Blocking."""
+    """Return the state of the latest check that was requested on this host. Blocks; call it in a thread."""
     work = RequestedWork(config, CHECK)
     if (started := work.latest()) is None:
         return LatestCheck()
@@ -45,13 +51,17 @@ def _command(config: Config, request: CheckRequest) -> list[str]:
 
 
 def _outcome(request: CheckRequest, ended: Ended) -> CheckOutcome:
-    """Raises Refused (NoSuchBucket, CheckFailed)."""
+    """Convert the exit code and output of a check's process into its outcome.
+
+    Raises Refused if the bucket to read does not exist (NoSuchBucket), or if the check failed, was stopped or was
+    superseded (CheckFailed).
+    """
     if ended.is_replaced:
         raise Refused("CheckFailed", "a later check has replaced the result of this check")
     if ended.code in _STATES:
         return CheckOutcome(_STATES[ended.code], ended.report, ended.notes)
     if not ended.code:
-        raise Refused("CheckFailed", "the check was stopped before its end")
+        raise Refused("CheckFailed", "the check was stopped before it finished")
     if ended.code == str(CommandExit.NOT_FOUND) and request.read:
-        raise Refused("NoSuchBucket", f"{request.read!r} names no bucket")
-    raise Refused("CheckFailed", ": ".join((f"the check ended with code {ended.code}", *ended.notes[-1:])))
+        raise Refused("NoSuchBucket", f"the bucket in {request.read!r} does not exist")
+    raise Refused("CheckFailed", ": ".join((f"the check exited with code {ended.code}", *ended.notes[-1:])))

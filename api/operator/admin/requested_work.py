@@ -1,7 +1,8 @@
-"""The process of a request whose work may take days, and needs much memory or CPU time.
+"""Runs a check or a restore for the operator API in a separate process, because it may take days and need much memory
+or CPU time.
 
-The process outlives its connection and its API process. Its state is in files of the host's folder `run`, which keep
-the latest request of each kind. The process holds a lock while it runs.
+The process outlives the client's connection and the API process. Its state is stored in files in the host's `run`
+folder, which keep the latest request of each kind. The process holds a lock while it runs.
 """
 
 import os
@@ -30,7 +31,7 @@ _SCRIPT = '"$@" >"$0.report" 2>"$0.notes"; echo $? >"$0.code"'
 
 
 class Started(msgspec.Struct, frozen=True):
-    """The `request` is JSON, and `key` is its idempotency key."""
+    """The record of a started background process. `request` is JSON, and `key` is the request's idempotency key."""
 
     key: str
     request: msgspec.Raw
@@ -39,8 +40,10 @@ class Started(msgspec.Struct, frozen=True):
 
 
 class Ended(NamedTuple):
-    """The exit code, the output and the lines of errors. A stopped process has no code. If a later request has replaced
-    the result, there is only `is_replaced`."""
+    """The result of a background process: its exit `code`, its standard output and its lines of standard error.
+
+    A process that was stopped has no code. If a later request has overwritten the result, only `is_replaced` is set.
+    """
 
     code: str = ""
     report: str = ""
@@ -50,21 +53,24 @@ class Ended(NamedTuple):
 
 @dataclass(frozen=True)
 class RequestedWork:
-    """The work of one of the `KINDS` on this host. All methods but `wait` block."""
+    """The background process of one of the `KINDS` on this host. All methods except `wait` block."""
 
     config: Config
     kind: str
 
     def start(self, request: msgspec.Struct, key: str, command: list[str]) -> Started:
-        """Start the command. A repetition of the latest request with the same idempotency `key` starts nothing, and
-        gets the first result. Raises BlockingIOError while another request runs, and OSError."""
+        """Start `command` in the background, and return its record.
+
+        A retry of the latest request with the same idempotency `key` starts nothing, and returns the existing record.
+        Raises BlockingIOError while another request is running, and OSError if the process cannot be started.
+        """
         encoded = msgspec.Raw(msgspec.json.encode(request))
         if (started := self.latest()) is not None and (started.key, started.request) == (key, encoded):
             return started
         with open(lock_file(self.file(".lock")), "rb") as lock:
             for suffix in (".json", ".code"):
                 self.file(suffix).unlink(missing_ok=True)
-            process = subprocess.Popen(  # noqa: S603 - the request is only in arguments, not in the script
+            process = subprocess.Popen(  # noqa: S603 - the request is passed only in arguments, never in the script
                 ["/bin/sh", "-c", _SCRIPT, str(self.file("")), *command],
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.DEVNULL,
@@ -76,19 +82,20 @@ class RequestedWork:
             started = Started(key, encoded, int(time.time() * 1000), process.pid)
             try:
                 write_file(self.file(".json"), msgspec.json.encode(started))
-            except OSError:  # nobody could stop this process later
+            except OSError:  # without its record, the process could never be stopped
                 os.killpg(process.pid, signal.SIGKILL)
                 raise
         return started
 
     async def wait(self, started: Started) -> Ended:
-        """A cancel does not stop the process."""
-        while (ended := await trio.to_thread.run_sync(self.ended, started)) is None:  # noqa: ASYNC110 - files
+        """Wait until the process has exited, and return its result. Cancellation does not stop the process."""
+        # Polls files that another process writes.
+        while (ended := await trio.to_thread.run_sync(self.ended, started)) is None:  # noqa: ASYNC110
             await trio.sleep(POLL_S)
         return ended
 
     def ended(self, started: Started) -> Ended | None:
-        """None while the process runs."""
+        """Return the result of the process, or None while it is still running."""
         if self._is_running() and self.latest() == started:
             return None
         ended = Ended(self._text(".code").strip(), self._text(".report"), (*self._text(".notes").splitlines(),))
@@ -100,7 +107,7 @@ class RequestedWork:
         return None
 
     def stop(self) -> None:
-        """End a running process, and its children."""
+        """Kill the running process and its children, if there is one."""
         if self._is_running() and (started := self.latest()) is not None:
             with suppress(ProcessLookupError):
                 os.killpg(started.pid, signal.SIGKILL)

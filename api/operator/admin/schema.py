@@ -1,4 +1,4 @@
-"""What operators ask of disks, checks and backups, and the results. The commands and the operator API share them."""
+"""The requests and results for disks, checks and backups, shared by the `trilith` command and the operator API."""
 
 from typing import Annotated, Literal
 
@@ -12,11 +12,11 @@ type _Count = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
 
 
 class ListedDisk(msgspec.Struct, frozen=True):
-    """A disk and its daemon.
+    """A disk and its chunk daemon in a disk listing.
 
-    `state` is active or draining. `disk_state` is ok, full, failed or read_only. `chunks_left` counts the chunks that a
-    draining disk still has, and is None until they are counted. The fields that the daemon reports are None if it does
-    not respond. `host` is empty in a cluster on one machine.
+    `state` is active or draining. `disk_state` is ok, full, failed or read_only. `chunks_left` counts the chunks that
+    remain on a draining disk, and is None until they have been counted. The fields that the daemon reports are None if
+    it does not respond. `host` is empty in a single-machine cluster.
     """
 
     name: str
@@ -44,7 +44,11 @@ class DiskList(msgspec.Struct, frozen=True):
 
 
 class DiskSetting(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """New values for a disk. A `capacity` of 0 is the whole drive. `force` accepts the risk. `plan` changes nothing."""
+    """A request to change the settings of a disk.
+
+    A `capacity` of 0 means the whole drive. `force` applies the change despite a risk. `plan` only shows what would
+    happen.
+    """
 
     weight: _Count | None = None
     zone: Annotated[str, msgspec.Meta(min_length=1, max_length=255)] | None = None
@@ -54,7 +58,10 @@ class DiskSetting(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class DiskDrain(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Begins to drain a disk, or cancels that. `force` accepts the risk. `plan` changes nothing."""
+    """A request to start draining a disk, or to `cancel` the drain.
+
+    `force` starts the drain despite a risk. `plan` only shows what would happen.
+    """
 
     cancel: bool = False
     force: bool = False
@@ -62,7 +69,10 @@ class DiskDrain(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class DiskRemoval(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Removes a disk that is drained or lost. `lose_chunks` accepts the risk. `plan` changes nothing."""
+    """A request to remove a disk that is drained or lost.
+
+    `lose_chunks` removes the disk even if data is lost. `plan` only shows what would happen.
+    """
 
     lose_chunks: bool = False
     plan: bool = False
@@ -72,28 +82,35 @@ type DiskRequest = DiskSetting | DiskDrain | DiskRemoval
 
 
 class DiskOutcome(Plan, frozen=True):
-    """What was done to a disk, or would be done, in `lines` of text. A request with a `risk` is refused unless it
-    accepts the risk."""
+    """The result of a disk request: `lines` of text that describe what was done, or would be done.
+
+    A request with a `risk` is refused unless it accepts the risk.
+    """
 
     lines: tuple[str, ...]
 
 
 class CheckRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The options of `trilith check`. `read` is BUCKET[/PREFIX], or empty for all objects. An interrupted check with
-    equal options is continued, unless `restart` is true."""
+    """The options of `trilith check`.
+
+    `read` selects the objects whose stored bytes are verified: BUCKET[/PREFIX], or empty for all objects. An
+    interrupted check with the same options is resumed, unless `restart` is true.
+    """
 
     read: Annotated[str, msgspec.Meta(max_length=1100, pattern=r"^([^./\x00][^\x00]*)?$")] | None = None
     repair: bool = False
     format: Literal["text", "json"] = "text"
-    restart: bool | msgspec.UnsetType = msgspec.UNSET  # left out by default, because earlier releases refuse the field
+    restart: bool | msgspec.UnsetType = msgspec.UNSET  # omitted by default, because earlier releases reject the field
 
 
 type CheckState = Literal["ok", "differences", "incomplete"]
 
 
 class CheckOutcome(msgspec.Struct, frozen=True):
-    """The result of a check, with its `report` in the requested format. `notes` say, among other things, what an
-    `incomplete` check could not compare."""
+    """The result of a check, with its `report` in the requested format.
+
+    `notes` contain additional information, such as what an `incomplete` check could not compare.
+    """
 
     state: CheckState
     report: str
@@ -101,8 +118,10 @@ class CheckOutcome(msgspec.Struct, frozen=True):
 
 
 class LatestCheck(msgspec.Struct, frozen=True):
-    """The latest check that a host was asked for. It has no `request` if there was none. A check that has ended has an
-    `outcome` or an `error`."""
+    """The latest check that was requested on a host.
+
+    `request` is null if there has been no check. A finished check has an `outcome` or an `error`.
+    """
 
     request: CheckRequest | None = None
     began_ms: int = 0
@@ -144,13 +163,14 @@ class _InBackup(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class BackupLs(_InBackup, frozen=True):
-    """One page of a folder in a full backup, or of its buckets. Without a `run`, that is the newest one."""
+    """A request to list one page of a folder in a full backup, or of its buckets. `run` defaults to the newest run."""
 
     after: str = ""
 
 
 class BackupGet(_InBackup, frozen=True):
-    """The options of `trilith backup get --into`. Without `into`, the objects return to their own bucket."""
+    """The options of `trilith backup get --into`. Without `into`, the objects are restored into their original
+    bucket."""
 
     into: str = ""
     overwrite: bool = False
@@ -167,7 +187,7 @@ class SavedObject(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class SavedRunFacts(msgspec.Struct, frozen=True):
-    """A run, which is `whole` unless it is known to lack objects."""
+    """One run of a full backup. `whole` is true unless the run is known to be missing objects."""
 
     name: str
     time: str
@@ -175,7 +195,10 @@ class SavedRunFacts(msgspec.Struct, frozen=True):
 
 
 class BackupListing(msgspec.Struct, frozen=True):
-    """The `entries` of one of the `runs`. If there are `more`, they come after the last key."""
+    """One page of the `entries` of the backup run `run`, and all available `runs`.
+
+    If `more` is true, the next page starts after the last key.
+    """
 
     run: str
     runs: list[SavedRunFacts]
@@ -184,7 +207,7 @@ class BackupListing(msgspec.Struct, frozen=True):
 
 
 class Unextracted(msgspec.Struct, frozen=True):
-    """A key that could not be taken from a backup."""
+    """An object key that could not be restored from a backup, with the error."""
 
     key: str
     code: str
@@ -192,9 +215,12 @@ class Unextracted(msgspec.Struct, frozen=True):
 
 
 class Extracted(msgspec.Struct):
-    """Counts the keys that were `restored`, were `present` already, kept something `newer` or different, were `deleted`
-    at the time of the run, or have `failed`. `versions` with `size` bytes were written, and previous ones were
-    `left_out`. The lists have the first 1,000 keys."""
+    """The result of restoring objects from a backup run.
+
+    The counts are object keys that were `restored`, were already `present`, were skipped because the bucket has a
+    `newer` or different object, were `deleted` at the time of the run, or `failed`. `versions` versions with `size`
+    bytes were written, and `left_out` previous versions were not restored. The lists have the first 1,000 keys.
+    """
 
     run: str
     restored: int = 0
@@ -211,8 +237,10 @@ class Extracted(msgspec.Struct):
 
 
 class LatestRestore(msgspec.Struct, frozen=True):
-    """The latest request to a host to bring objects back. It has no `request` if there was none. A restore that has
-    ended has an `outcome` or an `error`."""
+    """The latest restore of objects that was requested on a host.
+
+    `request` is null if there has been no restore. A finished restore has an `outcome` or an `error`.
+    """
 
     request: BackupGet | None = None
     began_ms: int = 0

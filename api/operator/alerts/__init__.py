@@ -1,1 +1,1 @@
-"""Alerts: the begin and the end of each problem in the status go to a webhook."""
+"""Alerts: a webhook is notified when a problem in the status begins, and when it ends."""

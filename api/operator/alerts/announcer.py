@@ -1,4 +1,4 @@
-"""Reads the status in one API process of each host, and sends the alerts that `api.operator.alerts.ledger` gives to
+"""Polls the status in one API process per host, and sends the alerts that `api.operator.alerts.ledger` assigns to
 it."""
 
 import os
@@ -24,7 +24,8 @@ from cluster.log import get_logger
 
 STEP_S = 5.0
 IDLE_STEP_S = 10.0
-"""The pauses between two readings (an alert then leaves within a minute of its cause)."""
+"""The longest interval between two status polls, used while there is no problem. It is short enough that an alert is
+sent within a minute of its cause."""
 
 _log = get_logger("api")
 
@@ -36,7 +37,7 @@ async def announce(
     with trio.move_on_after(STARTING_S):
         await joined.wait()
     with ExitStack() as stack:
-        while not _take_turn(config, stack):  # noqa: ASYNC110 - another process has the lock
+        while not _take_turn(config, stack):  # noqa: ASYNC110 - polls a lock that another process holds
             await trio.sleep(STEP_S)
         file = KeptFile(config, "alerts.json", dict[str, Entry])
         announcer = _Announcer(config, nodes, ledger := Ledger(nodes.me.name, await file.read() or {}))
@@ -48,7 +49,10 @@ async def announce(
 
 
 def _take_turn(config: Config, stack: ExitStack) -> bool:
-    """Whether this process announces for its host. If locks do not work, all do, and the ledger chooses among them."""
+    """Try to acquire the host's alert lock, and return whether this process sends the alerts for its host.
+
+    If file locks do not work, every process returns true, and the ledger chooses among them.
+    """
     try:
         stack.callback(os.close, lock_folder(config.place(config.run)))
     except (OSError, Refused) as error:

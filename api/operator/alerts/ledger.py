@@ -1,13 +1,15 @@
-"""Decides which problems a process announces. Pure: the caller passes the time.
+"""Decides which alerts a process sends. Does no I/O; the caller passes the time.
 
-* A problem begins when it has lasted `BEGIN_S`, or `PASSING_S` if it is expected to pass by itself. It ends when no
-  process has seen it for `END_S`. That time does not run while its subject is unknown or its host is down. The problem
-  of a drive or a host also lasts while the repair is in progress. Progress itself is never announced.
-* Each process publishes what it sees, and what the webhook has been told. For each problem the latest entry counts.
-* Of the processes that see a problem, the first by name announces the begin. The first of all announces the end. A
-  process with more failed attempts comes later, so all take turns while the webhook does not accept a message.
+* An alert for a problem is due when the problem has lasted `BEGIN_S`, or `PASSING_S` if it is expected to be temporary.
+  The problem ends when no process has seen it for `END_S`. That timer does not run while the problem's status section
+  is unknown or its host is down. The problem of a drive or a host also lasts while the repair is in progress. Progress
+  findings never cause an alert.
+* Each process publishes the problems that it sees, and the alerts that the webhook has received. For each problem, the
+  latest entry wins.
+* Of the processes that see a problem, the first by name reports its beginning. The first of all processes reports its
+  end. A process with more failed attempts ranks later, so the processes take turns while the webhook rejects messages.
 
-No rule needs a quorum. Processes that cannot reach each other may both announce a problem.
+No rule needs a quorum. Processes that cannot reach each other may both send an alert for the same problem.
 """
 
 import hashlib
@@ -22,33 +24,45 @@ import msgspec
 from api.operator.schema import Finding, StatusFacts
 
 BEGIN_S = 15.0
-"""Chosen: longer than an election or the restart of a process, and all hosts have published the problem by then."""
+"""How long a problem must last before an alert is sent.
+
+This is longer than an election or a process restart, and all hosts have published the problem by then.
+"""
 
 PASSING_S = 900.0
-"""Chosen: longer than the reboot of a server."""
+"""How long a temporary problem must last before an alert is sent. This is longer than the reboot of a server."""
 
 END_S = 30.0
-"""Chosen: a process that has just started finds work that keeps failing within this time."""
+"""How long a problem must be gone before it counts as ended.
+
+Within this time, a restarted process rediscovers work that keeps failing.
+"""
 
 OPEN_MAX = 50
 ENDED_MAX = 50
 TEXT_CHARACTERS_MAX = 400
-"""Limits of what a process publishes with each poll of a disk."""
+"""The maximum length of a published alert text.
+
+Like the two limits above, it bounds the data that a process publishes with each poll of a disk.
+"""
 
 _DETAILS = re.compile(r"([:;,.] | \().*", re.DOTALL)
 _COUNTS = re.compile(r"(?<!\S)(at least |[\d,]+ \w+( daemons?| chunks?| buckets?)?|(is|are|has|have|it|them)(?!\S))")
 
 
 class Entry(msgspec.Struct, frozen=True, array_like=True):
-    """The last announcement of a problem. Its `finding` is None if that was the end."""
+    """The last alert that was sent for a problem. `finding` is None if that alert reported the end of the problem."""
 
     at_ms: int
     finding: Finding | None
 
 
 class Published(msgspec.Struct, array_like=True):
-    """What a process shares with the others. Problems are named by their `identity`. `failures` counts its
-    attempts at the messages that are due."""
+    """The alert state that a process shares with the other processes.
+
+    Problems are keyed by their `identity`. `sees` lists the problems that the process observes. `failures` counts its
+    failed attempts to send the alerts that are due.
+    """
 
     entries: dict[str, Entry] = {}
     sees: list[str] = []
@@ -57,31 +71,36 @@ class Published(msgspec.Struct, array_like=True):
 
 @dataclass(frozen=True)
 class News:
-    """The problems that are to be announced, by their `identity`."""
+    """The problems that have begun or ended and need an alert, keyed by their `identity`."""
 
     begun: dict[str, Finding]
     ended: dict[str, Finding]
 
 
 def identity(finding: Finding) -> str:
-    """The name of a problem on all hosts and at all times. It stands for its cause, or else for the first clause
-    without its counts."""
+    """Return an id for a problem that is the same on all hosts and stays the same over time.
+
+    The id is a hash of the finding's `cause`, or else of the first clause of its text without the counts.
+    """
     clause = _COUNTS.sub("", _DETAILS.sub("", finding.text))
     return hashlib.sha256((finding.cause or f"{finding.subject} {clause}").encode()).hexdigest()[:12]
 
 
 class Ledger:
-    """The knowledge of the process `name`."""
+    """Tracks which problems the process `name` observes, and which alerts have already been sent."""
 
     def __init__(self, name: str, entries: dict[str, Entry]) -> None:
         self.own = Published(entries)
         self._name = name
-        self._since: dict[tuple[str, float], float] = {}  # by problem and the time that it must last
-        self._due: dict[str, Finding] = {}  # a problem stays here if it ends while the webhook is down
+        # When each problem was first seen, by problem id and required duration.
+        self._since: dict[tuple[str, float], float] = {}
+        # Unsent alerts; they remain even if the problem ends while the webhook is down.
+        self._due: dict[str, Finding] = {}
         self._seen_at: dict[str, float] = {}
 
     def decide(self, facts: StatusFacts, others: Mapping[str, Published], now: float) -> News:
-        """Take in a reading of the status and what the other processes publish. Returns what this process must send."""
+        """Process the current status and the other processes' alert state. Return the alerts that this one must
+        send."""
         for other in others.values():
             self.merge(other.entries)
         announced = {key: one.finding for key, one in self.own.entries.items() if one.finding}
@@ -100,8 +119,9 @@ class Ledger:
         return News(begun, ended if ranked[0] is self.own else {})
 
     def note_sent(self, news: News, wall_ms: int) -> None:
-        """The webhook has accepted the news."""
-        at_ms = max([wall_ms, *(one.at_ms + 1 for one in self.own.entries.values())])  # clocks differ
+        """Record that the webhook has accepted these alerts."""
+        # Must be later than all entries, even if the hosts' clocks differ.
+        at_ms = max([wall_ms, *(one.at_ms + 1 for one in self.own.entries.values())])
         self.merge({key: Entry(at_ms, news.begun.get(key)) for key in news.begun | news.ended})
         self.own.failures = 0
 
@@ -120,7 +140,7 @@ class Ledger:
         self.own.sees = sorted({key for key, _ in self._since}.union(self._due))
 
     def merge(self, entries: Mapping[str, Entry]) -> None:
-        """Take over the entries that are later than the known ones."""
+        """Merge another process's entries into the own entries. For each problem, the later entry wins."""
         merged = dict(sorted([*entries.items(), *self.own.entries.items()], key=lambda pair: pair[1].at_ms))
         ended = sorted((one.at_ms, key) for key, one in merged.items() if one.finding is None)
         for _, key in ended[:-ENDED_MAX]:
@@ -129,7 +149,7 @@ class Ledger:
 
 
 def _is_hidden(finding: Finding, facts: StatusFacts) -> bool:
-    """Whether the status would lack the problem although it lasts."""
+    """Return whether the status may omit a problem even though the problem still exists."""
     is_down = any(host.name == finding.host and host.state == "down" for host in facts.hosts)
     is_repaired = bool(finding.cause) and any(one.progress for one in facts.findings)
     return is_down or is_repaired or facts.leader is None or finding.subject in facts.unknown

@@ -1,4 +1,4 @@
-"""The message of an alert, and its delivery."""
+"""Formats an alert message and posts it to the webhook."""
 
 import re
 
@@ -12,15 +12,19 @@ from cluster.errors import Unavailable
 SILENCE_S = 10.0
 
 CONTENT_CHARACTERS_MAX = 2000
-"""The limit of a message in Discord."""
+"""The maximum length of a message in Discord."""
 
 _MARKUP = re.compile(r"[@<\]]")
-"""These characters make mentions and links in chats. A finding may quote the key of an object."""
+"""The characters that create mentions and links in chat services. They are escaped, because a finding may quote an
+object key."""
 
 
 async def post(config: Config, state: str, news: News) -> None:
-    """Send one message. Raises Unavailable (TargetFailed), whose message has no part of the URL."""
-    body, remedy = _encode(config, state, news), "repair the webhook, or correct the setting alerts.webhook"
+    """Post one alert message to the webhook.
+
+    Raises Unavailable (TargetFailed) if the delivery fails. The error message contains no part of the URL.
+    """
+    body, remedy = _encode(config, state, news), "fix the webhook, or correct the setting alerts.webhook"
     try:
         async with Service(SILENCE_S, uses_proxy=True) as service:
             headers = {"content-type": "application/json"}
@@ -28,7 +32,7 @@ async def post(config: Config, state: str, news: News) -> None:
     except OSError as error:
         raise Unavailable("TargetFailed", f"{error}; {remedy}") from None
     if not 200 <= status < 300:
-        raise Unavailable("TargetFailed", f"the response has status {status}; {remedy}")
+        raise Unavailable("TargetFailed", f"the webhook responded with HTTP status {status}; {remedy}")
 
 
 def _encode(config: Config, state: str, news: News) -> bytes:

@@ -1,1 +1,2 @@
-"""The file of `trilith apply` and `trilith export`: buckets, users, keys, groups, roles, policies and targets."""
+"""Declaration files for `trilith apply` and `trilith export`: buckets, users, keys, groups, roles, policies,
+targets."""

@@ -1,1 +1,1 @@
-"""Compares the metadata with the disks, and repairs what differs."""
+"""`trilith check`: compares the metadata with the disks, and repairs the differences."""

@@ -1,7 +1,7 @@
-"""Keeps the progress of a long check in a file, so that the next check with the same options continues there.
+"""Saves the progress of a long check in a file, so that the next check with the same options resumes from there.
 
-Each part of a check has a **bookmark**: a struct with its cursors and with all that it has found before them. The parts
-run one after the other. A part calls `note` only when its bookmark is consistent.
+Each phase of a check has a **bookmark**: a struct with the phase's cursors and with all its results up to these
+cursors. The phases run one after the other. A phase calls `note` only when its bookmark is consistent.
 """
 
 import os
@@ -20,10 +20,10 @@ from metaraft.protocol.model import SpaceInfo
 FILE_NAME = "check.progress"
 
 SAVE_S = 30.0
-"""How often the progress is stored. A quicker check writes no file."""
+"""The interval at which the progress is saved. A check that finishes sooner writes no file."""
 
 PAUSED_S_MAX = 86_400.0
-"""A check that was interrupted longer ago is not continued, because its findings are too old."""
+"""The longest interruption after which a check is resumed. After a longer one, its results are too old."""
 
 _DIGEST_BYTES = 32
 
@@ -38,13 +38,16 @@ class _Stored(msgspec.Struct, frozen=True):
 
 
 def disks_in(space: SpaceInfo) -> Disks:
-    """What must not have changed since a bookmark about replicas was made."""
+    """Return the id, state and zone of each disk. A bookmark about replicas is valid only while these are unchanged."""
     return sorted((disk.disk_id, disk.state, disk.zone) for disk in space.disks)
 
 
 class Bookmarks:
-    """The bookmarks of one check. Without a `file` nothing is kept. `options` identifies the cluster and the kind of
-    check. `continued_ms` is when the interrupted check began whose bookmarks the file had, or 0."""
+    """The saved progress of one check. Without a `file`, nothing is saved.
+
+    `options` identifies the cluster and the kind of check. `continued_ms` is the start time of the interrupted check
+    whose bookmarks were loaded from the file, or 0.
+    """
 
     def __init__(self, file: Path | None = None, options: bytes = b"") -> None:
         self._file = file
@@ -62,27 +65,29 @@ class Bookmarks:
                     self._began_ms = self.continued_ms = stored.began_ms
 
     def load[T](self, name: str, kind: type[T]) -> T | None:
-        """The bookmark that the interrupted check has left for a part."""
+        """Return the bookmark that the interrupted check saved for the phase `name`, or None."""
         if isinstance(part := self._parts.get(name), msgspec.Raw):
-            with suppress(*UNDECODABLE):  # another release has written it
+            with suppress(*UNDECODABLE):  # a different release may have written the bookmark
                 return msgspec.msgpack.decode(part, type=kind)
         return None
 
     def note(self, name: str, bookmark: object) -> None:
-        """Set the bookmark of a part, and store all bookmarks if that is due. Blocks while it stores them."""
+        """Set the bookmark of the phase `name`, and save all bookmarks if `SAVE_S` has passed. Blocks while saving."""
         self._parts[name] = bookmark
         if self._file is not None and time.monotonic() >= self._saved_at + SAVE_S:
             parts = {name: msgspec.Raw(msgspec.msgpack.encode(part)) for name, part in self._parts.items()}
             encoded = msgspec.msgpack.encode(_Stored(self._options, self._began_ms, _now_ms(), parts))
-            with suppress(OSError):  # a full drive must not end the check
+            with suppress(OSError):  # a full drive must not abort the check
                 write_file(self._file, blake3(encoded).digest() + encoded, 0o600)
             self._saved_at = time.monotonic()
 
 
 @contextmanager
 def open_bookmarks(folder: Path, options: bytes, *, restart: bool) -> Iterator[Bookmarks]:
-    """The bookmarks in a folder, which are removed when the block ends without an error. `restart` removes them first.
-    A check that runs beside another check has no file."""
+    """Open the saved progress of a check in `folder`, and delete it when the block exits without an error.
+
+    `restart` discards the saved progress first. If another check is already running, this check saves no progress.
+    """
     name = f"{FILE_NAME}.{blake3(options).hexdigest(4)}"
     file, lock = folder / name, None
     with suppress(OSError):
@@ -99,7 +104,10 @@ def open_bookmarks(folder: Path, options: bytes, *, restart: bool) -> Iterator[B
 
 
 def _remove_old(folder: Path, unwanted: Path | None) -> None:
-    """Each kind of check has its own file, so that a quick check does not discard the progress of a long one."""
+    """Delete the progress file `unwanted`, and all progress files that are too old to resume.
+
+    Each kind of check has its own file, so that a quick check does not discard the progress of a long one.
+    """
     for file in folder.glob(f"{FILE_NAME}.{'?' * 8}"):
         with suppress(OSError):
             if file == unwanted or file.stat().st_mtime < time.time() - PAUSED_S_MAX:

@@ -27,18 +27,18 @@ from metaraft.protocol.check import WrongCounters
 from metaraft.protocol.queries.chunks import Reference
 
 NAMED_MAX = 100_000
-"""The most chunks, and the most objects, that the report lists (about 30 MB each). The counts include the
-rest."""
+"""The maximum number of chunks, and of objects, that the report lists (about 30 MB each). Counts are not limited."""
 
 CHUNKS_OF_OBJECT_MAX = 10
-"""The most chunk ids that the report lists for one object."""
+"""The maximum number of chunk ids that the report lists for one object."""
 
 
 class Affected(msgspec.Struct, frozen=True):
-    """A version or an unfinished upload that references chunks with differences.
+    """An object version or unfinished upload that references chunks for which the check found differences.
 
-    `upload_id` is set only for an upload. `chunks` counts the chunks with differences, `lost` counts the lost ones
-    among them, and `chunk_ids` lists the first few. An `ended` version is only in snapshots or in the history.
+    `upload_id` is set only for an upload. `chunks` counts the chunks with differences, `lost` counts the lost chunks
+    among them, and `chunk_ids` lists the first few. `ended` marks a version that exists only in bucket snapshots or in
+    the bucket's history.
     """
 
     bucket: str
@@ -53,35 +53,36 @@ class Affected(msgspec.Struct, frozen=True):
 
 
 class Damage(msgspec.Struct, frozen=True):
-    """A chunk, and the daemons that found their replicas corrupt when they read the bytes."""
+    """A chunk, and the names of the daemons that found their replica of it corrupt during verification."""
 
     chunk_id: str
     corrupt: tuple[str, ...]
 
 
 class Report(msgspec.Struct):
-    """The result of a comparison.
+    """The result of comparing the metadata with the disks.
 
     * `chunks` counts the referenced chunks that were compared.
-    * `faulty` counts the chunks that lack replicas, and `lost` those that cannot be read. Both count only chunks that a
-      version or an upload references. `faults` lists the first faulty chunks.
+    * `faulty` counts the chunks that lack replicas, and `lost` counts the chunks that cannot be read. Both count only
+      chunks that a version or an upload references. `faults` lists the first faulty chunks.
     * `crowded` counts the chunks with several replicas on one host or drive. `faults` lists them too.
-    * `wrong_zones` has the disks whose zones cause that.
-    * `beyond` counts additional chunks that lack replicas but were not examined.
-    * `silent` names the daemons that did not respond, so their replicas are unknown.
-    * `unchecked` says what else could not be compared, and why.
+    * `wrong_zones` lists the disks whose zone settings allow such placement.
+    * `beyond` counts additional under-replicated chunks that were not examined.
+    * `silent` lists the daemons that did not respond, so their replicas are unknown.
+    * `unchecked` describes what else could not be compared, and why.
     * `orphans_compared` is false while the steward moves replicas, and while a restored cluster is paused.
-    * `made` counts the replicas that a repair made, and `added` the existing replicas that it added to the metadata.
+    * `made` counts the replicas that a repair created, and `added` the existing replicas that it added to the metadata.
     * `deleted` lists the versions and uploads that were deleted because their chunks are lost.
-    * `read` says which stored bytes were verified, and is None if none were. `damaged` lists the first chunks that had
-      corrupt replicas then. Such a chunk is not among `faults` if it has been repaired since. `objects_repaired` counts
-      those of `objects_affected` that have no other difference.
-    * `disagreeing` lists the first coded chunks with a fragment that is intact, but does not fit the others.
-    * `mirrors` has the faults of the mirrors of the metadata.
-    * `unwritable` has the disks that take no replicas, each with the reason, if a repair has left chunks without some.
-    * `failed` has the disks that have failed but still respond, each with the reason. `endangered` counts the chunks
-      that cannot be read without them, and `endangered_ids` lists the first of these chunks.
-    * `continued_ms` is when the interrupted check began that this check has continued, or 0.
+    * `read` describes which stored bytes were verified, and is None if none were. `damaged` lists the first chunks for
+      which that verification found corrupt replicas. Such a chunk is not in `faults` if it has been repaired since.
+      `objects_repaired` counts the affected objects whose only damage has been repaired in this way.
+    * `disagreeing` lists the first erasure-coded chunks with a fragment that is intact, but inconsistent with the
+      others.
+    * `mirrors` lists the faults of the metadata mirrors.
+    * `unwritable` maps each disk that rejects new replicas to the reason, if a repair left chunks under-replicated.
+    * `failed` maps each disk that has failed but still responds to the reason. `endangered` counts the chunks that
+      cannot be read without these disks, and `endangered_ids` lists the first such chunks.
+    * `continued_ms` is the start time of the interrupted check that this check resumed, or 0.
     """
 
     chunks: int = 0
@@ -115,21 +116,24 @@ class Report(msgspec.Struct):
 
     @property
     def complete(self) -> bool:
-        """Everything was compared."""
+        """Whether everything could be compared."""
         unread = self.read and (self.read.unread or self.read.keys.unchecked)
         return not (self.silent or self.unchecked or unread)
 
     @property
     def equal(self) -> bool:
-        """No difference was found."""
+        """Whether the comparison found no differences."""
         of_chunks = self.faulty or self.beyond or self.crowded or self.orphans or self.disagreeing
         of_keys = self.read and self.read.keys.failed
         return self.counters == WrongCounters() and not (of_chunks or of_keys or self.mirrors or self.failed)
 
 
 class Comparison:
-    """One comparison of a cluster. `counters` is None if the counters could not be compared. `reading` is the
-    finished verification of the stored bytes, if there was one."""
+    """One comparison of a cluster's metadata with its disks.
+
+    `counters` is None if the reference counts and usage counters could not be compared. `reading` is the finished
+    verification of the stored bytes, if there was one.
+    """
 
     def __init__(
         self,
@@ -150,10 +154,10 @@ class Comparison:
         self.report.disagreeing = sorted(chunk_id.hex() for _, chunk_id in self._disagreeing)[:NAMED_MAX]
 
     async def run(self, *, repair: bool) -> Self:
-        """Compare everything, and fill `report`. With `repair`, the report has what still differs after the repair."""
+        """Compare everything, and fill in `report`. With `repair`, the report shows what still differs after repair."""
         report = self.report
         if self._counters is None:
-            report.unchecked.append("reference counts and usage: no snapshot of the metadata")
+            report.unchecked.append("reference counts and usage counters, because no metadata snapshot is available")
         else:
             report.counters = self._counters
         check = ReplicaCheck(self._admin, bookmarks=self._bookmarks)
@@ -177,15 +181,15 @@ class Comparison:
         if report.orphans_compared:
             await self._find_orphans()
         report.silent = sorted(check.silent)
-        if report.silent or report.beyond:  # a chunk may then lack replicas without being among the faults
+        if report.silent or report.beyond:  # `faults` may then omit chunks that still lack replicas
             report.objects_repaired = 0
         await check.store_count(space, report.faulty + report.beyond, report.lost)
         return self
 
     async def _drop_excess(self, check: ReplicaCheck) -> None:
-        """Remove a disk without a good replica from a chunk's row, if the chunk has enough replicas on other disks."""
+        """Remove disks without a good replica from the metadata of chunks that have enough replicas on other disks."""
         excess = {place for place, fault in self._faults.items() if fault.is_short and fault.good >= fault.required}
-        with suppress_refused("LevelTooLow"):  # level 1 cannot remove these disks, so the differences stay
+        with suppress_refused("LevelTooLow"):  # feature level 1 cannot remove these disks, so the differences remain
             await check.drop_excess(excess)
         others = {place: fault for place, fault in self._faults.items() if place not in excess}
         self._faults = others | await check.examine(excess)
@@ -207,10 +211,10 @@ class Comparison:
                         admin.meta, node, admin.config.timings, parts, searches[node.disk_id], on_page
                     )
             except TrilithError as error:
-                errors[node.name] = f"orphans of {node.name}: {error.code}: {error.message}"
+                errors[node.name] = f"orphaned replicas on {node.name}: {error.code}: {error.message}"
 
         files = sum(node.status.chunks for node in admin.nodes.status() if node.status)
-        admin.progress.start("files searched for orphans", None if stored else files)
+        admin.progress.start("files checked for orphaned replicas", None if stored else files)
         async with open_calls() as nursery:
             for node in nodes:
                 nursery.start_soon(search, node)
@@ -248,7 +252,7 @@ class Comparison:
 
 
 def affected(reference: Reference, places: set[Place], faults: Mapping[Place, Fault]) -> Affected:
-    """Describe an object and its chunks that have differences. Lost chunks are listed first."""
+    """Build the report entry for an object whose chunks have differences. Lost chunks are listed first."""
     lost = {place for place in places if place in faults and faults[place].lost}
     first = sorted(places, key=lambda place: (place not in lost, place[1]))[:CHUNKS_OF_OBJECT_MAX]
     return Affected(

@@ -1,4 +1,4 @@
-"""Checks that the disks have all chunks that the metadata references, by the scan of `ReplicaCheck`.
+"""Checks that the disks store all chunks that the metadata references, using the scan of `ReplicaCheck`.
 
 Rules:
 * A replica counts if the chunk's row lists the disk and the disk's daemon has the replica. The check does not read the
@@ -6,9 +6,9 @@ Rules:
 * A chunk without any replica, or with fewer than k fragments, is **missing**. A chunk with fewer replicas than the
   write quorum, or with only k fragments, is **thin**. The check finds the versions and uploads that reference such
   chunks. A chunk that only deleted versions reference is not a loss.
-* The check stores the number of under-replicated chunks in the metadata. From then on the steward counts them
-  (`api.steward.repair.reconciler`).
-* A check loses and deletes nothing, and is throttled in favour of clients.
+* The check stores the number of under-replicated chunks in the metadata. From then on, the steward keeps that number up
+  to date (`api.steward.repair.reconciler`).
+* A check deletes nothing, and is throttled in favour of clients.
 * The cluster may serve clients during a check. No chunk is deleted within `timings.horizon_s` of its last reference
   (`horizon_full_s` while a disk is nearly full), so a chunk that is found missing was referenced recently.
 """
@@ -24,15 +24,21 @@ from api.steward.repair.located import Located
 from metaraft.protocol.queries.chunks import Reference
 
 NAMED_MAX = 100_000
-"""The most objects that the report lists (about 30 MB). The counts include the rest."""
+"""The maximum number of objects that the report lists (about 30 MB). The counts include all objects."""
 
 LACKING_MAX = 1_000_000
-"""The most missing and thin chunks that are traced to objects (about 300 MB). The counts include the rest."""
+"""The maximum number of missing or below-quorum chunks whose objects are looked up (about 300 MB).
+
+The counts include all such chunks.
+"""
 
 
 class Affected(msgspec.Struct, frozen=True):
-    """A version or an unfinished upload, with the numbers of its missing and thin chunks. `upload_id` is set only for
-    an upload. An `ended` version is only in snapshots or in the history."""
+    """An object version or unfinished upload with chunks that are `missing` or below the write quorum (`thin`).
+
+    `upload_id` is set only for an upload. `ended` marks a version that exists only in bucket snapshots or in the
+    bucket's history.
+    """
 
     bucket: str
     key: str
@@ -44,14 +50,14 @@ class Affected(msgspec.Struct, frozen=True):
 
 
 class Report(msgspec.Struct):
-    """The result of a check.
+    """The result of a consistency check.
 
     * `thin` counts the chunks with fewer replicas than the write quorum.
     * `under_replicated` counts the chunks that reach the write quorum, but have fewer replicas than the bucket
       requires.
-    * `untold` counts the replicas of such chunks that the metadata does not list.
-    * `told` counts the existing replicas that a repair added to the metadata, and `made` the replicas that it made.
-    * `silent` names the daemons that did not respond, so their replicas are unknown.
+    * `untold` counts the replicas of such chunks that exist on disks but are not listed in the metadata.
+    * `told` counts the existing replicas that a repair added to the metadata, and `made` the replicas that it created.
+    * `silent` lists the daemons that did not respond, so their replicas are unknown.
     * `untraced` counts the missing and thin chunks beyond `LACKING_MAX`. An object that is affected only by these
       chunks is neither listed in `objects` nor counted in `objects_*`.
     """
@@ -71,17 +77,20 @@ class Report(msgspec.Struct):
 
     @property
     def lacking(self) -> int:
-        """Chunks with fewer replicas than their bucket requires."""
+        """The number of chunks with fewer replicas than their bucket requires."""
         return self.missing + self.thin + self.under_replicated
 
     @property
     def whole(self) -> bool:
-        """Every version and upload has enough replicas of all its chunks."""
+        """Whether all chunks of every version and upload have enough replicas."""
         return self.objects_missing == self.objects_thin == self.untraced == 0
 
 
 async def check_consistency(admin: Admin, *, repair: bool = False, without: bytes | None = None) -> Report:
-    """Check the chunks, and find the objects with missing or thin ones. `without` is as for `ReplicaCheck`."""
+    """Scan all chunks, and find the objects with chunks that are missing or below the write quorum.
+
+    If `without` is a disk id, scan only the chunks of that disk, as if the disk were gone.
+    """
     check, report = ReplicaCheck(admin, without), Report()
     is_missing: dict[Place, bool] = {}
 
@@ -93,7 +102,8 @@ async def check_consistency(admin: Admin, *, repair: bool = False, without: byte
         is_lost = found.state == "lost"
         report.missing += is_lost
         report.thin += not is_lost
-        if without is not None and not is_lost:  # tracing reads all references, and only a loss prevents a removal
+        # Skip the costly object lookup: only a lost chunk prevents removing the disk.
+        if without is not None and not is_lost:
             return
         if len(is_missing) < LACKING_MAX:
             is_missing[chunk.place] = is_lost

@@ -2,13 +2,13 @@
 
 Rules:
 * Only the objects that the check listed are deleted, and only if they are unchanged. A version that was overwritten
-  since the check stays.
+  since the check is kept.
 * Just before the deletion, all disks are searched for the chunks again. A chunk is lost only if one of its blocks is
   valid on no disk.
 * Nothing is deleted while a daemon does not respond, because that daemon may have a replica.
-* A lost version also leaves the snapshots and the history of its bucket.
-* A locked version stays, and does not stop the others.
-* The references of the deleted objects are removed at once, so that the lost chunks no longer count.
+* A lost version is also removed from the snapshots and the history of its bucket.
+* A version under object lock is kept, and the other versions are still deleted.
+* The references of the deleted objects are removed immediately, so that the chunks are no longer reported as lost.
 """
 
 from collections.abc import Callable, Iterable
@@ -42,14 +42,17 @@ _GONE = ("NoSuchBucket", "NoSuchKey", "NoSuchVersion", "NoSuchUpload", "Precondi
 
 
 class Deletion(msgspec.Struct, frozen=True):
-    """The plan to delete `objects` for good, because they reference lost `chunks`."""
+    """A plan to permanently delete `objects`, because they reference lost `chunks`."""
 
     chunks: frozenset[Place]
     objects: list[Affected]
 
 
 def plan_deletion(comparison: Comparison) -> Deletion:
-    """Plan to delete what a comparison has listed as lost. Raises Unavailable (DaemonsDown)."""
+    """Plan the deletion of the objects that a comparison has listed as lost.
+
+    Raises Unavailable (DaemonsDown) if a chunk daemon did not respond to the comparison.
+    """
     _require_all(comparison.report.silent)
     return Deletion(comparison.lost, [one for one in comparison.report.objects if one.lost])
 
@@ -57,11 +60,12 @@ def plan_deletion(comparison: Comparison) -> Deletion:
 async def apply_deletion(
     admin: Admin, plan: Deletion, on_deleted: Callable[[Affected], object], on_locked: Callable[[Affected, str], object]
 ) -> None:
-    """Delete each object of the plan that still has a lost chunk. `on_locked` gets each version that object lock keeps,
-    with the reason.
+    """Delete each object of the plan that still has a lost chunk.
 
-    Raises Unavailable (DaemonsDown) and the errors of the metadata client. `on_deleted` has then been called for each
-    object that was deleted before the error.
+    `on_locked` is called with each version that object lock protects, and with the reason.
+
+    Raises Unavailable (DaemonsDown) if a chunk daemon does not respond, and the errors of the metadata client.
+    `on_deleted` has then been called for each object that was deleted before the error.
     """
     names = {(one.revision, one.upload_id) for one in plan.objects}
     found: list[tuple[Reference, set[Place]]] = []
@@ -92,7 +96,7 @@ async def apply_deletion(
 
 
 async def _delete(meta: MetaCalls, reference: Reference) -> bool:
-    """Delete one version or upload. Returns False if it is gone or was replaced."""
+    """Delete one version or upload. Return False if it no longer exists or was overwritten."""
     bucket, key = reference.bucket, reference.key
     with suppress_refused(*_GONE):
         if reference.upload_id:
@@ -105,7 +109,8 @@ async def _delete(meta: MetaCalls, reference: Reference) -> bool:
         version = found.version
         if version.revision != reference.revision:
             return False
-        # A null version has no id of its own. A version that replaces it meanwhile has at least another creation time.
+        # A null version has no id of its own, so make the delete conditional. A version that has replaced it in the
+        # meantime differs at least in its creation time.
         same = Condition(if_match=(version.etag,), if_made_ms=version.created_ms, if_size=version.size)
         command = DeleteObject(bucket, key, same, which)
         done = await meta.client.commit(command, deadline=meta.deadline(), buckets={bucket: found.bucket.bucket_id})
@@ -121,7 +126,10 @@ async def _erase(meta: MetaCalls, reference: Reference) -> bool:
 
 
 def _require_all(silent: Iterable[str]) -> None:
-    """Raises Unavailable (DaemonsDown) if a daemon did not respond."""
+    """Check that all chunk daemons responded. Raises Unavailable (DaemonsDown) if `silent` is not empty."""
     names = ", ".join(sorted(silent))
     if names:
-        raise Unavailable("DaemonsDown", f"{names} did not respond, and may have replicas: nothing is deleted")
+        raise Unavailable(
+            "DaemonsDown",
+            f"{names} did not respond, and may still have replicas of the lost chunks, so nothing is deleted",
+        )

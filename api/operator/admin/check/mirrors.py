@@ -1,4 +1,4 @@
-"""Checks the mirrors of the metadata. Each member reads its own."""
+"""Checks the metadata mirrors. Each member verifies its own mirror."""
 
 import math
 
@@ -10,8 +10,11 @@ from metaraft.protocol.messages import MemberStatus, Method
 
 
 async def check_mirrors(meta: MetaClient, *, read: bool) -> tuple[list[str], list[str]]:
-    """The faults of the mirrors, and what could not be read. `read` has each byte verified. A member that does not
-    respond is left to the status."""
+    """Return descriptions of the faulty metadata mirrors, and of the mirrors that could not be checked.
+
+    With `read`, each member verifies every byte of its mirror. Members that do not respond are skipped, because the
+    status reports them.
+    """
     faults: list[str] = []
     unchecked: list[str] = []
 
@@ -24,9 +27,9 @@ async def check_mirrors(meta: MetaClient, *, read: bool) -> tuple[list[str], lis
             try:
                 await meta.channel(member.slot).call(Method.SCRUB_MIRROR, b"", deadline=math.inf)
             except Corrupt as error:
-                faults.append(f"{member.name} replaces its mirror: {error.message}")
+                faults.append(f"{member.name} is replacing its corrupt metadata mirror: {error.message}")
             except TrilithError as error:
-                unchecked.append(f"the mirror of {member.name}: {error.message}")
+                unchecked.append(f"the metadata mirror of {member.name}: {error.message}")
 
     members = await meta.status()
     async with trio.open_nursery() as nursery:

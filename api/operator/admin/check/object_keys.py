@@ -1,4 +1,7 @@
-"""Decrypts the key of each version and upload under a named key. Intact replicas are of no use without that key."""
+"""Checks that the object key of each version and upload that uses a named key can be decrypted.
+
+Intact replicas are useless without the object key.
+"""
 
 from collections.abc import Iterator
 
@@ -20,7 +23,7 @@ from metaraft.protocol.queries.buckets import GetBucket
 from metaraft.protocol.queries.named_keys import ALL_VERSIONS, FindOutdatedKeys
 
 NAMED_MAX = 100_000
-"""The most versions and uploads that the result lists."""
+"""The maximum number of versions and uploads that the result lists."""
 
 _CHECK = Principal("check", "root")
 
@@ -31,18 +34,21 @@ class Undecryptable(msgspec.Struct):
 
 
 class KeysRead(msgspec.Struct):
-    """The object keys that were `decrypted`, and those that `failed`, of which `objects` lists the first. `unchecked`
-    says by its name why a named key could not be tried."""
+    """The result of decrypting object keys: how many were `decrypted`, and how many `failed`.
+
+    `objects` lists the first failures. `unchecked` maps the name of each named key that could not be tried to the
+    reason.
+    """
 
     decrypted: int = 0
     failed: int = 0
     objects: list[Undecryptable] = []
     unchecked: dict[str, str] = {}
-    lacks_cluster_key: bool = False  # not every host has it, and the stored bytes are verified without it
+    lacks_cluster_key: bool = False  # not an error: some hosts have no cluster key, and verifying bytes needs none
 
 
 async def read_object_keys(admin: Admin, keys: KeyService, scope: Name | None) -> KeysRead:
-    """Try all object keys in the scope. Those whose named key was removed are left to the comparison."""
+    """Try to decrypt all object keys in `scope`. Keys whose named key was removed are reported by `Comparison`."""
     read, meta = KeysRead(), admin.meta
     used = {one.key.key_id: ALL_VERSIONS for one in await read_keys(meta) if one.key and one.used_versions}
     if not used:
@@ -58,7 +64,9 @@ async def read_object_keys(admin: Admin, keys: KeyService, scope: Name | None) -
     admin.progress.start("decrypting keys", None)
     async for page in meta.pages(query, throttled):
         for encryption in () if page.names else page.rows.values():
-            read.unchecked[(encryption.list_key or encryption.key).name] = "the leader runs an earlier release"
+            read.unchecked[(encryption.list_key or encryption.key).name] = (
+                "the leader runs an older release that does not support this check"
+            )
         waiting = iter([(one, page.rows[row]) for row, one in page.names.items()])
         async with open_tasks() as nursery:
             for _ in range(PARALLEL):

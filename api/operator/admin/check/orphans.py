@@ -1,11 +1,12 @@
-"""Counts the orphans of a disk that garbage collection should have deleted: replicas of chunks without a row.
+"""Counts the orphans on a disk that garbage collection should have deleted. An orphan is a replica whose chunk has no
+row in the metadata.
 
-Young orphans are normal. They belong to writes that are in progress or have failed, and the steward deletes them within
-a few hours, or days on a large disk (`api.steward.orphans`).
+Recent orphans are normal. They belong to writes that are in progress or have failed, and the steward deletes them
+within a few hours, or days on a large disk (`api.steward.orphans`).
 
-A replica is not counted if its chunk has a row that does not list the disk: the replica may be surplus, and recently
-dropped from the row. While the steward moves replicas, the chunk's row may be deleted before such a replica is. Orphans
-cannot be distinguished from surplus replicas during that time.
+A replica is not counted if its chunk has a row that does not list the disk: it may be a surplus replica that was
+recently dropped from the row. While the steward moves replicas, the chunk's row may be deleted before such a replica
+is. Orphans cannot be distinguished from surplus replicas during that time.
 """
 
 from collections.abc import Callable
@@ -21,14 +22,14 @@ from metaraft.protocol.model import COPIES_MAX, Replicated, SpaceInfo
 from metaraft.protocol.queries.chunks import FindOrphans, GetHolders
 
 INTERVALS = 2
-"""An orphan is old after this many intervals between the steward's sweeps of a disk."""
+"""The number of orphan sweep intervals after which the steward should have deleted an orphan."""
 
 NAMED_MAX = 1000
-"""The most orphans that the report lists for one disk. The count includes the rest."""
+"""The maximum number of orphans that the report lists for one disk. The count includes all orphans."""
 
 
 class Orphans(msgspec.Struct):
-    """The old orphans on one disk: their number, their total size, and the first of their ids."""
+    """The overdue orphaned replicas on one disk: their number, their total size, and the first chunk ids."""
 
     node: str
     replicas: int = 0
@@ -37,22 +38,25 @@ class Orphans(msgspec.Struct):
 
 
 class Searched(msgspec.Struct):
-    """The bookmark of the search on one disk. The search continues `after` a chunk id, or has ended."""
+    """The progress of the orphan search on one disk. `after` is the last chunk id checked, or None when finished."""
 
     found: Orphans
     after: bytes | None = b""
 
 
 def replicas_move(space: SpaceInfo) -> bool:
-    """Whether the steward is moving replicas, or has made replicas in its latest repair."""
+    """Return whether the steward is moving replicas, or created replicas in its latest repair."""
     return space.repair is not None and (space.repair.step in ("restoring", "moving") or space.repair.made > 0)
 
 
 async def find_old_orphans(
     meta: MetaCalls, node: ChunkClient, timings: Timings, parts: int, searched: Searched, on_page: Callable[[int], None]
 ) -> None:
-    """Search one disk for old orphans, and keep `searched` current. The steward needs `parts` sweeps to cover the disk.
-    `on_page` gets the size of each page. Raises the errors of the daemon and of the metadata client."""
+    """Search one disk for overdue orphans, and record the progress and the results in `searched`.
+
+    `parts` is the number of sweeps that the steward needs to cover the disk. `on_page` is called with the number of
+    replicas in each page. Raises the errors of the daemon and of the metadata client.
+    """
     old_s = INTERVALS * parts * HORIZONS * timings.horizon_s
     found = searched.found
     while searched.after is not None:

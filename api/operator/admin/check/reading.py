@@ -1,13 +1,14 @@
-"""Has the chunk daemons verify the stored bytes of all objects, or of those in a bucket or under a prefix.
+"""Makes the chunk daemons verify the stored bytes of all objects, or of the objects in a bucket or under a prefix.
 
 Rules:
 * Each daemon reads its own disk, and throttles itself (`chunkd.verifier`). Only chunk ids and verdicts are sent. All
-  daemons work at the same time.
-* A daemon puts a corrupt replica into quarantine, and the steward may replace it within seconds. So the findings are
-  kept here: the comparison that follows may not see them.
-* A daemon can only compare a fragment with its own id. So this process also reads each coded chunk, encodes it, and
-  compares the ids with those of the stripe: only then do any k fragments yield the chunk.
-* The work runs in rounds. All daemons finish a round before the next begins, so one cursor says what is verified.
+  daemons work concurrently.
+* A daemon quarantines a corrupt replica, and the steward may replace it within seconds. This module therefore keeps the
+  results, because the comparison that follows may no longer find the damage.
+* A daemon can only verify a fragment against the fragment's own id. This process therefore also reads each
+  erasure-coded chunk, encodes it again, and compares the resulting ids with the stripe's fragment ids. Only that proves
+  that any k fragments yield the chunk.
+* The work runs in rounds. All daemons finish a round before the next begins, so one cursor describes the progress.
 * A replica that could not be verified is counted, with the reason. Missing replicas are left to the comparison.
 """
 
@@ -35,15 +36,18 @@ from metaraft.protocol.queries.buckets import GetBucket
 from metaraft.protocol.queries.chunks import GetSpace, ListChunks, ListedChunk, ListReferences
 
 REMEMBERED_MAX = 1_000_000
-"""The most chunks that are remembered (about 200 MB). Additional corrupt chunks are only counted, and an additional
-chunk that several objects under a prefix share may be verified twice."""
+"""The maximum number of chunks that are kept in memory (about 200 MB).
+
+Beyond this limit, corrupt chunks are only counted, and a chunk that several objects under a prefix share may be
+verified twice.
+"""
 
 _AHEAD_PAGES = 20
-"""How far the other daemons may be ahead of the slowest one."""
+"""The number of pages by which a daemon's verification may run ahead of the slowest daemon."""
 
 
 class _File(NamedTuple):
-    """A replica or a fragment, and the place of its chunk."""
+    """A replica or fragment to verify. `place` is the key of its chunk's row: the scheme and the chunk id."""
 
     chunk_id: bytes
     size: int
@@ -51,7 +55,7 @@ class _File(NamedTuple):
 
 
 class Unread(msgspec.Struct):
-    """The replicas of one daemon that were not verified."""
+    """The number of replicas that one daemon did not verify, and the reason."""
 
     node: str
     reason: str
@@ -59,9 +63,11 @@ class Unread(msgspec.Struct):
 
 
 class Read(msgspec.Struct):
-    """What the daemons have read: `replicas` with `bytes`, of which `corrupt` replicas were corrupt. `scope` is the
-    bucket and the prefix, or empty for all objects. Of the `stripes` that were encoded again, `disagreeing` have a
-    fragment that does not fit the others."""
+    """The totals of a verification: the daemons read `replicas` replicas with `bytes` bytes, and found `corrupt` ones.
+
+    `scope` is the bucket and the prefix, or empty for all objects. `stripes` counts the erasure-coded chunks that were
+    encoded again, and `disagreeing` counts those with a fragment that is inconsistent with the others.
+    """
 
     scope: str = ""
     replicas: int = 0
@@ -74,7 +80,7 @@ class Read(msgspec.Struct):
 
 
 class _Verified(msgspec.Struct):
-    """The bookmark of a verification, with the values of `Reading`. `cursor` is None at the end."""
+    """The saved progress of a verification, with the attributes of `Reading`. `cursor` is None when it has finished."""
 
     disks: Disks
     total: int
@@ -86,8 +92,11 @@ class _Verified(msgspec.Struct):
 
 
 class Reading:
-    """One verification. `corrupt` has the names of the daemons on which each chunk was corrupt. `total` is the number
-    of bytes to verify, once they are counted."""
+    """One verification of the stored bytes by the chunk daemons.
+
+    `corrupt` maps each damaged chunk to the names of the daemons whose replica was corrupt. `total` is the number of
+    bytes to verify, once they have been counted.
+    """
 
     def __init__(self, admin: Admin, scope: Name | None, marks: Bookmarks | None = None) -> None:
         self._bookmarks = marks or Bookmarks()
@@ -104,7 +113,10 @@ class Reading:
         self.disagreeing: set[Place] = set()
 
     async def run(self) -> None:
-        """Verify all replicas. Raises Refused (NoSuchBucket), and the errors of the metadata client."""
+        """Verify all replicas in the scope.
+
+        Raises Refused (NoSuchBucket) if the scope's bucket does not exist, and the errors of the metadata client.
+        """
         disks = disks_in((await self._meta.read(GetSpace())).space)
         cursor: bytes | None = b""
         old = self._bookmarks.load("read", _Verified)
@@ -135,7 +147,8 @@ class Reading:
         return total
 
     async def _distribute(self, workers: trio.Nursery, start: bytes) -> bytes | None:
-        """Pass each chunk of one round to the task of each disk in its row. Returns where the next round starts."""
+        """Queue each chunk of one round for verification on each disk that stores it. Return the next round's
+        cursor."""
         queues: dict[bytes, trio.MemorySendChannel[list[_File]]] = {}
         until, cursor = trio.current_time() + bookmarks.SAVE_S, None
         async with aclosing(self._pages(start)) as pages:
@@ -158,7 +171,10 @@ class Reading:
         return cursor
 
     async def _compare_fragments(self, stripe: ListedChunk) -> None:
-        """Encode a stripe's chunk again, and compare the ids. One that cannot be read is left to the comparison."""
+        """Encode a stripe's chunk again, and compare the resulting fragment ids with the stored ones.
+
+        A stripe that cannot be read is skipped; `Comparison` reports it.
+        """
         disks = {node.disk_id: node for node in self._nodes.responding()}
         async with throttled(sleep_per_step=1.0):
             content = await read_stripe(Located.of(stripe, {}), disks, self._timings, set())
@@ -170,12 +186,12 @@ class Reading:
                         self.disagreeing.add(stripe.place)
         self._progress.add(stripe.size)
 
-    # ---- one disk
+    # ---- verifying one disk
 
     async def _verify_disk(self, disk_id: bytes, name: str, queued: trio.MemoryReceiveChannel[list[_File]]) -> None:
         node = next((node for node in self._nodes.responding() if node.disk_id == disk_id), None)
         if node is None:
-            self._unread.setdefault(disk_id, Unread(name, "it did not respond"))
+            self._unread.setdefault(disk_id, Unread(name, "the chunk daemon did not respond"))
         async for batch in queued:
             left = batch
             while left and node is not None and disk_id not in self._unread:
@@ -192,7 +208,10 @@ class Reading:
                 self._progress.add(sum(chunk.size for chunk in left))
 
     async def _verify(self, node: ChunkClient, chunks: Sequence[_File]) -> Sequence[Verdict]:
-        """The verdicts of the first chunks. The call is repeated for long enough that the daemon can restart."""
+        """Have a daemon verify chunks, and return its verdicts, which may cover only the first few chunks.
+
+        The call is retried for long enough that the daemon can restart.
+        """
         deadline = trio.current_time() + self._timings.request_deadline_s
         while True:
             try:
@@ -212,11 +231,10 @@ class Reading:
             if chunk.place in self.corrupt or len(self.corrupt) < REMEMBERED_MAX:
                 self.corrupt.setdefault(chunk.place, []).append(name)
 
-    # ---- the chunks
+    # ---- listing the chunks
 
     async def _pages(self, cursor: bytes) -> AsyncGenerator[tuple[Sequence[ListedChunk], bytes | None]]:
-        """The chunks after a cursor: all, or those of the versions and uploads in the scope.
-        A page has the next cursor."""
+        """Yield the pages of chunks in the scope, starting after `cursor`. Each page comes with the next cursor."""
         if (scope := self._scope) is None:
             async for found in self._meta.pages(ListChunks(cursor), throttled):
                 yield found.chunks, found.cursor
@@ -237,5 +255,5 @@ class Reading:
 
 def _reason(error: TrilithError) -> str:
     if isinstance(error, Refused) and error.code == "NoSuchMethod":
-        return "it runs an earlier release, which cannot verify on request; upgrade its host"
+        return "the chunk daemon runs an older release, which cannot verify on request; upgrade its host"
     return f"{error.code}: {error.message}"

@@ -2,20 +2,21 @@
 
 Rules:
 * Each disk in a chunk's row must have a good replica, and the chunk must have as many replicas as its bucket requires.
-  For a coded chunk, each fragment must have a disk of its own (`metaraft.protocol.redundancy`).
-* The replicas of a chunk must not be crowded on a host or a drive (`api.core.data.layout`).
-* The check does not read the bytes. A replica counts as corrupt if its daemon has put it in quarantine.
+  For an erasure-coded chunk, each fragment must be on a different disk (`metaraft.protocol.redundancy`).
+* The replicas of a chunk must not be **crowded**, that is, share a host or a drive (`api.core.data.layout`).
+* The check does not read the bytes. A replica counts as corrupt if its daemon has quarantined it.
 * A chunk without a good replica is lost only if it cannot be read. Its corrupt replicas may together still have a valid
   copy of every block.
 * Clients write and delete during the check, and the last replicas of a new chunk arrive after its commit. So a
   difference counts only if it persists through `RECHECKS` pauses. The row and the replicas are read again after each
   pause.
-* The report names each daemon that does not respond. The check assumes that such a daemon has its replicas.
-  A repair does not assume that of a disk that has been missing since a restore.
-* A failed disk may still serve its replicas, which then count. A chunk that needs them to be read is **endangered**.
-* A large cluster is scanned by slices, several at a time, each with a cursor.
+* The report lists each daemon that does not respond. The check assumes that such a daemon still has its replicas. A
+  repair does not make this assumption for a disk that has been missing since a restore.
+* A failed disk may still serve its replicas, which then count. A chunk that cannot be read without them is
+  **endangered**.
+* A large cluster is scanned in slices (partitions of the chunk ids), several at a time, each with its own cursor.
 * A disk may have replicas that the metadata does not list, for example after an older backup was restored. A repair
-  adds these replicas to the metadata and makes missing replicas (`api.steward.repair`).
+  adds these replicas to the metadata and creates missing replicas (`api.steward.repair`).
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -51,28 +52,28 @@ RECHECKS = 2
 """How many times a difference is checked again, each time after a pause of `SETTLE_S`."""
 
 FAULTS_MAX = 1_000_000
-"""The most chunks with differences that are examined (about 300 MB). The rest are only counted."""
+"""The maximum number of chunks with differences that are examined (about 300 MB). The rest are only counted."""
 
 
 ENDANGERED_MAX = 100_000
-"""The most endangered chunks that are traced to their objects. The count includes the rest."""
+"""The maximum number of endangered chunks whose objects are looked up. The count includes all endangered chunks."""
 
 AT_ONCE = 4
-"""Slices or disks that are compared at the same time. Each is throttled, so together they take about one core."""
+"""The number of slices or disks that are compared concurrently. Each is throttled, so together they use one core."""
 
 
 class Fault(msgspec.Struct, frozen=True):
-    """A chunk that lacks replicas, or whose replicas are crowded.
+    """A chunk that lacks replicas, or that has several replicas on one host or drive.
 
     * `good` is the number of its good replicas, and `required` the number that its bucket requires.
-    * `missing` and `corrupt` name the daemons that have no good replica although the chunk's row lists their disks.
+    * `missing` and `corrupt` list the daemons that have no good replica although the chunk's row lists their disks.
       Only the first 1,000 corrupt replicas of each daemon are known, and additional ones count as missing.
-    * `unregistered` names the daemons with a replica that the row does not list.
+    * `unregistered` lists the daemons with a replica that the row does not list.
     * `readable` means that too few replicas are good, but the corrupt ones have enough valid blocks.
-    * `crowded` names the daemons whose replicas are on one host or drive, and `shared` says which of the two.
+    * `crowded` lists the daemons whose replicas share a host or a drive, and `shared` specifies which of the two.
     * `lost` means that a part of the chunk cannot be read from any disk.
-    * If the chunk is `coded`, these numbers count different fragments, of which it has `needed` at least to be read.
-      `doubled` of them have no disk of their own.
+    * If the chunk is erasure-coded (`coded`), the numbers count distinct fragments. Reading the chunk requires `needed`
+      fragments, and `doubled` fragments share a disk with another fragment.
     """
 
     chunk_id: str
@@ -91,19 +92,20 @@ class Fault(msgspec.Struct, frozen=True):
 
     @property
     def is_short(self) -> bool:
-        """Whether the chunk lacks a replica or a fragment, and is not merely crowded."""
+        """Whether the chunk lacks a replica or a fragment, as opposed to only having replicas on the same host or
+        drive."""
         return bool(self.missing or self.corrupt or self.doubled) or self.good < self.required
 
 
 class Scanned(msgspec.Struct):
-    """The results and the bookmark of a scan that began at `revision`.
+    """The results and the saved progress of a replica scan that began at `revision`.
 
-    * `cursors` has the unfinished slices. The slice None stands for all chunks.
-    * `chunks` counts the compared chunks, and `suspects` lists those with a difference. `beyond` and `crowded_beyond`
-      count the chunks that lack replicas or are crowded, and exceed `FAULTS_MAX`.
-    * `unregistered` counts the needed replicas that the rows do not list. A repair has `added` such replicas to the
-      rows, and `made` new ones.
-    * `failed` has the reason of each failed disk, by its node.
+    * `cursors` has a cursor for each unfinished slice of the chunk ids. The slice None stands for all chunks.
+    * `chunks` counts the compared chunks, and `suspects` lists the chunks with a difference. Once that list is full
+      (`FAULTS_MAX`), `beyond` counts the chunks that lack replicas, and `crowded_beyond` the crowded chunks.
+    * `unregistered` counts the needed replicas that the rows do not list. `added` counts those that a repair added to
+      the rows, and `made` the new replicas that it created.
+    * `failed` maps the node of each failed disk to the reason.
     """
 
     revision: int = 0
@@ -123,13 +125,12 @@ class Scanned(msgspec.Struct):
 
 
 class ReplicaCheck:
-    """Compares all chunks once, and then rechecks the chunks that differed.
+    """Compares all chunk rows with the disks once, and then rechecks the chunks that differed.
 
-    `silent` names the daemons that did not respond or whose disk is not in use. `scanned` has the other results.
+    `silent` lists the daemons that did not respond or whose disk is not in use. `scanned` has the other results.
+    `awaited` maps the id of each disk that has been missing since a restore to its node.
 
-    `awaited` has the node of each disk that has been missing since a restore, by the disk's id.
-
-    `without` is a disk id. It limits the scan to the chunks of that disk, which are searched on the other disks.
+    If `without` is a disk id, only the chunks of that disk are scanned, and they are searched for on the other disks.
     """
 
     def __init__(self, admin: Admin, without: bytes | None = None, bookmarks: Bookmarks | None = None) -> None:
@@ -157,7 +158,10 @@ class ReplicaCheck:
         return found
 
     async def scan(self, visit: Callable[[Located], object], *, repair: bool, everywhere: bool) -> None:
-        """Locate each chunk, repair it if `repair` is set, and pass it to `visit`. `everywhere` is as for `_find`."""
+        """Find the replicas of each chunk, repair the chunk if `repair` is set, and pass it to `visit`.
+
+        With `everywhere`, all disks are searched, not only the disks that a chunk's row lists.
+        """
         space = await self._admin.space()
         awaited = awaited_disks(space, self._admin.config)
         self.awaited = {disk.disk_id: disk.node for disk in awaited if self._admin.nodes.node(disk.disk_id) is None}
@@ -169,7 +173,7 @@ class ReplicaCheck:
         progress.start("chunks", space.repair.chunks or None if space.repair and self._without is None else None)
         progress.add(scanned.chunks)
         cursors = dict(scanned.cursors)
-        doubled: set[Place] = set()  # a search lists a stripe for each of its fragments on the disk
+        doubled: set[Place] = set()  # a search by disk returns a stripe once for each of its fragments on that disk
 
         async def work(waiting: Iterator[int | None]) -> None:
             for number in waiting:
@@ -193,7 +197,10 @@ class ReplicaCheck:
                 nursery.start_soon(work, waiting)
 
     def _on_disk(self, chunks: Sequence[ListedChunk], doubled: set[Place]) -> Sequence[ListedChunk]:
-        """The chunks of the disk `without` that no other page has had; all chunks if there is no such disk."""
+        """Filter a page to the chunks on the excluded disk that no earlier page contained.
+
+        If the scan excludes no disk, return all chunks.
+        """
         if (disk_id := self._without) is None:
             return chunks
         chunks = [chunk for chunk in chunks if disk_id in chunk.holders and chunk.place not in doubled]
@@ -204,7 +211,8 @@ class ReplicaCheck:
         async with throttled():
             there = await self._find(chunks, everywhere=everywhere)
             located = [Located.of(chunk, there) for chunk in chunks]
-            # If enough disks have a file, its unlisted replicas are surplus, such as those on a drained disk.
+            # Count unlisted replicas only for under-replicated files. For other files they are surplus, such as the
+            # replicas on a drained disk.
             unknown = [(file, file.unknown(there)) for one in located for file in one.files if file.is_short]
             self.scanned.unregistered += sum(len(disks) for _, disks in unknown)
             if repair:
@@ -215,8 +223,10 @@ class ReplicaCheck:
         return located
 
     async def _restore(self, located: Sequence[Located]) -> int:
-        """Make missing files, and return their number. A lost chunk is first rebuilt from the valid blocks of its
-        corrupt files, if possible."""
+        """Recreate missing replicas and fragments, and return their number.
+
+        A lost chunk is first rebuilt from the valid blocks of its corrupt files, if possible.
+        """
         disks, made = tuple(self._disks.values()), 0
         if lost := [one for one in located if one.confirmed().state == "lost"]:
             quarantined = await find_quarantined(disks, self._timings, lambda _disk_id: None)
@@ -229,10 +239,12 @@ class ReplicaCheck:
         return made + await self._repair.restore(short, disks, absent, nearly_full)
 
     async def store_count(self, before: SpaceInfo, lacking: int, lost: int) -> None:
-        """Store the number of under-replicated chunks in the metadata, where the status and the steward read it, unless
-        a part of the cluster was left out. `before` is the space before the scan."""
+        """Store the number of under-replicated chunks in the metadata, where the status and the steward read it.
+
+        Does nothing if the scan left out a part of the cluster. `before` is the `SpaceInfo` from before the scan.
+        """
         if self._without is None and not self.silent and (lacking or before.under_replicated is not None):
-            with suppress(Refused, Unavailable):  # by a cluster at level 1, or on read-only drives
+            with suppress(Refused, Unavailable):  # the commit fails at feature level 1, and on read-only drives
                 await self._meta.commit(CountUnderReplicated(self.scanned.revision or before.revision, lacking, lost))
 
     async def run(self, *, repair: bool = False) -> dict[Place, Fault]:
@@ -248,7 +260,7 @@ class ReplicaCheck:
                     scanned.endangered_places.append(one.chunk.place)
             if (fault := self._fault(one, {}, {})) is None:
                 return
-            # Crowded chunks get only half of the room, so that they do not hide lost ones.
+            # Crowded chunks may fill only half of the suspects list, so that they cannot displace lost chunks.
             if len(suspects) < (FAULTS_MAX if fault.is_short else FAULTS_MAX // 2):
                 suspects.append(one.chunk.place)
             else:
@@ -267,8 +279,10 @@ class ReplicaCheck:
         return faults
 
     def _begin(self, space: SpaceInfo) -> Scanned:
-        """The bookmark to continue at. The scan begins again if the disks have changed, or if a daemon is back whose
-        replicas the interrupted scan has left out."""
+        """Return the saved progress to resume from, or a new scan state.
+
+        The scan starts over if the disks have changed, or if a daemon that the interrupted scan skipped is back.
+        """
         new = Scanned(space.revision, disks_in(space), failed=self.failed_disks())
         old = self._bookmarks.load("replicas", Scanned)
         is_valid = old is not None and (old.disks, old.failed) == (new.disks, new.failed) and old.silent <= self.silent
@@ -277,8 +291,11 @@ class ReplicaCheck:
         return scanned
 
     def failed_disks(self) -> dict[str, str]:
-        """The responding daemons whose disks have failed, each with the reason. A daemon learns of a failure only when
-        it writes, so the supervisor of this host may know of more."""
+        """Return the reason for each failed disk whose daemon still responds, by the daemon's name.
+
+        A daemon detects a failure only when it writes, so the failures that this host's supervisor has found are
+        included.
+        """
         config, statuses = self._admin.config, (node.status for node in self._admin.nodes.status())
         reasons = {name: one.failure for one in read_findings(config.place(config.run)) for name in one.nodes}
         reasons |= {one.name: one.reason or "I/O errors" for one in statuses if one and one.state == "failed"}
@@ -315,12 +332,13 @@ class ReplicaCheck:
         return await read_chunk(chunk, disks, self._timings, self._note_silent) is not None
 
     async def drop_excess(self, places: Iterable[Place]) -> None:
-        """Remove a disk without a good replica from a chunk's row, if the chunk has enough replicas on other disks.
+        """Remove disks without a good replica from the rows of chunks that have enough replicas on other disks.
 
         The rows and replicas may have changed since the chunks were examined, so both are read again. A row changes
         only if it still lists all disks that have just confirmed a replica. A corrupt replica is removed only after one
-        of the confirmed replicas was verified, because its valid blocks may otherwise be needed. Raises Refused
-        (LevelTooLow).
+        of the confirmed replicas was verified, because its valid blocks may otherwise be needed.
+
+        Raises Refused (LevelTooLow) at feature level 1.
         """
         quarantined = await find_quarantined(tuple(self._disks.values()), self._timings, self._note_silent)
         for scheme, chunk_ids in batches(places):
@@ -339,7 +357,8 @@ class ReplicaCheck:
                     await self._meta.commit(DropSurplus(scheme, batch))
 
     def _fault(self, one: Located, there: Found, corrupt: Found) -> Fault | None:
-        """The fault of a chunk, if any. `there` has the good files of each disk, and `corrupt` the corrupt ones."""
+        """Return the fault of a chunk, or None. `there` has the good files of each disk, and `corrupt` the corrupt
+        ones."""
         chunk = one.listed()
         lacking = [(disk, at.file.chunk_id) for at in one.files for disk in at.file.holders if disk not in at.there]
         found = one.expected()

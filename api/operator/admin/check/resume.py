@@ -1,7 +1,7 @@
-"""Ends the pause of a restored cluster.
+"""Resumes a cluster that is paused after a restore.
 
-Until then the cluster sends nothing to other systems by itself, and deletes no file on a disk. So the disks still have
-what a newer state of the metadata references: to this cluster, those files are orphans.
+A paused cluster sends nothing to other systems automatically, and deletes no file on a disk. The disks therefore still
+have the files that a newer state of the metadata references. To the restored cluster, those files are orphans.
 """
 
 from urllib.parse import urlsplit
@@ -26,7 +26,10 @@ from metaraft.protocol.queries.targets import ListTargets, TargetsFound
 
 
 class PausedWork(msgspec.Struct, frozen=True):
-    """Work that will start for some buckets, or for the whole cluster. `target` is the system that it reaches."""
+    """Paused work that will start on resume, for some `buckets` or for the whole cluster.
+
+    `target` is the external system that the work sends data to, if any.
+    """
 
     kind: str
     buckets: tuple[str, ...] = ()
@@ -34,7 +37,7 @@ class PausedWork(msgspec.Struct, frozen=True):
 
 
 class ResumePlan(Plan, frozen=True, kw_only=True):
-    """What starts when the cluster is resumed. There is no `work` unless it is paused."""
+    """The work that starts when the cluster is resumed. `work` is empty if the cluster is not paused."""
 
     work: tuple[PausedWork, ...] = ()
 
@@ -47,28 +50,34 @@ async def plan_resume(admin: Admin, *, checks: bool) -> ResumePlan:
     found = await check_consistency(admin) if checks else None
     if found is None or not (found.objects_missing or (found.missing and found.untraced)):
         return ResumePlan(work=work)
-    lost = f"{plural(found.objects_missing, 'object or upload lacks', 'objects and uploads lack')} content"
+    lost = f"{plural(found.objects_missing, 'object or upload has', 'objects and uploads have')} missing data"
     listing = "`trilith backup check` lists them"
     if found.silent:
         cause, remedy = f"which may be on {', '.join(found.silent)}", "Bring these disks back first"
     elif await _has_orphans(admin):
-        cause = "which may be in files on the disks that this state does not know, and that resuming deletes"
+        cause = (
+            "which may be in files on the disks that the restored metadata does not reference, "
+            "and that resuming would delete"
+        )
         remedy = "Restore a newer backup, or run `trilith recover`"
     else:
-        return ResumePlan(work=work, warnings=(f"{lost}, which is on no disk; {listing}",))
+        return ResumePlan(work=work, warnings=(f"{lost}, which is not on any disk; {listing}",))
     return ResumePlan(
-        work=work, risk=Risk("ObjectsLost", f"{lost}, {cause}", f"{listing}. {remedy}; --force gives them up")
+        work=work,
+        risk=Risk(
+            "ObjectsLost", f"{lost}, {cause}", f"{listing}. {remedy}; --force resumes anyway and accepts their loss"
+        ),
     )
 
 
 async def apply_resume(admin: Admin, plan: ResumePlan) -> None:
-    """Raises Refused (ObjectsLost)."""
+    """Resume the paused cluster. Raises Refused (ObjectsLost) if the plan found that resuming could lose data."""
     plan.refuse_risk()
     await admin.meta.commit(Resume())
 
 
 async def _outside(admin: Admin) -> list[PausedWork]:
-    """The work that reaches other systems."""
+    """List the paused work that sends data to other systems."""
     meta, work = admin.meta, []
     links, subscribed = link_states(await read_links(meta)), by_target(await read_feeds(meta))
     addresses = {}
@@ -89,19 +98,19 @@ async def _outside(admin: Admin) -> list[PausedWork]:
 
 
 def _server(url: str) -> str:
-    """A URL without its password and its path, which may be a secret too."""
+    """Return the scheme, host and port of a URL, without its credentials and its path, which may be secret too."""
     parts = urlsplit(url)
     return f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}"
 
 
 async def _inside(admin: Admin) -> list[PausedWork]:
-    """The work that deletes data or takes space."""
+    """List the paused work within the cluster that deletes data or uses space."""
     meta = admin.meta
     buckets, summaries = await meta.all_pages(ListBuckets()), await meta.all_pages(ListSnapshotSummaries(0))
     inventories = await meta.all_pages(ListInventories())
     by_kind = {
         "lifecycle rules": [one.name for page in buckets for one in page.buckets if one.lifecycle],
-        "schedules and expiry of snapshots": [one.bucket.name for page in summaries for one in page.pasts],
+        "scheduled snapshots and snapshot expiry": [one.bucket.name for page in summaries for one in page.pasts],
         "inventory reports": sorted({bucket.name for page in inventories for bucket, _ in page.inventories}),
         "rewrites": sorted((await meta.read_or(ListRewrites(), RewritesFound({}))).buckets),
     }
@@ -110,7 +119,7 @@ async def _inside(admin: Admin) -> list[PausedWork]:
 
 
 async def _has_orphans(admin: Admin) -> bool:
-    """Whether some disk has a file of a chunk without a row."""
+    """Return whether any disk stores a chunk that has no row in the metadata."""
     for node in admin.nodes.responding():
         after, more = b"", True
         while more:

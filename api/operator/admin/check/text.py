@@ -1,4 +1,4 @@
-"""The report of a check as text, for `trilith check` and for the operator API. Pure."""
+"""Formats the report of a check as text, for `trilith check` and for the operator API. Does no I/O."""
 
 from collections.abc import Iterator
 
@@ -15,21 +15,21 @@ from metaraft.protocol.check import Keyless, WrongCounters
 from metaraft.protocol.model import Which
 
 SHOWN_MAX = 1000
-"""The most objects that the text output lists. The JSON output lists more."""
+"""The maximum number of objects that the text output lists. The JSON output lists more."""
 
 _CHUNKS_SHOWN_MAX = 3
-"""The most chunks that the text output lists for one object."""
+"""The maximum number of chunks that the text output lists for one object."""
 
 
 class Note(str):
-    """A line of advice or about the check itself. It goes to standard error, and is no part of the result."""
+    """A line of advice or of information about the check. It goes to standard error, and is not part of the result."""
 
 
 def describe_report(report: Report, folder: str) -> Iterator[str]:
-    """The lines of a report. `folder` is the cluster's folder, for the commands in them."""
+    """Yield the lines of a check report. `folder` is the cluster folder, for use in suggested commands."""
     yield from describe_objects(report, report.objects)
     if report.objects_affected > SHOWN_MAX:
-        yield f"... and {report.objects_affected - SHOWN_MAX} more; --json names up to 100,000"
+        yield f"... and {report.objects_affected - SHOWN_MAX} more; --json lists up to 100,000"
     for orphans in report.orphans:
         yield (
             f"{orphans.node}: {plural(orphans.replicas, 'orphan')} with {human_bytes(orphans.bytes)} that should "
@@ -38,24 +38,29 @@ def describe_report(report: Report, folder: str) -> Iterator[str]:
     yield from (*_counters(report.counters), *report.mirrors)
     yield from _failed_disks(report)
     if report.continued_ms:
-        yield Note(f"some findings are from the interrupted check that began at {iso_second(report.continued_ms)}")
+        yield Note(f"some results are from the interrupted check that started at {iso_second(report.continued_ms)}")
     for wrong in report.wrong_zones:
         yield wrong.describe(folder)
     if report.crowded:
-        yield Note("the steward moves crowded replicas to other zones, if disks there are up and have room")
+        yield Note(
+            "the steward moves replicas that share a host or drive to other zones, "
+            "if disks there are up and have free space"
+        )
     for name in report.silent:
-        yield Note(f"{name} did not respond: what it has is unknown")
+        yield Note(f"{name} did not respond: its replicas could not be checked")
     for what in report.unchecked:
         yield Note(f"not compared: {what}")
     if not report.orphans_compared:
-        yield Note("not searched for: orphans, because the steward has just made or moved replicas, or is paused")
+        yield Note(
+            "the search for orphans was skipped, because the steward has just created or moved replicas, or is paused"
+        )
     if report.beyond:
         yield Note(
-            f"not examined: {plural(report.beyond, 'more chunk')} with too few replicas, which --repair restores"
+            f"not examined: {plural(report.beyond, 'more chunk')} with too few replicas; --repair repairs them too"
         )
     if report.added or report.made:
         made, added = plural(report.made, "replica was", "replicas were"), plural(report.added, "was", "were")
-        yield Note(f"{made} made, {added} added to the metadata")
+        yield Note(f"{made} created, {added} added to the metadata")
     for name, reason in report.unwritable.items():
         yield Note(f"the repair cannot store replicas on {name}: {shown(reason)}")
     for unread in report.read.unread if report.read else ():
@@ -69,7 +74,10 @@ def _failed_disks(report: Report) -> Iterator[str]:
     for name, reason in report.failed.items():
         yield f"the disk of {name} has failed: {shown(reason)}"
     if report.endangered:
-        yield Note("do not replace a failed disk that has the only copy of an object; first save what it still serves")
+        yield Note(
+            "do not replace a failed disk that has the only copy of an object; "
+            "first download the objects that it can still serve"
+        )
 
 
 def _keys(read: Read | None) -> Iterator[str]:
@@ -77,17 +85,19 @@ def _keys(read: Read | None) -> Iterator[str]:
     for one in keys.objects[:SHOWN_MAX]:
         yield f"{name_of(one.object)}: cannot be decrypted: {shown(one.reason)}"
     if keys.lacks_cluster_key:
-        yield Note("not decrypted: the keys of objects, because this host has no cluster.key")
+        yield Note("object keys were not checked, because this host has no cluster.key to decrypt them")
     for name, reason in keys.unchecked.items():
-        yield Note(f"not decrypted: the objects of the key {name}: {shown(reason)}")
+        yield Note(f"could not check that the objects encrypted with the key {name} can be decrypted: {shown(reason)}")
 
 
 def _bytes_read(read: Read | None) -> str:
     if read is None:
-        return "no stored bytes were read; --read verifies them"
+        return "the stored bytes were not verified; use --read to verify them"
     scope = f" of {shown(read.scope)}" if read.scope else ""
     files = f"{read.replicas} replicas and fragments" if read.stripes else plural(read.replicas, "replica")
-    stripes = f"; decoded {plural(read.stripes, 'stripe')}: {read.disagreeing or 'none'} wrong" if read.stripes else ""
+    stripes = (
+        f"; decoded {plural(read.stripes, 'stripe')}: {read.disagreeing or 'none'} inconsistent" if read.stripes else ""
+    )
     keys = f"; decrypted {plural(read.keys.decrypted, 'object key')}" if read.keys.decrypted else ""
     return f"read {files}{scope} ({human_bytes(read.bytes)}): {read.corrupt or 'none'} corrupt{stripes}{keys}"
 
@@ -104,29 +114,37 @@ def _summary(report: Report) -> str:
         "with too few replicas": report.faulty - report.lost - surplus + report.beyond,
         "with a surplus replica that is missing or corrupt": surplus,
         "with several replicas on one host or drive": report.crowded,
-        "with fragments that disagree": len(report.disagreeing),
+        "with inconsistent fragments": len(report.disagreeing),
         "with wrong reference counts": report.counters.wrong_chunks,
     }
     undecryptable = report.read.keys.failed if report.read else 0
     others = (
         (sum(orphans.replicas for orphans in report.orphans), "orphan", "orphans"),
         (len(report.counters.usage), "wrong usage counter", "wrong usage counters"),
-        (len(report.counters.access), "wrong row of users and policies", "wrong rows of users and policies"),
-        (len(report.counters.named_keys.wrong), "wrong count of a key's uses", "wrong counts of keys' uses"),
-        (report.counters.named_keys.keyless_count, "object without its key", "objects without their keys"),
+        (len(report.counters.access), "inconsistent user or policy record", "inconsistent user or policy records"),
+        (len(report.counters.named_keys.wrong), "wrong key usage counter", "wrong key usage counters"),
+        (
+            report.counters.named_keys.keyless_count,
+            "object whose encryption key was removed",
+            "objects whose encryption keys were removed",
+        ),
         (undecryptable, "object that cannot be decrypted", "objects that cannot be decrypted"),
-        (len(report.counters.quotas), "wrong count of a quota", "wrong counts of quotas"),
+        (len(report.counters.quotas), "wrong quota counter", "wrong quota counters"),
         (len(report.counters.feeds), "fault in a change feed", "faults in change feeds"),
-        (len(report.counters.replication), "fault in a backlog of replication", "faults in backlogs of replication"),
-        (len(report.counters.lifecycle), "wrong row of lifecycle rules", "wrong rows of lifecycle rules"),
-        (len(report.counters.rewrites), "wrong row of a rewrite", "wrong rows of rewrites"),
-        (len(report.counters.backups), "wrong record of backups", "wrong records of backups"),
-        (len(report.counters.savings), "wrong count of saved bytes", "wrong counts of saved bytes"),
-        (len(report.counters.slices), "overlap between stewards", "overlaps between stewards"),
-        (len(report.counters.inventory), "wrong row of inventories", "wrong rows of inventories"),
+        (len(report.counters.replication), "fault in a replication backlog", "faults in replication backlogs"),
+        (len(report.counters.lifecycle), "inconsistent lifecycle record", "inconsistent lifecycle records"),
+        (len(report.counters.rewrites), "inconsistent rewrite record", "inconsistent rewrite records"),
+        (len(report.counters.backups), "inconsistent backup record", "inconsistent backup records"),
+        (len(report.counters.savings), "wrong counter of space savings", "wrong counters of space savings"),
+        (
+            len(report.counters.slices),
+            "overlap in the work assigned to stewards",
+            "overlaps in the work assigned to stewards",
+        ),
+        (len(report.counters.inventory), "inconsistent inventory record", "inconsistent inventory records"),
         (len(report.counters.version_ids), "fault in the index of version ids", "faults in the index of version ids"),
-        (len(report.counters.classes), "wrong count of a class", "wrong counts of classes"),
-        (len(report.counters.past), "fault in snapshots", "faults in snapshots"),
+        (len(report.counters.classes), "wrong storage class counter", "wrong storage class counters"),
+        (len(report.counters.past), "fault in bucket snapshots", "faults in bucket snapshots"),
         (len(report.failed), "failed disk", "failed disks"),
         (len(report.mirrors), "faulty mirror", "faulty mirrors"),
     )
@@ -142,12 +160,13 @@ def _summary(report: Report) -> str:
 
 def describe_objects(report: Report, objects: list[Affected]) -> Iterator[str]:
     """Yield a line for each of the first `SHOWN_MAX` objects. The line says what is wrong with the object's chunks."""
-    repaired = "" if report.silent or report.beyond else ", and is repaired"  # unless it is among the faults
+    # A chunk that is still faulty gets another text below.
+    repaired = "" if report.silent or report.beyond else ", and is repaired"
     wrong = {one.chunk_id: f"was corrupt on {', '.join(one.corrupt)}{repaired}" for one in report.damaged}
-    wrong |= dict.fromkeys(report.disagreeing, "has fragments that disagree")
+    wrong |= dict.fromkeys(report.disagreeing, "has inconsistent fragments")
     wrong |= {fault.chunk_id: _fault(fault) for fault in report.faults}
     for chunk_id in report.endangered_ids:
-        endangered = "can be read only with a failed disk"
+        endangered = "can be read only from a failed disk"
         wrong[chunk_id] = f"{wrong[chunk_id]}, and {endangered}" if chunk_id in wrong else endangered
     for one in report.counters.chunks:
         wrong.setdefault(one.chunk_id, _count(one.found, one.stored))
@@ -160,7 +179,7 @@ def describe_objects(report: Report, objects: list[Affected]) -> Iterator[str]:
 
 
 def name_of(one: Affected | consistency.Affected | Keyless) -> str:
-    """The name of a version or an upload in a report."""
+    """Return the bucket, the key and the version or upload id of an object, as shown in a report."""
     version = which_id(Which(one.revision, one.stored_id)) if isinstance(one, Keyless) else one.version_id
     what = f"upload {one.upload_id}" if one.upload_id else f"{'preserved ' * one.ended}version {version}"
     return f"{shown(one.bucket)}/{shown(one.key)} {what}"
@@ -172,8 +191,8 @@ def _fault(fault: Fault) -> str:
         for what, names in (
             ("missing on", fault.missing),
             ("corrupt on", fault.corrupt),
-            ("unknown to the metadata on", fault.unregistered),
-            (f"one {fault.shared} holds those on", fault.crowded),
+            ("not registered in the metadata on", fault.unregistered),
+            (f"the same {fault.shared} stores the replicas on", fault.crowded),
         )
         if names
     ]
@@ -181,26 +200,30 @@ def _fault(fault: Fault) -> str:
     if fault.lost:
         number = f"lost ({number}, and needs {fault.needed})" if fault.coded else "lost"
     elif fault.doubled:
-        number += f", {fault.doubled} without a disk of their own"
+        number += f", {fault.doubled} on the same disk as another fragment"
     if fault.readable:
         number += ", but can be read"
     return f"{number}{': ' if places else ''}{', '.join(places)}"
 
 
 def _count(found: int, stored: int | None) -> str:
-    return f"has {plural(found, 'reference')}, and {'no row' if stored is None else f'a row that counts {stored}'}"
+    return (
+        f"has {plural(found, 'reference')}, but "
+        f"{'no metadata record' if stored is None else f'a stored reference count of {stored}'}"
+    )
 
 
 def _counters(counters: WrongCounters) -> Iterator[str]:
-    """Wrong counters that belong to no object."""
+    """Yield a line for each wrong counter that is not reported with an affected object."""
     unused = [one for one in counters.chunks if not one.found]
     for one in unused[:SHOWN_MAX]:
         yield f"chunk {one.chunk_id} {_count(one.found, one.stored)}"
     for usage in counters.usage:
         name = f"bucket {shown(usage.bucket)}" if usage.bucket else f"owner {shown(usage.owner)}"
         yield (
-            f"{name}: the usage counts {plural(usage.stored.objects, 'object')} with {usage.stored.bytes} bytes; "
-            f"there {'is' if usage.found.objects == 1 else 'are'} {usage.found.objects} with {usage.found.bytes}"
+            f"{name}: the usage counter shows {plural(usage.stored.objects, 'object')} with {usage.stored.bytes} "
+            f"bytes; there {'is' if usage.found.objects == 1 else 'are'} {usage.found.objects} with "
+            f"{usage.found.bytes}"
         )
     yield from counters.access[:SHOWN_MAX]
     yield from counters.named_keys.wrong[:SHOWN_MAX]

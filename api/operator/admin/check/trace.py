@@ -14,15 +14,17 @@ from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.queries.chunks import ListReferences, Reference
 
 type OnObject = Callable[[Reference, set[Place]], object]
-"""Called for each affected version or upload, with the searched chunks that the object references. The `Reference` only
-identifies the object: its `chunk_ids` may be just a part of the object's chunks."""
+"""A callback for each affected version or upload. It also receives the searched chunks that the object references.
+
+The `Reference` only identifies the object: its `chunk_ids` may be just a part of the object's chunks.
+"""
 
 _HITS_MAX = 100_000
-"""The bookmark stays where it is once it has this number of references (about 20 MB)."""
+"""The number of matching references (about 20 MB) after which the saved progress stops advancing."""
 
 
 class _Traced(msgspec.Struct):
-    """The bookmark of a search for `places`. `hits` are the references before `cursor` that have some of them."""
+    """The saved progress of a search for the chunks `places`. `hits` are the matching references before `cursor`."""
 
     places: set[Place]
     cursor: bytes | None = b""
@@ -36,7 +38,10 @@ async def trace(
     progress: Meter | None = None,
     bookmarks: Bookmarks | None = None,
 ) -> None:
-    """Find all versions and uploads that reference one of these chunks. Raises the errors of the metadata client."""
+    """Call `on_object` for each version and upload that references one of the given chunks.
+
+    Raises the errors of the metadata client.
+    """
     if not places:
         return
     last: Reference | None = None
@@ -44,7 +49,10 @@ async def trace(
     unreferenced = {*places}
 
     def take(reference: Reference) -> Reference | None:
-        """Returns the reference with only the searched chunks, if any. An object may have many consecutive ones."""
+        """Record a reference, and return it with only the searched chunks, or None if it has none.
+
+        One object may have many consecutive references.
+        """
         nonlocal last, found
         if not (hit := {(reference.scheme, chunk_id) for chunk_id in reference.chunk_ids} & places):
             return None
@@ -60,7 +68,7 @@ async def trace(
     stored = bookmarks.load("trace", _Traced)
     traced = stored if stored and places <= stored.places else _Traced(set())
     traced.places, traced.hits = {*places}, [*filter(None, map(take, traced.hits))]
-    progress.start("references searched for affected objects", None)
+    progress.start("chunk references checked for affected objects", None)
     if traced.cursor is not None:
         async for page in meta.pages(ListReferences(traced.cursor), throttled):
             progress.add(len(page.references))
@@ -71,15 +79,15 @@ async def trace(
                 bookmarks.note("trace", traced)
     if last is not None:
         on_object(last, found)
-    if traced is stored:  # during the interruption, a rename may have moved a reference before the cursor
+    if traced is stored:  # resumed search: a rename in the meantime may have moved a reference behind the cursor
         await trace(meta, unreferenced, on_object, progress)
 
 
 def version_of(reference: Reference) -> str:
-    """The id of the version; empty for an upload."""
+    """Return the version id of the referencing object, or the empty string for an upload."""
     return "" if reference.upload_id else id_of(reference)
 
 
 def object_of(reference: Reference) -> tuple[str, str, int, bytes]:
-    """A value that is equal for all references of one version or upload."""
+    """Return a key that is equal for all references of one version or upload."""
     return reference.bucket, reference.key, reference.revision, reference.upload_id

@@ -15,16 +15,23 @@ from metaraft.protocol.model import Disk
 
 
 class Addition(Plan, frozen=True):
-    """The plan to register `disk`, which `returns` if it was removed before."""
+    """A plan to register `disk`. `returns` is true if the disk was removed earlier and is now being restored."""
 
     disk: Disk
     returns: bool = False
 
 
 def plan_addition(config: Config, disks: Collection[Disk], disk: Disk) -> Addition:
-    """Plan to add a disk to `disks`, which include the removed ones. Raises Refused (DiskExists)."""
+    """Plan to add `disk` to `disks`, which include the removed disks.
+
+    Raises Refused (DiskExists) if a different disk is in use under the same node name.
+    """
     if any(other.node == disk.node and other.disk_id != disk.disk_id and other.state != "removed" for other in disks):
-        raise Refused("DiskExists", f"{disk.node} has a new disk; {replace_disk(disk.node, config.base)} uses it")
+        raise Refused(
+            "DiskExists",
+            f"{disk.node} is registered with a different disk; to use the new disk, "
+            f"run {replace_disk(disk.node, config.base)}",
+        )
     known = next((other for other in disks if other.disk_id == disk.disk_id), None)
     if known is not None and known.state != "removed":  # keep the zone and weight that an operator has set
         return Addition(msgspec.structs.replace(disk, zone=known.zone, weight=known.weight))
@@ -32,7 +39,7 @@ def plan_addition(config: Config, disks: Collection[Disk], disk: Disk) -> Additi
 
 
 async def apply_addition(meta: MetaCalls, plan: Addition) -> None:
-    """Register the disk."""
+    """Register the planned disk in the metadata, and restore it if it was removed earlier."""
     await meta.commit(RegisterDisk(plan.disk))
-    if plan.returns:  # last, because the next plan recognizes unfinished work by the state "removed"
+    if plan.returns:  # done last, because a repeated plan detects unfinished work by the state "removed"
         await meta.commit(RemoveDisk(plan.disk.disk_id, restore=True, active=True))

@@ -17,15 +17,18 @@ from metaraft.protocol.commands.disks import ChangeDisk
 from metaraft.protocol.model import Disk, SpaceInfo
 
 COUNT_S = 600.0
-"""How long a daemon may take to sum up the sizes of its files."""
+"""The time that a daemon may take to add up the sizes of its files when its capacity is set."""
 
 
 _ADVICE = "Add a disk first, or use --force"
 
 
 class Change(Plan, frozen=True):
-    """The plan to change a disk. `disk` is the result of `command`, which is None if only the `capacity` changes.
-    `moved` is what leaves a disk that is to be emptied."""
+    """A plan to change a disk.
+
+    `disk` is the disk after `command`, which is None if only the `capacity` changes. `moved` is the data that must
+    leave the disk if it is to be emptied.
+    """
 
     disk: Disk
     command: ChangeDisk | None
@@ -36,8 +39,11 @@ class Change(Plan, frozen=True):
 async def plan_change(
     admin: Admin, name: str, *, weight: int | None = None, zone: str | None = None, capacity: int | None = None
 ) -> Change:
-    """Plan to set these values. Raises Refused if the name fits no disk or several (UnknownNode, WhichDisk) or the
-    capacity is below the reserve (CapacityTooSmall), and Unavailable if its daemon is down (NotConnected)."""
+    """Plan to set the weight, the zone or the capacity of the disk `name`.
+
+    Raises Refused if the name matches no disk (UnknownNode) or several (WhichDisk), or if the capacity is below the
+    reserve (CapacityTooSmall). Raises Unavailable (NotConnected) if a capacity is set while the daemon is down.
+    """
     info = await admin.space()
     disk = find_disk(info, name, admin.config)
     changed = replace(disk, weight=disk.weight if weight is None else weight, zone=disk.zone if zone is None else zone)
@@ -52,7 +58,10 @@ async def plan_change(
 
 
 async def plan_drain(admin: Admin, name: str, *, cancel: bool = False) -> Change:
-    """Plan to begin or to cancel a drain. Raises Refused (UnknownNode, WhichDisk) unless the name fits one disk."""
+    """Plan to start or cancel the drain of a disk.
+
+    Raises Refused if the name matches no disk (UnknownNode) or several (WhichDisk).
+    """
     disk = find_disk(await admin.space(), name, admin.config)
     moved, risk = (Movement(), None) if cancel else await _emptying(admin, disk)
     command = ChangeDisk(disk.disk_id, state="active" if cancel else "draining")
@@ -60,12 +69,17 @@ async def plan_drain(admin: Admin, name: str, *, cancel: bool = False) -> Change
 
 
 async def apply_change(admin: Admin, plan: Change, *, force: bool = False) -> None:
-    """Change the disk. Raises Refused (CannotDrain, CodingNotCarried) without `force`; Unavailable (NotConnected)."""
+    """Apply a planned change to a disk.
+
+    Raises Refused (CannotDrain, CodingNotCarried) if the plan has a risk and `force` is false, and Unavailable
+    (NotConnected) if a capacity is set while the daemon is down.
+    """
     plan.refuse_risk(accepted=force)
     if plan.capacity is not None:
         node = _daemon_for(admin, plan.disk, plan.capacity)
         capacity = min(plan.capacity, sys.maxsize)
-        if (await admin.space()).level >= Disk.added["capacity"]:  # first, because the steward follows the metadata
+        # Commit first, because the steward applies the capacity in the metadata.
+        if (await admin.space()).level >= Disk.added["capacity"]:
             await admin.meta.commit(ChangeDisk(plan.disk.disk_id, capacity=capacity))
         await node.set_capacity(capacity, deadline=trio.current_time() + COUNT_S)
     if plan.command is not None:
@@ -73,17 +87,20 @@ async def apply_change(admin: Admin, plan: Change, *, force: bool = False) -> No
 
 
 def first_disk(config: Config, name: str) -> bytes:
-    """The configured disk of a node; empty if the node is not configured."""
+    """Return the disk id in the configuration of the node `name`, or empty bytes if the node is not configured."""
     return next((bytes.fromhex(node.disk_id) for node in config.chunkd if node.name == name), b"")
 
 
 def find_disk(info: SpaceInfo, name: str, config: Config) -> Disk:
-    """Find the disk of a node. An adopted disk may be registered under another name, and is then found by its
-    configured id. Raises Refused (UnknownNode, WhichDisk)."""
+    """Return the disk of the node `name`.
+
+    An adopted disk may be registered under another name, and is then found by its configured id. Raises Refused if no
+    disk matches (UnknownNode) or several do (WhichDisk).
+    """
     found = disks_of_node(info, name, first_disk(config, name))
     if not found:
         known = ", ".join(sorted(disk.node for disk in disks_in_use(info)))
-        raise Refused("UnknownNode", f"no disk in use is called {name}; there are: {known}")
+        raise Refused("UnknownNode", f"no disk in use is named {name}; the disks are: {known}")
     if len(found) > 1:
         several = ", ".join(disk.disk_id.hex() for disk in found)
         raise Refused("WhichDisk", f"several disks are registered under {name}: {several}")
@@ -97,17 +114,22 @@ async def _emptying(admin: Admin, disk: Disk) -> tuple[Movement, Risk | None]:
 
 
 def _daemon_for(admin: Admin, disk: Disk, capacity: int) -> ChunkClient:
-    """The daemon that stores a disk's capacity. Raises Refused (CapacityTooSmall), Unavailable (NotConnected)."""
+    """Validate a new capacity, and return the client of the daemon that must store it.
+
+    Raises Refused (CapacityTooSmall) if the capacity is below the reserve plus two chunks, and Unavailable
+    (NotConnected) if the daemon is down.
+    """
     least = admin.config.limits.disk_reserve_bytes + 2 * CHUNK_BYTES
     if 0 < capacity < least:
         raise Refused(
             "CapacityTooSmall",
-            f"a capacity is at least {human_bytes(least)}, not {human_bytes(capacity)}: limits.disk_reserve_bytes "
-            "of it stay free",
+            f"the capacity must be at least {human_bytes(least)}, not {human_bytes(capacity)}, "
+            "because limits.disk_reserve_bytes of it always stay free",
         )
     node = admin.nodes.node(disk.disk_id)
     if node is None or not node.connected:
         raise Unavailable(
-            "NotConnected", f"{disk.node} stores its capacity on its disk, and does not respond: start it"
+            "NotConnected",
+            f"cannot set the capacity of {disk.node}, because its chunk daemon does not respond: start it first",
         )
     return node

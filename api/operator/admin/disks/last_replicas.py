@@ -1,11 +1,11 @@
-"""Finds the chunks that need a disk, and restores a removed disk if chunks have no replica without it.
+"""Finds the chunks that depend on a disk, and undoes the disk's removal if chunks have no replica without it.
 
 A check before the removal cannot rule this out. An upload that began earlier may finish with a replica on that disk
 alone, and the steward may drop a replica that the check found on another disk. So the chunk rows are read again after
 the removal, and also when an interrupted command is repeated.
 
-A disk that still serves is also restored if a chunk would not survive the loss of a zone without it. A lost disk is
-not, because it protects nothing, and its removal starts the repair.
+A disk that still works is also restored if a chunk would not survive the loss of a zone without it. A lost disk is not
+restored in that case, because it protects nothing, and its removal starts the repair.
 """
 
 from collections.abc import Callable, Iterable
@@ -22,7 +22,10 @@ from metaraft.protocol.redundancy import redundancy
 
 
 async def look_elsewhere(admin: Admin, disk_id: bytes, name: str) -> tuple[Report, tuple[bytes, ...]]:
-    """Look for the chunks of daemon `name`'s disk on the other disks. Also returns the ids of these disks."""
+    """Search the other disks for the chunks of the disk `disk_id`, whose daemon is `name`.
+
+    Return the report, and the ids of the disks that were searched.
+    """
     others = tuple(node.disk_id for node in admin.nodes.up() if node.disk_id != disk_id)
     report = await check_consistency(admin, without=disk_id)
     report.silent = [other for other in report.silent if other != name]
@@ -30,13 +33,13 @@ async def look_elsewhere(admin: Admin, disk_id: bytes, name: str) -> tuple[Repor
 
 
 def removed_disks(info: SpaceInfo, node: str, first: bytes) -> list[bytes]:
-    """The removed and replaced disks of a node. `first` is the id of the disk in the node's configuration."""
+    """Return the ids of a node's removed and replaced disks. `first` is the disk id in the node's configuration."""
     removed = [disk for disk in info.disks if disk.state == "removed"]
     return [disk.disk_id for disk in removed if disk.disk_id == first or disk.node == node]
 
 
 def has_replica(chunk: ListedChunk) -> bool:
-    """Whether the registered disks have a replica of the chunk, or enough fragments."""
+    """Return whether the registered disks store a replica of the chunk, or enough fragments to read it."""
     return redundancy(chunk.scheme, chunk.file_holders).state != "lost"
 
 
@@ -46,9 +49,10 @@ async def restore_if_needed(
     others: tuple[bytes, ...] = (),
     is_safe: Callable[[ListedChunk], bool] = has_replica,
 ) -> bytes | None:
-    """Restore the first of these removed disks with a replica of a chunk that is not safe. Returns its id, or None.
+    """Undo the removal of the first of these disks that stores a chunk for which `is_safe` is false.
 
-    The restored disk is in the state "draining". `others` is passed to `RemoveDisk`.
+    Return the id of the restored disk, which is then in the state "draining", or None. `others` is passed to
+    `RemoveDisk`.
     """
     disks = tuple(disks)
     lost_before: set[Place] = set()
@@ -65,13 +69,13 @@ async def restore_if_needed(
 async def _unsafe(
     meta: MetaCalls, disks: tuple[bytes, ...], is_safe: Callable[[ListedChunk], bool], but: set[Place]
 ) -> list[Place]:
-    """The chunks of these disks that are not safe."""
+    """Return the chunks of these disks for which `is_safe` is false, except for the chunks in `but`."""
     pages = meta.pages(ListChunks(disks=disks), throttled)
     return [chunk.place async for page in pages for chunk in page.chunks if not (is_safe(chunk) or chunk.place in but)]
 
 
 async def _holds_any(meta: MetaCalls, disk_id: bytes, chunks: Iterable[Place]) -> bool:
-    """Whether the metadata names the disk for one of the chunks."""
+    """Return whether the metadata lists the disk as storing any of the chunks."""
     for scheme, chunk_ids in batches(chunks):
         if any(disk_id in chunk.holders for chunk in await read_rows(meta, scheme, chunk_ids)):
             return True

@@ -13,7 +13,7 @@ from metaraft.protocol.model import Disk, SpaceInfo
 
 
 async def list_disks(meta: MetaClient, nodes: Nodes) -> DiskList:
-    """All disks in use."""
+    """List all disks in use, with their total capacity."""
     info = await nodes.space.read(since=trio.current_time())
     return DiskList(list(listed(info, nodes.status(), meta.state_time_ms)), capacity_of(nodes))
 

@@ -1,4 +1,4 @@
-"""What a change of disks costs: the data that moves, and the protection that is lost."""
+"""Estimates the effects of a disk change: the data that must move, and the redundancy that is lost."""
 
 import math
 from collections.abc import Callable, Collection, Iterable, Iterator
@@ -22,14 +22,14 @@ from metaraft.protocol.zones import ZONES_MIN, Zones
 
 
 class Movement(msgspec.Struct):
-    """Replicas to be made on other disks, and their bytes."""
+    """The number and total size of the replicas that must be created on other disks."""
 
     replicas: int = 0
     bytes: int = 0
     is_estimate: bool = False
 
     def describe(self, config: Config) -> str:
-        """The movement as text, with the time that a ceiling of the repair allows."""
+        """Describe the data movement as text, with its duration if `limits.repair_bytes_per_s` limits the rate."""
         if not self.replicas:
             return "no replicas are copied"
         about, verb = "about " if self.is_estimate else "", "is" if self.replicas == 1 else "are"
@@ -40,13 +40,13 @@ class Movement(msgspec.Struct):
 
 
 async def leaving(admin: Admin, disk_id: bytes) -> Movement:
-    """The replicas that must be copied before a disk can be removed, which are all replicas on that disk."""
+    """Estimate the replicas that must be copied before a disk can be removed: all replicas on that disk."""
     query = ListChunks(disks=(disk_id,))
     return await _sum(admin, query, lambda chunk: sum(disk_id in file.holders for file in chunk.files))
 
 
 async def rebalancing(admin: Admin, *changed: Disk) -> Movement:
-    """The replicas that must be made for new or changed disks, by each chunk's placement before and after."""
+    """Estimate the replicas that move because of new or changed disks, from the placement before and after."""
     before = (await admin.space()).disks
     old, new = (DiskSet.of(disks, 0, math.inf) for disks in (before, _after(before, *changed)))
 
@@ -74,14 +74,14 @@ def _after(disks: Iterable[Disk], *changed: Disk) -> list[Disk]:
 
 
 async def why_needed(admin: Admin, disk: Disk, size: int) -> str | None:
-    """Why the other disks cannot take over from this one, which has `size` bytes; None if they can."""
+    """Return the reason why the other disks cannot take over the `size` bytes of `disk`, or None if they can."""
     info = await admin.space()
     others = {each.disk_id: each.node for each in taking_disks(info.disks, disk.pool)}
     others.pop(disk.disk_id, None)
     copies, bucket = (0, "") if disk.pool else await copies_needed(admin)
     if len(others) < copies:
-        disks = plural(len(others), "other disk takes", "other disks take")
-        return f"{disks} chunks, and bucket {bucket} has {plural(copies, 'copy', 'copies')} of each"
+        disks = plural(len(others), "other disk accepts", "other disks accept")
+        return f"only {disks} new chunks, but bucket {bucket} needs {plural(copies, 'copy', 'copies')} of each chunk"
     if copies > 1 and (reason := loses_zone(info, disk)):
         return reason
     if reason := await loses_coding(admin, info.disks, msgspec.structs.replace(disk, weight=0)):
@@ -93,7 +93,7 @@ async def why_needed(admin: Admin, disk: Disk, size: int) -> str | None:
     }
     free = [max(0, working[other] - admin.config.limits.disk_reserve_bytes) for other in others if other in working]
     if sum(free) < size:
-        return f"the other disks have {human_bytes(sum(free))} free, and {human_bytes(size)} must be moved"
+        return f"the other disks have only {human_bytes(sum(free))} free, but {human_bytes(size)} must be moved"
     scheme, subject = Replicated(max(1, copies)), f"bucket {bucket}"
     if disk.pool:
         own = info.classes[CLASS_NAMES[disk.pool]].storage_class
@@ -103,12 +103,12 @@ async def why_needed(admin: Admin, disk: Disk, size: int) -> str | None:
         needs = f"{plural(scheme.write_quorum, 'disk')}, and {plural(len(free), 'other works', 'others work')}"
         if len(free) >= scheme.write_quorum:
             needs = "disks in more than one zone"
-        return f"a write to {subject} needs {needs}: {idle} take no chunks"
+        return f"a write to {subject} needs {needs}: {idle} cannot store new chunks"
     return None
 
 
 def loses_zone(info: SpaceInfo, disk: Disk) -> str | None:
-    """Why a write would no longer survive the loss of a zone once the disk and all drained disks are removed, or None.
+    """Return the reason why writes would not survive the loss of a zone without `disk` and all drained disks, or None.
 
     Nothing is lost if each remaining zone has a single disk, because any two disks are then in different zones.
     """
@@ -120,13 +120,13 @@ def loses_zone(info: SpaceInfo, disk: Disk) -> str | None:
     if left.count >= min(ZONES_MIN, len(left.by_disk)):
         return None
     return (
-        f"no other disk of zone {disk.zone} takes chunks, and with fewer than {ZONES_MIN} zones a write may be "
+        f"no other disk in zone {disk.zone} accepts new chunks, and with fewer than {ZONES_MIN} zones a write may be "
         "stored in one zone alone"
     )
 
 
 def zone_warnings(config: Config, disks: Iterable[Disk], changed: Disk) -> Iterator[str]:
-    """What the zone of a new or changed disk costs in protection. `disks` are those before the change."""
+    """Yield warnings about redundancy lost by the zone of a new or changed disk. `disks` are from before the change."""
     before = [disk for disk in disks if disk.state != "removed"]
     after = [*(disk for disk in before if disk.disk_id != changed.disk_id), changed]
     configured = {node.name: node.dial or node.listen for node in config.chunkd}
@@ -139,23 +139,33 @@ def zone_warnings(config: Config, disks: Iterable[Disk], changed: Disk) -> Itera
             yield wrong.describe(config.base)
     for merged in merged_disks(after):
         if merged.disk_id == changed.disk_id:
-            yield f"{changed.zone} is a default name, so the steward may change it to {merged.zone}; choose another"
+            yield (
+                f"{changed.zone} is a default zone name, so the steward may change it to {merged.zone}; "
+                "choose another name"
+            )
     if Zones.of(after).count < ZONES_MIN <= Zones.of(before).count:
         yield (
-            f"this leaves fewer than {ZONES_MIN} zones, so a write may be stored in one zone alone and be lost with it"
+            f"this leaves fewer than {ZONES_MIN} zones, so a write may be stored in one zone alone and be lost if "
+            "that zone fails"
         )
 
 
 async def copies_needed(admin: Admin) -> tuple[int, str]:
-    """The largest number of copies that a bucket has, and the name of that bucket. Coded buckets have copies of their
-    small objects."""
+    """Return the highest replica count of any bucket, and the name of that bucket.
+
+    Erasure-coded buckets count too, because they replicate their small objects.
+    """
     buckets = await buckets_by_scheme(admin.meta)
     return max(((scheme_for(scheme, 0).disks, names[-1]) for scheme, names in buckets.items()), default=(0, ""))
 
 
 async def loses_coding(admin: Admin, disks: Collection[Disk], changed: Disk) -> str | None:
-    """Why the disks would not carry the coding of a bucket or the scheme of a class after the change of one of them,
-    or None. A change that leaves as much room is harmless, so a layout that is too small can be corrected in steps."""
+    """Return the reason why the disks would be insufficient for a bucket's erasure coding or a storage class after the
+    change of one disk, or None.
+
+    A change that does not reduce the number of fragments that fit is allowed, so that a layout that is already too
+    small can be corrected in steps.
+    """
     after = _after(disks, changed)
 
     def room(scheme: Coded, some: Collection[Disk]) -> int:
@@ -168,10 +178,10 @@ async def loses_coding(admin: Admin, disks: Collection[Disk], changed: Disk) -> 
             and room(scheme, after) < room(scheme, disks)
         ):
             if not names:
-                return f"objects that await their rewrite would lose their protection: {reason}"
+                return f"objects that are waiting to be rewritten would lose their protection: {reason}"
             return f"bucket {names[0]} would lose its protection: {reason}"
     classes = (await admin.space()).classes.values()
     schemes = [one.storage_class.scheme for one in classes]
-    # Without classes STANDARD has all zones of the cluster, and `loses_zone` checks them.
+    # Without storage classes, STANDARD has all zones of the cluster, and `loses_zone` already checks them.
     reason = new_shortage([*schemes, Replicated(admin.config.copies)], disks, after) if schemes else None
-    return reason and f"a class would lose its protection: {reason}"
+    return reason and f"a storage class would lose its protection: {reason}"

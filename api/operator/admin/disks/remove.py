@@ -1,4 +1,4 @@
-"""Takes a drained or lost disk out of the cluster.
+"""Removes a drained or lost disk from the cluster.
 
 Rules:
 * The removal is refused if a chunk would lose its last good replica, as in `trilith disk replace`. It is also refused
@@ -24,10 +24,10 @@ from metaraft.protocol.zones import Zones
 
 
 class Removal(Plan, frozen=True):
-    """The plan to remove `disk`, which is None if it was removed before.
+    """A plan to remove `disk`, which is None if the disk has already been removed.
 
-    `report` is the result of looking for its chunks on the `others`. A disk that `serves` can be drained, and `needed`
-    says why a drain would be refused.
+    `report` is the result of searching the disks in `others` for its chunks. `serves` means that the disk works, so it
+    can be drained. `needed` is the reason why a drain would be refused.
     """
 
     name: str
@@ -38,20 +38,23 @@ class Removal(Plan, frozen=True):
     needed: str | None = None
 
     def describe(self) -> str:
-        """What the removal would do."""
+        """Describe in one line what the removal would do."""
         report, name = self.report, self.name
         if self.disk is None:
-            return f"{name} was removed before"
+            return f"{name} has already been removed"
         if not report.chunks:
             return f"{name} has no chunks left, {f'but {self.needed}' if self.needed else 'and can be removed'}"
-        risk = f"{report.missing} of them are on no other disk that responds"
+        risk = f"{report.missing} of them are not on any other disk that responds"
         if self.serves:
             return f"{name} has {plural(report.chunks, 'chunk')}, and must be drained first; {risk}"
         return f"{plural(report.chunks, 'chunk')} would lose the replica on {name}; {risk}"
 
 
 async def plan_removal(admin: Admin, name: str) -> Removal:
-    """Plan the removal of a daemon's disk. Raises Refused (UnknownNode, WhichDisk) unless the name fits one disk."""
+    """Plan the removal of the disk of the daemon `name`.
+
+    Raises Refused if the name matches no disk (UnknownNode) or several (WhichDisk).
+    """
     info, first = await admin.space(), first_disk(admin.config, name)
     if not disks_of_node(info, name, first) and (first or removed_disks(info, name, first)):
         return Removal(name, None, Report())
@@ -66,14 +69,17 @@ async def plan_removal_of(admin: Admin, disk: Disk) -> Removal:
     needed = await why_needed(admin, disk, 0) if serves and disk.state == "active" and disk.weight else None
     warning = loses_zone(info, disk) or await loses_coding(admin, info.disks, replace(disk, state="removed"))
     if not warning and not serves and report.chunks and (reason := await why_needed(admin, disk, 0)):
-        warning = f"its replicas cannot all be made again until a disk is added: {reason}"
+        warning = f"its replicas cannot all be recreated until a disk is added: {reason}"
     plan = Removal(disk.node, disk, report, others, serves, needed, warnings=(warning,) if warning else ())
     return replace(plan, risk=_risk(plan))
 
 
 async def apply_removal(admin: Admin, plan: Removal, *, lose_chunks: bool = False) -> None:
-    """Remove the disk, or complete an interrupted removal. Raises Refused (DisksChanged; without `lose_chunks`,
-    NotDrained and LastCopies)."""
+    """Remove the disk, or complete an interrupted removal.
+
+    Raises Refused: DisksChanged if the other disks have changed since the plan; and, unless `lose_chunks` is set,
+    NotDrained if the disk must be drained first, or LastCopies if it has the last replica of a chunk.
+    """
     plan.refuse_risk(accepted=lose_chunks)
     info, disk = await admin.space(), plan.disk
     removed = removed_disks(info, plan.name, first_disk(admin.config, plan.name)) if disk is None else [disk.disk_id]
@@ -90,16 +96,17 @@ async def apply_removal(admin: Admin, plan: Removal, *, lose_chunks: bool = Fals
 
 
 def last_replicas(name: str) -> Refused:
-    """The error for a disk that had to be restored."""
+    """Return the error that reports that a disk's removal was undone, because it has the last replicas of chunks."""
     return Refused(
         "LastCopies",
-        f"an upload ended meanwhile whose chunks are on {name} alone, or on too few other disks. It is part of the "
-        "cluster again, and the steward moves them; run this again later, or accept the loss with --lose-chunks",
+        f"an upload finished during the removal, and its chunks are only on {name}, or on too few other disks. The "
+        "disk is part of the cluster again, and the steward is moving the chunks; run this command again later, "
+        "or accept the loss with --lose-chunks",
     )
 
 
 def _serves(admin: Admin, disk: Disk) -> bool:
-    """Whether the daemon responds and its disk has not failed."""
+    """Return whether the disk's daemon responds and the disk has not failed."""
     states = [state for state in admin.nodes.status() if state.disk_id == disk.disk_id and state.connected]
     return any(state.status is not None and state.status.state != "failed" for state in states)
 
@@ -113,10 +120,10 @@ def _risk(plan: Removal) -> Risk | None:
         return Risk("NotDrained", f"{name} has {plural(report.chunks, 'chunk')}", advice)
     if plan.needed is not None:
         advice = f"Add a disk first, or use `trilith disk drain {name} --force`"
-        return Risk("NotDrained", f"{name} is needed: {plan.needed}", advice)
+        return Risk("NotDrained", f"{name} is still needed: {plan.needed}", advice)
     if report.objects_missing or report.untraced:
-        down = f"; {', '.join(report.silent)} did not respond, and may have some" if report.silent else ""
+        down = f"; {', '.join(report.silent)} did not respond, and may have other replicas" if report.silent else ""
         objects = plural(report.objects_missing, "object or upload has", "objects or uploads have")
         reason = f"{objects} chunks whose last good replica is on {name}{down}"
-        return Risk("LastCopies", reason, "Start it again and drain it, or accept the loss with --lose-chunks")
+        return Risk("LastCopies", reason, "Start the disk again and drain it, or accept the loss with --lose-chunks")
     return None

@@ -25,10 +25,10 @@ from metaraft.protocol.model import Disk
 
 
 class Replacement(Plan, frozen=True):
-    """The plan to replace the `old` disk of the daemon `name`.
+    """A plan to replace the `old` disk of the daemon `name`.
 
-    `found` is the id of the disk that the daemon runs on, or None if the daemon is not running. `report` is the result
-    of looking for the old disk's chunks on the `others`.
+    `found` is the id of the disk that the daemon currently uses, or None if the daemon is not running. `report` is the
+    result of searching the disks in `others` for the old disk's chunks.
     """
 
     name: str
@@ -39,12 +39,19 @@ class Replacement(Plan, frozen=True):
 
 
 async def plan_replacement(admin: Admin, node: ChunkdConfig, disk_id: str | None = None) -> Replacement:
-    """Compare the disk that a daemon runs on with its registered disk. Raises Refused (NoSuchDisk, WhichDisk)."""
+    """Plan to replace the registered disk of a daemon with the disk that the daemon currently uses.
+
+    Raises Refused if no registered disk matches (NoSuchDisk) or several do (WhichDisk).
+    """
     known = disks_of_node(await admin.space(), node.name, bytes.fromhex(node.disk_id))
     if disk_id is not None:
         known = [disk for disk in known if disk.disk_id.hex() == disk_id.lower()]
     if not known:
-        raise Refused("NoSuchDisk", f"{node.name} has no such disk; its first one is registered without this command")
+        raise Refused(
+            "NoSuchDisk",
+            f"{node.name} has no such disk registered; a node's first disk is registered automatically, "
+            "without this command",
+        )
     if len(known) > 1:
         several = ", ".join(disk.disk_id.hex() for disk in known)
         message = f"several disks are registered under {node.name}: {several}; choose one with --disk-id"
@@ -56,11 +63,17 @@ async def plan_replacement(admin: Admin, node: ChunkdConfig, disk_id: str | None
 
 
 async def apply_replacement(admin: Admin, plan: Replacement, disk_id: bytes, *, lose_chunks: bool = False) -> None:
-    """Register a disk in place of the old one. Raises Refused (DiskInUse, DiskExists, DisksChanged, LastCopies)."""
+    """Register the disk `disk_id` as the replacement of the old disk.
+
+    Raises Refused: DiskInUse if it is the old disk, DiskExists if it is already registered elsewhere, DisksChanged if
+    the other disks have changed since the plan, and LastCopies if the old disk has the last replica of a chunk.
+    """
     plan.refuse_risk(accepted=lose_chunks)
     old = plan.old.disk_id
     if disk_id == old:
-        raise Refused("DiskInUse", f"{plan.name} runs on its disk {old.hex()}")
+        raise Refused(
+            "DiskInUse", f"{plan.name} is still using its registered disk {old.hex()}, so there is nothing to replace"
+        )
     if any(disk.disk_id == disk_id and disk.node == plan.name for disk in disks_in_use(await admin.space())):
         # The new disk is already registered, and the old disk was restored after an earlier attempt.
         await admin.meta.commit(RemoveDisk(old, plan.others))
@@ -72,19 +85,22 @@ async def apply_replacement(admin: Admin, plan: Replacement, disk_id: bytes, *, 
 
 
 async def complete_replacement(admin: Admin, node: ChunkdConfig) -> None:
-    """Complete a replacement that may have been interrupted after its commit. Raises Refused (LastCopies)."""
+    """Complete a replacement that may have been interrupted after its commit.
+
+    Raises Refused (LastCopies) if a replaced disk had to be restored because it has the last replica of a chunk.
+    """
     replaced = removed_disks(await admin.space(), node.name, bytes.fromhex(node.disk_id))
     await _refuse_last_replicas(admin, node.name, replaced, ())
 
 
 def running_disk(admin: Admin, name: str) -> bytes | None:
-    """The id of the disk that a daemon runs on, or None if it does not respond."""
+    """Return the id of the disk that the daemon `name` currently uses, or None if the daemon does not respond."""
     state = next(state for state in admin.nodes.status() if state.name == name)
     return state.status.disk_id if state.connected and state.status is not None else None
 
 
 def describe_loss(report: Report) -> str:
-    """What is lost with the old disk."""
+    """Describe how many objects would be lost with the old disk."""
     objects = plural(report.objects_missing, "object or upload has", "objects or uploads have")
     return f"{objects} chunks whose last good replica is on the old disk"
 
@@ -96,19 +112,19 @@ def _risk(report: Report, name: str, old: Disk, folder: str) -> Risk | None:
     return Risk(
         "LastCopies",
         f"{describe_loss(report)} of {name}, {old.disk_id.hex()}",
-        f"{down}Mount the old disk again, or a copy of it, and run this again if {name} does not start by itself; "
-        f"then {make_copies(folder)} makes replicas of them, and the disk can be replaced. Or accept the loss with "
-        "--lose-chunks",
+        f"{down}Mount the old disk again, or a copy of it, and run this command again if {name} does not start "
+        f"automatically; then {make_copies(folder)} creates replicas of the chunks, and the disk can be replaced. "
+        "Or accept the loss with --lose-chunks",
     )
 
 
 async def _refuse_last_replicas(admin: Admin, name: str, replaced: list[bytes], others: tuple[bytes, ...]) -> None:
-    """Raises Refused (LastCopies) if a replaced disk had to be restored."""
+    """Restore a replaced disk if it has the last replica of a chunk, and then raise Refused (LastCopies)."""
     restored = await restore_if_needed(admin.meta, replaced, others)
     if restored is not None:
         raise Refused(
             "LastCopies",
-            f"the metadata names only the old disk of {name}, {restored.hex()}, for some chunks, so that disk counts "
-            f"again. {make_copies(admin.config.base)} looks for them on the other disks; then run this again. Or "
-            "accept the loss with --lose-chunks",
+            f"the metadata lists only the old disk of {name}, {restored.hex()}, for some chunks, so that disk is "
+            f"registered again. {make_copies(admin.config.base)} searches the other disks for these chunks; "
+            "then run this command again. Or accept the loss with --lose-chunks",
         )

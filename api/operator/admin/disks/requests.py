@@ -1,4 +1,4 @@
-"""Carries out an operator's request about a disk, and says what it did or would do."""
+"""Executes an administrator's request to change, drain or remove a disk, and describes the result."""
 
 from collections.abc import Awaitable, Callable
 
@@ -16,7 +16,10 @@ type OnPlan = Callable[[Plan], Awaitable[None]]
 
 
 async def carry_out(admin: Admin, name: str, request: DiskRequest, on_plan: OnPlan) -> DiskOutcome:
-    """Plan the request, call `on_plan`, and apply the plan unless only the plan is wanted. Raises what these raise."""
+    """Plan the request, pass the plan to `on_plan`, and apply the plan unless the request is a dry run.
+
+    Raises the errors of the planning function, of `on_plan` and of the applying function.
+    """
     match request:
         case DiskSetting():
             return await _set(admin, name, request, on_plan)
@@ -29,13 +32,13 @@ async def carry_out(admin: Admin, name: str, request: DiskRequest, on_plan: OnPl
 async def _set(admin: Admin, name: str, request: DiskSetting, on_plan: OnPlan) -> DiskOutcome:
     capacity = request.capacity
     if request.weight is None and request.zone is None and capacity is None:
-        raise Refused("InvalidArgument", "give a weight, a zone or a capacity")
+        raise Refused("InvalidArgument", "specify a weight, a zone or a capacity")
     planned = await plan_change(admin, name, weight=request.weight, zone=request.zone, capacity=capacity)
     await on_plan(planned)
     if not request.plan:
         await apply_change(admin, planned, force=request.force)
     disk, has = planned.disk, "would have" if request.plan else "has"
-    what = f"a capacity of {human_bytes(capacity)}" if capacity else "the capacity of its disk"
+    what = f"a capacity of {human_bytes(capacity)}" if capacity else "the full capacity of its drive"
     lines = [] if capacity is None else [f"{name} {has} {what}"]
     if planned.command is not None:
         moved = f"; {(await rebalancing(admin, disk)).describe(admin.config)}" if request.plan else ""
@@ -49,7 +52,7 @@ async def _drain(admin: Admin, name: str, request: DiskDrain, on_plan: OnPlan) -
     if not request.plan:
         await apply_change(admin, planned, force=request.force)
     if request.cancel:
-        return _outcome(planned, f"{name} {'would get' if request.plan else 'gets'} new chunks again")
+        return _outcome(planned, f"{name} {'would accept' if request.plan else 'accepts'} new chunks again")
     moved = planned.moved.describe(admin.config)
     return _outcome(planned, moved if request.plan else f"{name} is being drained: {moved}")
 
@@ -58,8 +61,8 @@ async def _remove(admin: Admin, name: str, request: DiskRemoval, on_plan: OnPlan
     planned = await plan_removal(admin, name)
     await on_plan(planned)
     if not request.plan:
-        # A client that goes away must not end the search for last replicas, which follows the commit. Each call of that
-        # search has a deadline.
+        # A client that disconnects must not cancel the search for last replicas, which follows the commit. The shield
+        # is bounded, because each call of that search has a deadline.
         with trio.CancelScope(shield=True):
             await apply_removal(admin, planned, lose_chunks=request.lose_chunks)
         return _outcome(planned, planned.describe() if planned.disk is None else f"{name} was removed")
@@ -73,8 +76,9 @@ def _outcome(plan: Plan, *lines: str) -> DiskOutcome:
 
 
 def report_outcome(outcome: DiskOutcome, request: DiskRequest, report: Callable[[str], None]) -> None:
-    """Report the lines of an outcome, and the risk of a plan."""
+    """Pass each line of an outcome to `report`, followed by the risk if the request was a dry run."""
     for line in outcome.lines:
         report(line)
-    if request.plan and outcome.risk and not isinstance(request, DiskRemoval):  # a removal's lines have its risk
+    # The lines of a removal already state its risk.
+    if request.plan and outcome.risk and not isinstance(request, DiskRemoval):
         report(f"at risk: {outcome.risk.reason}")

@@ -29,8 +29,11 @@ _HOSTS_MIN = 3
 
 
 class MemberPlace(msgspec.Struct, frozen=True):
-    """A metadata member. `up`: it responds; `votes`: it has caught up; `joining`: it is not counted yet.
-    `retired` has its previous incarnations."""
+    """The name, address and state of a metadata member.
+
+    `up` means that it responds, `votes` that it has caught up, and `joining` that it does not count towards the quorum
+    yet. `retired` lists its previous incarnations (the ids that it had before its data was wiped).
+    """
 
     name: str
     address: Address
@@ -41,7 +44,7 @@ class MemberPlace(msgspec.Struct, frozen=True):
 
     @property
     def host(self) -> str:
-        """The host in its address."""
+        """The host part of the member's address, or the empty string for a Unix socket."""
         return self.address.host if isinstance(self.address, TcpAddress) else ""
 
 
@@ -54,11 +57,13 @@ class LostHost(msgspec.Struct, frozen=True):
 
 
 async def read_members(meta: MetaClient, config: Config) -> list[MemberPlace]:
-    """All members, as the leader knows them. Raises Unavailable (NoQuorum)."""
+    """Return all members according to the leader. Raises Unavailable (NoQuorum) if there is no leader."""
     statuses = {status.slot: status for status in await meta.status()}
     leader = next((slot for slot, status in statuses.items() if status.role == "leader"), None)
     if leader is None:
-        raise Unavailable("NoQuorum", "no leader has a majority of the members; `trilith status` shows which are down")
+        raise Unavailable(
+            "NoQuorum", "the metadata members have no quorum and no leader; `trilith status` shows which are down"
+        )
     until = trio.current_time() + _MEMBERSHIP_S
     membership = decode_members(await meta.channel(leader).call(Method.MEMBERS, b"", deadline=until)).in_force
     return [
@@ -90,28 +95,32 @@ def member_to_move(members: Collection[MemberPlace], moving: Mapping[str, str], 
 
 
 def promised_members(registry: Registry, members: Collection[MemberPlace], own_host: str) -> dict[str, str]:
-    """The members that any invitation has given to other hosts, with those hosts. Such a host has the key of a member,
-    but runs no member yet."""
+    """Map each member that an invitation has assigned to another host to that host.
+
+    Such a host already has the key of a member, but does not run a member yet.
+    """
     settled = {own_host, *(member.host for member in members), *(member.name for member in members)}
     newest = {entry.host: entry.key.name for entry in registry.active if entry.key.role == MEMBER}
     return {name: host for host, name in newest.items() if host not in settled}
 
 
 def hosts_of_disks(info: SpaceInfo) -> dict[str, str]:
-    """The host of each chunk daemon whose disk is in use, if the metadata has its address."""
+    """Map each chunk daemon whose disk is in use to its host, if the metadata has the daemon's address."""
     found = {disk.node: address(disk.address) for disk in disks_in_use(info) if disk.address}
     return {name: place.host for name, place in found.items() if isinstance(place, TcpAddress)}
 
 
 def find_lost(host: str, members: Collection[MemberPlace], info: SpaceInfo, states: Collection[NodeState]) -> LostHost:
-    """The nodes of a host, given by its address or the zone of its disks. Raises Refused (UnknownHost,
-    HostResponds)."""
+    """Return the nodes of a lost host, which is specified by its address or by the zone of its disks.
+
+    Raises Refused if there is no such host (UnknownHost), or if one of its nodes still responds (HostResponds).
+    """
     disks = hosts_of_disks(info)
     known = {*disks.values(), *(member.host for member in members)}
     named = {disks[disk.node] for disk in disks_in_use(info) if disk.zone == host and disk.node in disks}
     addresses = frozenset({host} if host in known else named)
     if len(addresses) != 1:
-        raise Refused("UnknownHost", f"no host is called {host}; there are: {', '.join(sorted(known))}")
+        raise Refused("UnknownHost", f"there is no host named {host}; the hosts are: {', '.join(sorted(known))}")
     lost = LostHost(
         addresses,
         tuple(member.name for member in members if member.host in addresses),
@@ -121,7 +130,8 @@ def find_lost(host: str, members: Collection[MemberPlace], info: SpaceInfo, stat
     if responding := sorted(up.intersection(lost.members + lost.chunkds)):
         raise Refused(
             "HostResponds",
-            f"{', '.join(responding)} of {host} still respond; a host is replaced after `trilith down` or its loss",
+            f"{', '.join(responding)} of {host} still respond; a host can be replaced only if it is lost or was "
+            "stopped with `trilith down`",
         )
     return lost
 
@@ -129,26 +139,28 @@ def find_lost(host: str, members: Collection[MemberPlace], info: SpaceInfo, stat
 def weakened_by(
     lost: LostHost, zone: str, count: int, disks: Collection[Disk], buckets: Mapping[Scheme, list[str]]
 ) -> str | None:
-    """Why `count` new disks in `zone` protect a bucket less than the lost host's disks; None if they suffice."""
+    """Return the reason why `count` new disks in `zone` protect a bucket less than the lost host's disks, or None."""
     after = [disk for disk in disks if disk.node not in lost.chunkds]
     after += [Disk(number.to_bytes(2), "", zone, 1) for number in range(count)]
     for scheme, names in buckets.items():
         if (reason := shortage(scheme, after)) and not shortage(scheme, disks):
-            subject = f"the bucket {names[0]}" if names else "objects that await their rewrite"
+            subject = f"the bucket {names[0]}" if names else "objects that are waiting to be rewritten"
             return f"{subject} would lose protection: {reason}"
     return None
 
 
 def require_own_keys(register: Registry, members: Collection[MemberPlace], leaving: Collection[str]) -> None:
-    """Raises Refused (HostNeeded) if a member that stays has only keys of the `leaving` hosts, as after a move with a
-    copied key. It would be locked out with them."""
+    """Check that revoking the keys of the `leaving` hosts does not lock out a remaining member.
+
+    Raises Refused (HostNeeded) if a remaining member has only keys of those hosts, as after a move with a copied key.
+    """
     for member in members:
         owners = {entry.host for entry in register.active if entry.key.name == member.name}
         if member.host not in leaving and owners and owners <= {*leaving}:
             raise Refused(
                 "HostNeeded",
-                f"{member.name} uses a key that {', '.join(sorted(owners))} has too, and would be locked out with it. "
-                f"Run `trilith process cert {member.name} --renew` on {member.host} first",
+                f"{member.name} shares its key with {', '.join(sorted(owners))}, and would be locked out when that "
+                f"key is revoked. Run `trilith process cert {member.name} --renew` on {member.host} first",
             )
 
 
@@ -164,7 +176,7 @@ async def publish_addresses(meta: Metadata, config: Config, info: SpaceInfo) -> 
 
 
 def describe_survival(members: Collection[MemberPlace]) -> str:
-    """Whether the cluster survives the loss of a host, as text."""
+    """Describe in a sentence whether the metadata survives the loss of any one host."""
     waiting = sum(member.joining for member in members)
     members = [member for member in members if not member.joining]
     catching_up = [member.name for member in members if not member.votes]

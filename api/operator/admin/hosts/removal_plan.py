@@ -1,4 +1,4 @@
-"""Decides whether a host can leave the cluster, and where its members go. Pure."""
+"""Decides whether a host can be removed from the cluster, and where its members go. Does no I/O."""
 
 from collections.abc import Collection, Mapping, Sequence
 
@@ -16,14 +16,14 @@ from metaraft.protocol.model import Disk
 from metaraft.protocol.zones import ZONES_MIN, Zones
 
 _MEMBERS_MIN = 3
-"""The fewest members that survive the loss of one."""
+"""The smallest number of members that survives the loss of one member."""
 
 
 class RemovalPlan(msgspec.Struct, frozen=True):
-    """What the removal of a host takes.
+    """A plan to remove a host.
 
-    `disks` are its disks in use, and `chunkds` the names of all that it ever had. `members` has for each of its members
-    the address of the member that takes over, or None if the cluster has enough without it.
+    `disks` are the host's disks in use, and `chunkds` the names of all chunk daemons that it ever had. `members` maps
+    each of its members to the address of the successor, or to None if the cluster has enough members without it.
     """
 
     host: str
@@ -40,8 +40,10 @@ def plan_removal(
     copies: int,
     registry: Registry,
 ) -> RemovalPlan:
-    """Plan the removal of the host with this address or zone. `disks` include the removed ones, and `working` has the
-    ids of those that work. `copies` is the largest number that a bucket has. Raises Refused (UnknownHost, HostNeeded).
+    """Plan the removal of the host whose address or zone is `name`.
+
+    `disks` include the removed disks, and `working` has the ids of the disks that work. `copies` is the highest replica
+    count of any bucket. Raises Refused if there is no such host (UnknownHost), or if the cluster needs it (HostNeeded).
     """
     in_use = [disk for disk in disks if disk.state != "removed"]
     host = _find(name, members, in_use, disks, registry)
@@ -60,14 +62,18 @@ def plan_removal(
 def _find(
     name: str, members: Sequence[MemberPlace], in_use: Sequence[Disk], disks: Sequence[Disk], registry: Registry
 ) -> str:
-    """The address of a host. Its removed disks identify a host whose removal was interrupted at the end. Only the
-    registry knows a host that has neither disk nor member, such as one that has begun to join."""
+    """Return the address of the host whose address or zone is `name`.
+
+    A host whose removal was interrupted in its last step is identified by its removed disks. A host with neither disk
+    nor member, such as one that has begun to join, is found only in the key registry.
+    """
 
     def in_zone(some: Sequence[Disk]) -> set[str]:
         return {host_of_disk(disk) for disk in some if disk.zone == name} - {""}
 
     chunkds = {disk.node for disk in in_use}
-    # The registry may have another name for a host with a disk or a member. That name must not skip their move.
+    # The key registry may use a different name for a host that has a disk or a member. Do not accept that name, because
+    # the removal would then skip moving the host's disks and members.
     serving = {entry.host for entry in registry.active if entry.key.name in chunkds} | {one.name for one in members}
     registered = {entry.host for entry in registry.active} - serving
     known = {*map(host_of_disk, in_use), *(member.host for member in members), *registered} - {""}
@@ -75,8 +81,10 @@ def _find(
     found = {name} & (known | gone) or in_zone(in_use) or in_zone(disks)
     if len(found) == 1:
         return found.pop()
-    others = f"there are: {', '.join(sorted(known, key=name_order))}" if known else "the cluster runs on one machine"
-    raise Refused("UnknownHost", f"no host is called {name}; {others}")
+    others = (
+        f"the hosts are: {', '.join(sorted(known, key=name_order))}" if known else "the cluster runs on one machine"
+    )
+    raise Refused("UnknownHost", f"there is no host named {name}; {others}")
 
 
 def _disks_needed(own: Sequence[Disk], staying: Sequence[Disk], copies: int) -> str | None:
@@ -85,18 +93,23 @@ def _disks_needed(own: Sequence[Disk], staying: Sequence[Disk], copies: int) -> 
     standard = [disk for disk in staying if not disk.pool]
     hosts = {host_of_disk(disk) for disk in standard}
     if len(hosts) < ZONES_MIN:
-        return f"only {plural(len(hosts), 'host')} would store data, and surviving the loss of one takes {ZONES_MIN}"
+        return (
+            f"only {plural(len(hosts), 'host')} would store data, but {ZONES_MIN} are needed to survive the loss of one"
+        )
     if Zones.of(standard).count < ZONES_MIN <= Zones.of([*standard, *own]).count:
-        return f"fewer than {ZONES_MIN} zones would remain, so a write could be lost with one of them"
+        return f"fewer than {ZONES_MIN} zones would remain, so a write could be lost if one zone fails"
     if len(standard) < copies:
-        return f"only {plural(len(standard), 'disk')} would remain, and a bucket has {copies} copies"
+        return f"only {plural(len(standard), 'disk')} would remain, but a bucket needs {copies} copies"
     return None
 
 
 def _successors(
     host: str, members: Sequence[MemberPlace], in_use: Sequence[Disk], working: Collection[Disk]
 ) -> dict[str, TcpAddress | None]:
-    """Members that are joining take over first, then new ones on the hosts that have none."""
+    """Map each member of `host` to the address of its successor, or to None if it needs or gets no successor.
+
+    Members that are already joining are used first, and then new members on hosts that have none.
+    """
     places = [
         one.address for one in members if one.joining and one.host != host and isinstance(one.address, TcpAddress)
     ]
@@ -120,5 +133,8 @@ def _members_needed(members: Sequence[MemberPlace], successors: Mapping[str, Tcp
     before = [member for member in members if not member.joining]
     after = sum(member.name not in successors or successors[member.name] is not None for member in before)
     if after < min(len(before), _MEMBERS_MIN):
-        return f"only {plural(after, 'member')} would keep the metadata, because no running host is free to take one"
+        return (
+            f"only {plural(after, 'member')} would keep the metadata, because no other running host is free to run a "
+            "member"
+        )
     return None

@@ -1,8 +1,8 @@
-"""Takes a host out of the cluster, whether it runs or is lost.
+"""Removes a running or lost host from the cluster.
 
-Each run plans again from what the metadata has, so a repeated command continues an interrupted one. The steps:
+Each run plans again from the current metadata, so repeating the command resumes an interrupted removal. The steps:
 
-1. Begin to drain the host's disks.
+1. Start to drain the host's disks.
 2. Add a member on another host, which the steward of that host creates (`api.steward.new_members`). Then remove the
    host's member.
 3. Remove each disk when it is drained or does not respond, with the checks of `trilith disk remove`.
@@ -30,18 +30,21 @@ from metaraft.protocol.commands.disks import ChangeDisk
 from metaraft.protocol.model import Disk
 
 POLL_S = 1.0
-"""Pause between two looks at a drain."""
+"""The interval at which the progress of a drain is polled."""
 
 REPORT_S = 10.0
-"""Pause between two lines about a drain."""
+"""The interval between two progress lines about a drain."""
 
 
 type HandOver = Callable[[str, TcpAddress | None], Awaitable[None]]
-"""Removes a member, once its successor at the address has caught up."""
+"""A function that removes the named member, once its successor at the given address has caught up."""
 
 
 async def plan_host_removal(admin: Admin, host: str, members: Sequence[MemberPlace]) -> RemovalPlan:
-    """Plan the removal of the host with this address or zone. Raises Refused (UnknownHost, HostNeeded)."""
+    """Plan the removal of the host whose address or zone is `host`.
+
+    Raises Refused if there is no such host (UnknownHost), or if the cluster needs it (HostNeeded).
+    """
     info = await admin.space()
     free = {
         state.disk_id: max(0, state.status.bytes_free - admin.config.limits.disk_reserve_bytes)
@@ -61,7 +64,9 @@ async def plan_host_removal(admin: Admin, host: str, members: Sequence[MemberPla
         own = [disk for disk in plan.disks if disk.pool == pool]
         size = sum([(await leaving(admin, disk.disk_id)).bytes for disk in own])
         if (room := sum(free.get(disk.disk_id, 0) for disk in taking_disks(disks, pool))) < size:
-            reason = f"the other disks would have to take {human_bytes(size)}, and have {human_bytes(room)} free"
+            reason = (
+                f"the other disks would have to store {human_bytes(size)} more, but have only {human_bytes(room)} free"
+            )
             raise Refused("HostNeeded", f"without {plan.host}, {reason}. Add a disk or a host first")
     return plan
 
@@ -69,11 +74,14 @@ async def plan_host_removal(admin: Admin, host: str, members: Sequence[MemberPla
 async def apply_host_removal(
     admin: Admin, plan: RemovalPlan, hand_over: HandOver, report: Callable[[str], object], *, lose_chunks: bool = False
 ) -> bool:
-    """Remove the host, and return whether it is locked out. `report` gets a line for each step of a drain. Raises
-    Refused if a disk has the last replica of a chunk, Unavailable without a quorum, and the errors of `hand_over`."""
+    """Remove the host, and return whether its keys were revoked. `report` receives the progress lines of the drains.
+
+    Raises Refused if a disk has the last replica of a chunk, Unavailable without a quorum, and the errors of
+    `hand_over`.
+    """
     for disk in plan.disks:
         if not _serves(admin, disk):
-            (await plan_removal_of(admin, disk)).refuse_risk(accepted=lose_chunks)  # before anything changes
+            (await plan_removal_of(admin, disk)).refuse_risk(accepted=lose_chunks)  # fail before anything is changed
     for disk in plan.disks:
         if disk.state == "active":
             await admin.meta.commit(ChangeDisk(disk.disk_id, state="draining"))
@@ -81,12 +89,13 @@ async def apply_host_removal(
         await hand_over(name, place)
     for disk in plan.disks:
         await _remove_disk(admin, disk, report, lose_chunks=lose_chunks)
-    # An earlier run may have ended between the removal of a disk and this check.
+    # An earlier run may have been interrupted between the removal of a disk and this check for last replicas.
     removed = {disk.disk_id: disk.node for disk in (await admin.space()).disks if disk.node in plan.chunkds}
     earlier = removed.keys() - {disk.disk_id for disk in plan.disks}
     if not lose_chunks and (restored := await restore_if_needed(admin.meta, sorted(earlier))) is not None:
         raise last_replicas(removed[restored])
-    # Without the disks that are revoked already, the keys of a successor that never finished joining go too.
+    # Pass only the disks whose keys are still active. That way, the keys of a successor that never finished joining are
+    # revoked too.
     counting = {entry.key.name for entry in (await read_registry(admin.config, admin.meta.client)).active}
     return await withdraw_host(
         admin.config, admin.meta.client, [plan.host, *plan.members], counting.intersection(plan.chunkds)
@@ -105,10 +114,10 @@ async def _remove_disk(admin: Admin, disk: Disk, report: Callable[[str], object]
                 removal = await plan_removal_of(admin, msgspec.structs.replace(disk, state="draining"))
                 await apply_removal(admin, removal, lose_chunks=lose_chunks and not serves)
             except Refused:
-                if not serves:  # otherwise a late upload has added a chunk, which is moved too
+                if not serves:  # on a working disk, a late upload has added a chunk; keep draining
                     raise
             else:
-                report(f"{disk.node} is removed")
+                report(f"{disk.node} was removed")
                 return
         if trio.current_time() >= report_at:
             report_at = trio.current_time() + REPORT_S
