@@ -1,8 +1,14 @@
-"""`python -P -m metaraft --config FILE --node NAME [--prepare [--snapshot FILE] | --check]`: one metadata member.
+"""Runs one metadata member.
 
-Exit codes: 0 ended by SIGTERM or SIGINT (or the member is prepared), 70 internal failure, 74 the journal or database
-failed, is corrupt or differs from the other members', 75 the next start installs a snapshot or repairs damage, or the
-drive is back, 78 wrong configuration or folder (also: a folder without a journal).
+Usage: `python -P -m metaraft --config FILE --node NAME [--prepare [--snapshot FILE] | --check]`.
+
+Exit codes:
+* 0: SIGTERM or SIGINT stopped the member, or `--prepare` has finished.
+* 70: an internal failure.
+* 74: the journal or the database failed, is corrupt, or differs from that of the other members.
+* 75: the member must be restarted, to install a snapshot, to repair damage, or because its drive works again.
+* 78: the configuration or the folder is wrong. This includes a folder without a journal.
+
 The last log line says what the operator must do.
 """
 
@@ -47,24 +53,28 @@ from metaraft.storage.member_folder import initial_membership, prepare, store_di
 from metaraft.storage.quarantine import CORRUPTION_CODES, quarantine
 
 DRAIN_S = 2.0
-"""How long commands in progress may take after SIGTERM (not measured)."""
+"""How long the member waits for commands in progress after SIGTERM. The value is not measured."""
 
 LOST = frozenset({"NoJournal", "NoStore"})
-"""Refusals that a lost folder causes, as does one that was never prepared."""
+"""The error codes that mean that the member's folder was lost or was never prepared."""
 
 _log = get_logger("metaraft")
 
 
 def main() -> int:
-    """Run the member named on the command line; returns the exit code."""
-    parser = argparse.ArgumentParser(prog="python -m metaraft", description="One metadata member of a Trilith cluster.")
+    """Run the member that the command line specifies, and return the exit code."""
+    parser = argparse.ArgumentParser(
+        prog="python -m metaraft", description="Run one metadata member of a Trilith cluster."
+    )
     instead = parser.add_mutually_exclusive_group()
     instead.add_argument("--prepare", action="store_true", help="create the member's journal and database, and exit")
     instead.add_argument("--check", action="store_true", help="verify all rows of the member's database, and exit")
-    parser.add_argument("--snapshot", type=Path, metavar="FILE", help="with --prepare: restore this snapshot")
+    parser.add_argument(
+        "--snapshot", type=Path, metavar="FILE", help="with --prepare: fill the new database from this snapshot file"
+    )
     options = start_role("metaraft", parser)
     if options.snapshot is not None and not options.prepare:
-        parser.error("--snapshot needs --prepare")
+        parser.error("--snapshot can only be used together with --prepare")
     config = None
     try:
         config = load(options.config)
@@ -82,13 +92,13 @@ def main() -> int:
         else:
             use_one_heap()
             return _serve(config, node)
-    except Exception as error:  # noqa: BLE001 - each error becomes an exit code and a log line
+    except Exception as error:  # noqa: BLE001 - every error is turned into an exit code and a log line
         return _explain(error, options.node, config)
     return RoleExit.DONE
 
 
 def _serve(config: Config, node: MemberConfig) -> int:
-    """Run the member, and go on with reads alone if its drive takes no writes."""
+    """Run the member and return its exit code. If its drive rejects writes, fall back to serving only reads."""
     with contextlib.ExitStack() as held:
         try:
             with failing_disk():
@@ -104,7 +114,10 @@ def _serve(config: Config, node: MemberConfig) -> int:
 
 
 def _damage_in(error: Exception) -> str:
-    """What an error shows to be wrong with the content of the member's files, unless repair has just failed."""
+    """Return the damage to the member's files that the error reports, or the empty string if it reports none.
+
+    An error from a repair that has just failed also yields the empty string.
+    """
     for failure in leaves(error):
         match failure.__cause__ if isinstance(failure, DiskFailed) else None:
             case Corrupt(code=code) if code != "NotMended":
@@ -112,7 +125,7 @@ def _damage_in(error: Exception) -> str:
             case OSError(errno=errno.ENOENT):
                 return str(failure)
             case OSError(errno=errno.EIO, __cause__=lmdb.Error() as cause) if cause.code != errno.EIO:
-                return str(failure)  # LMDB has found a contradiction, and the drive has reported nothing
+                return str(failure)  # LMDB found an inconsistency in its file; the drive itself reported no error
             case _:
                 pass
     return ""
@@ -120,7 +133,7 @@ def _damage_in(error: Exception) -> str:
 
 def _restarts_to_mend(config: Config, node: MemberConfig, damage: str) -> bool:
     if restarts := is_lone(config) and request_mending(config.path(node.directory), damage):
-        _log.error("damage_found", reason=f"{damage}. {node.name} restarts, and mends itself")
+        _log.error("damage_found", reason=f"{damage}. {node.name} will restart and repair its files")
     return restarts
 
 
@@ -130,7 +143,7 @@ def _start(config: Config, node: MemberConfig) -> int:
     advice = _start_again(node.name, config)
     with failing_disk():
         code = check_last_crash(folder, store_directory(config, node), checking, advice)
-    if code == RoleExit.DISK and _restarts_to_mend(config, node, "its process has crashed"):
+    if code == RoleExit.DISK and _restarts_to_mend(config, node, "the member's process has crashed"):
         return RoleExit.AGAIN
     if code == RoleExit.DONE:
         note_crash(folder)
@@ -140,10 +153,10 @@ def _start(config: Config, node: MemberConfig) -> int:
 
 def _prepare(snapshot: Path | None, config: Config, node: MemberConfig) -> None:
     made = Path(config.base, FILE_NAME)
-    if made.exists():  # while a cluster is being created, its file has another name
+    if made.exists():  # `cluster.toml` gets this name only once the cluster has been created
         raise Refused(
             "ClusterExists",
-            f"the cluster of {made} exists, and so do its members. If {node.name} is lost: "
+            f"the cluster configured in {made} already has its members. If the files of {node.name} are lost: "
             + _remedy(node.name, config),
         )
     if snapshot is None:
@@ -153,9 +166,10 @@ def _prepare(snapshot: Path | None, config: Config, node: MemberConfig) -> None:
 
 
 def check(config: Config, node: MemberConfig) -> None:
-    """Verify all rows of a member that does not run; a corrupt database is quarantined.
+    """Verify all rows of a stopped member's database, and quarantine the database if it is corrupt.
 
-    Blocking, and slow. Raises Refused (NoStore, StoreInUse, WrongStore), Corrupt, OSError.
+    Slow and blocking. Raises Refused if the database is missing (NoStore), open in another process (StoreInUse) or from
+    another cluster (WrongStore); Corrupt if it is damaged; and OSError if the drive fails.
     """
     directory = store_directory(config, node)
     try:
@@ -172,18 +186,18 @@ def check(config: Config, node: MemberConfig) -> None:
 
 
 async def run(node: MemberConfig, config: Config) -> None:
-    """Serve until SIGTERM or SIGINT."""
+    """Run the member until the process receives SIGTERM or SIGINT."""
     me = load_identity(config, node.name)
     await catch_up(config, me)
     unsafe = unsafe_when_full(store_directory(config, node))
     if unsafe:
-        reason = f"{unsafe}: this member may serve only reads while its disk is full"
+        reason = f"{unsafe}: if the drive fills up, this member may be able to serve only reads"
         _log.warning("unsafe_file_system", folder=node.directory, reason=reason)
     with failing_disk():
         member = await trio.to_thread.run_sync(Member, config, node, me)
     folder = config.path(node.directory)
     member.mirror.serve_mending(await trio.to_thread.run_sync(note_start, folder))
-    gc.freeze()  # objects that live as long as the process are not scanned again
+    gc.freeze()  # keeps the garbage collector from rescanning objects that last for the whole process
     gc.set_threshold(20_000, 20, 50)
     try:
         with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
@@ -205,27 +219,35 @@ async def run(node: MemberConfig, config: Config) -> None:
 
 
 def _explain(error: Exception, name: str, config: Config | None) -> int:
-    """Log why the process ends and what the operator must do; return the exit code."""
+    """Log why the process exits and what the operator must do, and return the exit code."""
     errors = list(leaves(error))
     reason = "; ".join(map(str, errors))
     replace, is_alone = _remedy(name, config), config is not None and is_lone(config)
     untrusted = (
-        "This member must not vote or serve with what it has: keep its folder for inspection, check the disk, then "
-        + replace
-    )
+        "This member's files cannot be trusted, so it must not vote or serve requests: "
+        "keep its folder for inspection, check the disk, then "
+    ) + replace
     if is_alone:
-        untrusted = f"{name} cannot mend itself here: keep its folder, check the drive, then {replace}"
+        untrusted = f"{name} cannot repair its files automatically: keep its folder, check the drive, then {replace}"
 
     def has(kind: type[Exception]) -> bool:
         return any(isinstance(one, kind) for one in errors)
 
     if has(SlotLost):
-        remove = f"`trilith member remove {name}` on this host takes it out of cluster.toml"
-        advice = remove if has(SlotRemoved) else f"After a move this is expected. If the new host is lost: {replace}"
+        remove = f"Run `trilith member remove {name}` on this host to remove the member from cluster.toml"
+        advice = (
+            remove
+            if has(SlotRemoved)
+            else f"This is expected if the member was moved to another host. If that host is lost: {replace}"
+        )
         _log.critical("retired", reason=f"{reason}. {advice}")
         return RoleExit.CONFIG
     for kind, event, advice in (
-        (IsFork, "fork_found", f"Its files are unchanged. To let this host join the others, {replace}"),
+        (
+            IsFork,
+            "fork_found",
+            f"The member's files were not changed. To let this host rejoin the other hosts, {replace}",
+        ),
         (StateDiverged, "member_differs", untrusted),
         (LostEntries, "entries_lost", untrusted),
     ):
@@ -233,7 +255,10 @@ def _explain(error: Exception, name: str, config: Config | None) -> int:
             _log.critical(event, reason=f"{reason}. {advice}")
             return RoleExit.DISK
     if any(isinstance(one, DiskFailed) and getattr(one.__cause__, "errno", None) in FULL for one in errors):
-        _log.critical("disk_full", reason=f"{reason}. {name} restarts by itself, and serves once there is space")
+        _log.critical(
+            "disk_full",
+            reason=f"{reason}. {name} restarts automatically, and serves requests again once the drive has free space",
+        )
         return RoleExit.INTERNAL
     if has(DiskFailed):
         corrupt = any(isinstance(one.__cause__, Corrupt) for one in errors)
@@ -243,15 +268,16 @@ def _explain(error: Exception, name: str, config: Config | None) -> int:
         _log.info("ending", reason=str(errors[0]))
         return RoleExit.AGAIN
     if has(UnknownMeaning):
-        _log.critical("log_not_understood", reason=f"{errors[0]}; this member needs a newer program")
+        _log.critical("log_not_understood", reason=f"{errors[0]}; upgrade this member to a newer version of Trilith")
         return RoleExit.CONFIG
-    if all(isinstance(one, Unavailable) for one in errors):  # such as a disk without space for the start
+    # For example, the drive has too little free space for the member to start.
+    if all(isinstance(one, Unavailable) for one in errors):
         _log.error("not_started", reason=reason)
         return RoleExit.INTERNAL
     if all(isinstance(one, Refused) for one in errors):
-        lost = f". If it was there before, it is lost, and with it what {name} promised: {replace}"
+        lost = f". If the folder had data before, {name} has lost its votes and acknowledged writes: {replace}"
         if is_alone:
-            lost = f". Mount its drive; if that is lost or replaced, {replace}"
+            lost = f". Mount the member's drive; if the drive is lost or was replaced, {replace}"
         for one in errors:
             code = getattr(one, "code", "")
             _log.error("refused", code=code, reason=f"{one}{lost if code in LOST else ''}")
@@ -261,25 +287,28 @@ def _explain(error: Exception, name: str, config: Config | None) -> int:
 
 
 def _is_replaced_by_server(config: Config | None) -> bool:
-    """Whether this is one of several members of a server with several folders (`api.host.folders.monitor`)."""
+    """Return whether the server replaces this member automatically if it fails.
+
+    That is the case for one of several members of a server with several folders (`api.host.folders.monitor`).
+    """
     return config is not None and not is_lone(config) and len(server_folders(config.base)) > 1
 
 
 def _remedy(name: str, config: Config | None) -> str:
-    """What brings back a member whose files are useless."""
+    """Return the advice on how to bring back a member whose files are unusable."""
     if config is not None and is_lone(config):
-        return "`trilith recover DIRECTORY` saves what is left"
+        return "run `trilith recover DIRECTORY` to recover the remaining data"
     return (
-        "wait until the server has replaced it"
+        "wait until the server has replaced the member"
         if _is_replaced_by_server(config)
-        else f"`trilith member replace {name}`"
+        else f"run `trilith member replace {name}`"
     )
 
 
 def _start_again(name: str, config: Config | None) -> str:
     if _is_replaced_by_server(config):
-        return f"The server starts {name} again, or replaces it, once its drive works"
-    return f"Check the disk and start {name} again; if it cannot be trusted, {_remedy(name, config)}"
+        return f"The server restarts or replaces {name} once its drive works again"
+    return f"Check the disk and start {name} again; if the disk is unreliable, {_remedy(name, config)}"
 
 
 if __name__ == "__main__":

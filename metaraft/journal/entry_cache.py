@@ -1,16 +1,18 @@
-"""Cache of the newest log entries, bounded by bytes. Pure."""
+"""An in-memory cache of the newest log entries, with a size limit in bytes. Does no I/O."""
 
 from metaraft.raft.log import Entry
 
 
 class EntryCache:
-    """The newest entries, without gaps.
+    """A cache of the newest log entries, which are always consecutive.
 
-    Over `bytes_max` the oldest are evicted, but never one that is not durable: it can be read nowhere else.
+    Above `bytes_max`, the oldest entries are evicted. An entry that is not durable yet is never evicted, because the
+    cache has its only readable copy.
     """
 
     OVERHEAD_BYTES = 200
-    """Memory of an entry besides its data (measured with sys.getsizeof: tuple, two ints, bytes head, dict slot)."""
+    """The memory that a cached entry uses besides its data: a tuple, two ints, a bytes header and a dict slot (measured
+    with sys.getsizeof)."""
 
     def __init__(self, bytes_max: int) -> None:
         self._bytes_max = bytes_max
@@ -20,11 +22,11 @@ class EntryCache:
         self._durable = 0
 
     def get(self, index: int) -> Entry | None:
-        """The entry, if cached."""
+        """Return the entry at `index`, or None if it is not cached."""
         return self._entries.get(index)
 
     def append(self, entry: Entry) -> None:
-        """Add the newest entry."""
+        """Add the entry that follows the newest cached entry."""
         if not self._entries:
             self._oldest = entry.index
         assert entry.index == self._oldest + len(self._entries)
@@ -33,7 +35,7 @@ class EntryCache:
         self._evict()
 
     def set_durable(self, index: int) -> None:
-        """Entries up to `index` are durable and may be evicted."""
+        """Record that the entries up to `index` are durable, which allows them to be evicted."""
         self._durable = index
         self._evict()
 

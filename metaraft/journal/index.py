@@ -1,8 +1,9 @@
-"""In-memory index of the log: which segment has an entry, and the entry's term. Pure.
+"""The in-memory index of the log, which maps an entry to its segment and its term. Does no I/O.
 
 The index has one `Run` for each segment and term, and nothing for single entries, so a long log needs hardly any
-memory. Segments hold records in the order they were written, including void entries; the index holds only valid ones.
-The running journal and the replay at startup make the same calls, so both have the same log.
+memory. Segments hold records in the order they were written, including entries that were later truncated. The index
+holds only the valid entries. The running journal and the replay at startup make the same calls, so both arrive at the
+same log.
 """
 
 from bisect import bisect_left, bisect_right
@@ -16,29 +17,31 @@ _FIRST, _SEQUENCE = attrgetter("first"), attrgetter("sequence")
 
 
 class LogIndex:
-    """The runs of the entries `first_index` to `next_index - 1`."""
+    """Maps the log entries from `first_index` to `next_index - 1` to their segments and terms, as a list of runs."""
 
     def __init__(self, sequence: int, next_index: int) -> None:
         self.first_index = next_index
         self.next_index = next_index
         self.sequence = sequence
-        """The newest segment."""
+        """The sequence number of the newest segment."""
         self.last_term = 0
-        """Term of the last entry; 0 in an empty log."""
+        """The term of the last entry, or 0 if the log is empty."""
         self.membership_changes: list[int] = []
         """The indexes of the entries that change the membership."""
         self._runs: list[Run] = []
-        self._is_run_open = False  # the next entry may continue the last run
-        self._is_plain = True  # the newest segment has no reset and no change of the membership
+        self._is_run_open = False  # True if the next entry may extend the last run
+        self._is_plain = True  # True if the newest segment has no reset and no membership change
 
     def begin_segment(self, sequence: int) -> None:
-        """Later entries are in this segment."""
+        """Record that later entries are stored in the segment with this sequence number."""
         self.sequence, self._is_run_open, self._is_plain = sequence, False, True
 
     def append(self, index: int, term: int, position: int, data: bytes) -> None:
-        """Add the next entry, at `position` of the newest segment."""
+        """Add the next entry, which is stored at offset `position` of the newest segment."""
         assert index == self.next_index, f"entry {index} does not follow {self.next_index - 1}"
-        assert term >= self.last_term, f"entry {index} of term {term} follows one of term {self.last_term}"
+        assert term >= self.last_term, (
+            f"entry {index} has term {term}, which is lower than the previous entry's term {self.last_term}"
+        )
         if term != self.last_term or not self._is_run_open:
             self._runs.append(Run(self.sequence, index, term, position))
             self.last_term, self._is_run_open = term, True
@@ -48,17 +51,21 @@ class LogIndex:
         self.next_index = index + 1
 
     def summary(self) -> tuple[Run, ...]:
-        """The runs of the newest segment, or none if they cannot stand for its records in a replay."""
+        """Return the runs of the newest segment, which a replay can use instead of reading the segment's records.
+
+        The result is empty if the segment has a reset or a membership change, because runs do not describe those.
+        """
         return tuple(self._runs[bisect_left(self._runs, self.sequence, key=_SEQUENCE) :]) if self._is_plain else ()
 
     def append_summary(self, runs: Sequence[Run], next_index: int) -> None:
-        """Replay the newest segment from its `summary`. The runs may replace entries of earlier segments."""
+        """Add a segment's entries from its `summary`, without reading its records. They may replace entries of earlier
+        segments."""
         self.truncate_from(runs[0].first)
         self._runs += runs
         self.next_index, self.last_term = next_index, runs[-1].term
 
     def truncate_from(self, index: int) -> None:
-        """Remove the entries from `index` on. If none is left, the next entry has this index."""
+        """Remove the entries from `index` on. If the log becomes empty, the next entry gets this index."""
         assert index <= self.next_index
         del self._runs[bisect_left(self._runs, index, key=_FIRST) :]
         self.next_index, self._is_run_open = index, False
@@ -67,32 +74,38 @@ class LogIndex:
         del self.membership_changes[bisect_left(self.membership_changes, index) :]
 
     def reset(self, index: int, term: int, position: int) -> None:
-        """Replace all entries by one with a higher index, at `position` of the newest segment."""
-        assert index >= self.next_index, f"entry {index} is not beyond {self.next_index - 1}"
+        """Replace all entries with a single entry of a higher index, stored at offset `position` of the newest
+        segment."""
+        assert index >= self.next_index, (
+            f"cannot reset the log to entry {index}, which is not after its last entry {self.next_index - 1}"
+        )
         self.truncate_from(self.first_index)
         self.first_index = self.next_index = index
         self.append(index, term, position, b"")
         self._is_plain = False
 
     def term_at(self, index: int) -> int | None:
-        """Term of an entry; None if it is not in the log."""
+        """Return the term of the entry at `index`, or None if the entry is not in the log."""
         if not self.first_index <= index < self.next_index:
             return None
         return self.last_term if index >= self._runs[-1].first else self.locate(index)[0].term
 
     def locate(self, index: int) -> tuple[Run, int]:
-        """The run that has an entry, and the index after the last entry of that run."""
+        """Return the run that contains the entry at `index`, and the index that follows the run's last entry."""
         if not self.first_index <= index < self.next_index:
-            raise IndexError(f"entry {index} is not in the log, which is {self.first_index} to {self.next_index - 1}")
+            raise IndexError(
+                f"entry {index} is not in the log, which has entries {self.first_index} to {self.next_index - 1}"
+            )
         following = bisect_right(self._runs, index, key=_FIRST)
         return self._runs[following - 1], self._first_of(following)
 
     def first_from(self, sequence: int) -> int:
-        """The first entry in this segment or a later one; `next_index` if they have none."""
+        """Return the index of the first entry in segment `sequence` or a later segment, or `next_index` if there is
+        none."""
         return self._first_of(bisect_left(self._runs, sequence, key=_SEQUENCE))
 
     def drop_below(self, sequence: int) -> None:
-        """Remove the entries of the segments before this one."""
+        """Remove the entries of all segments before segment `sequence`."""
         del self._runs[: bisect_left(self._runs, sequence, key=_SEQUENCE)]
         self.first_index = self._first_of(0)
         del self.membership_changes[: bisect_left(self.membership_changes, self.first_index)]

@@ -1,16 +1,16 @@
-"""The journal of a member: Raft's log, term and vote, durable before any message that depends on them is sent.
+"""A member's journal: Raft's log, term and vote, made durable before any message that depends on them is sent.
 
 `add`, `truncate_from` and `set_term` only change memory. `sync` makes all pending changes durable with one write and
-one fdatasync. It blocks, so it belongs in a worker thread; changes made during a sync are written by the next one. A
-failed disk operation is never retried: the journal has then failed for good, and every later call raises
+one fdatasync. It blocks, so call it in a worker thread. Changes made during a sync are written by the next sync. A
+failed disk operation is never retried: the journal has then failed permanently, and every later call raises
 `JournalFailed`.
 
-Memory holds a description of each segment, the newest entries up to `limits.journal_cache_bytes`, and what is not
-synced yet. Older entries are read from their segments (`segment_reader`). `records` has the format, `segments` the
-files.
+The journal keeps in memory a description of each segment, the newest entries up to `limits.journal_cache_bytes`, and
+the changes that are not synced yet. Older entries are read from their segments (`segment_reader`). The module `records`
+defines the format, and `segments` manages the files.
 
-All methods are thread-safe. `_state` guards memory. It is never held during a write or sync, but it is while older
-entries are read from their segments. `_io` is held by the one call that writes.
+All methods are thread-safe. The lock `_state` guards the memory. It is never held during a write or a sync, but it is
+held while older entries are read from their segments. The lock `_io` is held by the one call that writes.
 
 Source: Ongaro, 'Consensus: Bridging Theory and Practice', 3.8 and 5.1; 'Can Applications Recover from fsync Failures?'
 (ATC 2020) for never retrying an fsync.
@@ -59,19 +59,21 @@ from metaraft.raft.log import Entry
 __all__ = ["Entry", "Journal", "JournalFailed"]
 
 type Data = bytes
-"""`bytes`, which the property `Journal.bytes` hides."""
+"""An alias of `bytes`, needed because the property `Journal.bytes` shadows the built-in type inside the class."""
 
 _LOCK_NAME = "lock"
-_PADDED_BYTES = 256 * KIB  # as long to write as some syncs of a small batch take
-_PENDING_BYTES_MAX = 2 * GIB  # a record's distance from the start of its batch has 32 bits
+_PADDED_BYTES = 256 * KIB  # zeros written ahead; this takes about as long as a few syncs of a small batch
+_PENDING_BYTES_MAX = 2 * GIB  # a record stores its distance from the start of its batch in 32 bits
 
 
 class JournalFailed(OSError):
-    """A disk operation failed: pending changes may or may not be durable, and nothing more can be written."""
+    """Raised after a disk operation has failed. Pending changes may or may not be durable, and no more can be
+    written."""
 
 
 class _Batch(msgspec.Struct, frozen=True):
-    """What one sync writes: `pieces` at `position` of `segment`, and then its successor if the segment is full."""
+    """The data that one sync writes: `pieces` at offset `position` of `segment`, then the next segment if this one is
+    full."""
 
     segment: Segment
     position: int
@@ -81,20 +83,24 @@ class _Batch(msgspec.Struct, frozen=True):
 
 
 class Journal:
-    """One member's journal. `create` makes it once; `open` locks it for this process until `close`."""
+    """A member's write-ahead log. `create` creates it once, and `open` locks it for this process until `close`."""
 
     @classmethod
     def create(cls, directory: Path, *, cluster_id: str, slot: int, incarnation: str, disk: Disk | None = None) -> None:
-        """Create the journal of a new member, durably: entry 1 of term 0, no vote. Blocking.
+        """Durably create the journal of a new member, with entry 1 of term 0 and no vote.
 
-        Raises Refused (JournalExists, JournalInUse), OSError. May be repeated after an interruption.
+        Blocks; call it in a thread. It may be repeated after an interruption. Raises Refused if the directory already
+        has a journal (JournalExists) or another process has locked it (JournalInUse), and OSError if the drive fails.
         """
         disk = disk or Disk()
         disk.make_directory(directory)
         lock = _take_lock(disk, directory)
         try:
             if sequences(disk, directory):
-                raise Refused("JournalExists", f"{directory} already has a journal; a new one would forget its votes")
+                raise Refused(
+                    "JournalExists",
+                    f"{directory} already has a journal; replacing it would lose the member's Raft votes",
+                )
             owner = Owner(cluster_id, slot, incarnation)
             segment, data = begin_segment(disk, directory, owner, LogIndex(0, 1), previous_end=0, head=first_records)
             fd, _, _ = write_segment(disk, segment.path, iter((data,)), 0)
@@ -115,17 +121,20 @@ class Journal:
         disk: Disk | None = None,
         skim: bool = False,
     ) -> Self:
-        """Recover the journal; all of its content is then durable. Blocking. `incarnation`: the expected one, if known.
-        With `skim` the records of sealed segments are not read; the caller checks those it needs with `verify_from`.
+        """Open and recover the journal. Afterwards all of its content is durable. Blocks; call it in a thread.
 
-        Raises Refused (NoJournal, ForeignJournal, JournalFormat, JournalInUse), Corrupt (JournalRot: synced records are
-        lost, and the member must not start), JournalFailed.
+        `incarnation` is the expected incarnation, if known. With `skim`, the records of sealed segments are not read,
+        and the caller checks the ones it needs with `verify_from`.
+
+        Raises Refused if the journal is missing (NoJournal), belongs to another member (ForeignJournal), has an unknown
+        format (JournalFormat) or is locked (JournalInUse). Raises Corrupt (JournalRot) if synced records are lost, in
+        which case the member must not start. Raises JournalFailed if the drive fails.
         """
         disk = disk or Disk()
         try:
             lock = _take_lock(disk, directory)
         except FileNotFoundError as error:
-            raise Refused("NoJournal", f"there is no folder {directory}") from error
+            raise Refused("NoJournal", f"the journal directory {directory} does not exist") from error
         try:
             owner = Owner(cluster_id, slot, incarnation or read_incarnation(disk, directory))
             recovered = recover(disk, directory, owner, min(ALLOCATE_BYTES, limits.journal_segment_bytes), skim=skim)
@@ -139,7 +148,11 @@ class Journal:
 
     @classmethod
     def open_read_only(cls, directory: Path, *, cluster_id: str, slot: int, limits: Limits) -> Self:
-        """Skim what the drive has, without the lock; the journal must not be changed. Raises as `open`; OSError."""
+        """Open the journal for reading only, as it is stored on the drive, without locking or recovering it.
+
+        The records of sealed segments are not read. The caller must not change the journal. Raises the same errors as
+        `open`, and OSError if the drive fails.
+        """
         disk = ReadingDisk()
         for newest in sequences(disk, directory)[-1:]:
             with suppress(OSError):
@@ -167,22 +180,26 @@ class Journal:
         self._segments = {segment.header.sequence: segment for segment in recovered.segments}
         self._active = recovered.segments[-1]
         self._tail = self._active.end  # position of the next record in the active segment
-        self._synced = self._tail  # start of the pending batch; all below is synced when it is written
+        # Offset where the pending batch starts; earlier bytes are synced before it is written.
+        self._synced = self._tail
         self._pending: list[Data] = []
         self._changes = self._durable_changes = 0
         self._durable_index = self._taken_index = self._index.next_index - 1
         self._cache.set_durable(self._durable_index)
-        self._marked = True  # nothing was written since the last mark
+        self._marked = True  # True if nothing was written since the last MARK record
         self._reader = SegmentReader(disk, self._index, self._segments)
         self.pads = False
-        """Whether zeros are written ahead of the records. A sync of blocks that were written before changes no metadata
-        of the file system, and takes half as long (measured on ext4). Not for one that is copy-on-write."""
+        """Whether the journal writes zeros ahead of its records.
+
+        A sync of blocks that were written before changes no file system metadata, and takes half as long (measured on
+        ext4). This does not help on a copy-on-write file system.
+        """
 
     # Reading
 
     @property
     def incarnation(self) -> str:
-        """Incarnation of the member, set when the journal was created."""
+        """The member's incarnation: the id of this copy of its data, which was set when the journal was created."""
         return self._owner.incarnation
 
     @property
@@ -192,7 +209,7 @@ class Journal:
 
     @property
     def voted_for(self) -> int | None:
-        """The slot that this member voted for in the current term."""
+        """The slot of the candidate that this member has voted for in the current term, or None."""
         return self._voted_for
 
     @property
@@ -212,27 +229,29 @@ class Journal:
 
     @property
     def preallocated(self) -> Preallocation:
-        """Preallocated space after the last record. Unreliable during a sync that begins a segment."""
+        """The preallocated space after the last record. The value is unreliable during a sync that starts a new
+        segment."""
         return Preallocation(self._active.allocated - self._tail, self._piece_bytes)
 
     @property
     def dirty(self) -> bool:
-        """Whether changes are not known to be durable; a running sync does not count yet."""
+        """Whether the journal has changes that are not known to be durable, including those of a sync in progress."""
         return self._changes != self._durable_changes
 
     @property
     def bytes(self) -> int:
-        """Size of all segments, including void records."""
+        """The total size of all segments, including the records of truncated entries."""
         with self._state:
             return self._end_offset - self._segments[self._sequences[0]].offset
 
     def bytes_from(self, index: int) -> int:
-        """The size that the journal would have after a `cut` below `index`."""
+        """Return the size that the journal would have after `cut` has deleted the segments below `index`."""
         with self._state:
             return self._end_offset - self._segments[self._sequence_of(index)].offset
 
     def bytes_after(self, index: int) -> int:
-        """An estimate of the size of the entries after `index`, which takes the entries of a run to be equally long."""
+        """Estimate the total size of the entries after `index`, assuming that all entries of a run have the same
+        length."""
         with self._state:
             if (first := max(index + 1, self.first_index)) > self.last_index:
                 return 0
@@ -241,15 +260,18 @@ class Journal:
             return self._end_offset - end + (end - self._offset_of(run)) * (stop - first) // (stop - run.first)
 
     def tail_from(self, bytes_min: int) -> int:
-        """The index to `cut` below to keep the newest whole segments with `bytes_min` in total."""
+        """Return the index to pass to `cut` in order to keep the newest segments, with at least `bytes_min` bytes in
+        total."""
         with self._state:
             kept = self._sequences
             count = bisect_right(kept, self._end_offset - bytes_min, key=lambda one: self._segments[one].offset)
             return self._index.first_from(kept[max(0, count - 1)])
 
     def verify_from(self, index: int) -> None:
-        """Read the sealed segments that have entries from `index` on. Blocking. Raises Corrupt (JournalRot),
-        JournalFailed."""
+        """Verify the checksums of the sealed segments that have entries from `index` on. Blocks; call it in a thread.
+
+        Raises Corrupt (JournalRot) if a record is invalid, and JournalFailed if the drive fails.
+        """
         with self._io, self._state:
             try:
                 for sequence in range(self._sequence_of(index), self._index.sequence):
@@ -269,35 +291,42 @@ class Journal:
         return self._segments[run.sequence].offset + run.position
 
     def _sequence_of(self, index: int) -> int:
-        """The segment that has this entry, or else the nearest entry of the log."""
+        """Return the sequence number of the segment that has the entry at `index`, or the nearest entry if that is
+        missing."""
         return self._index.locate(max(self.first_index, min(index, self.last_index)))[0].sequence
 
     def term_at(self, index: int) -> int | None:
-        """Term of an entry; None if it is not in the log."""
+        """Return the term of the entry at `index`, or None if the entry is not in the log."""
         with self._state:
             return self._index.term_at(index)
 
     def membership_changes(self, start: int) -> list[Entry]:
-        """The entries from `start` on that change the membership. Reads no others. Raises as `entries`."""
+        """Return the membership changes from index `start` on, without reading other entries. Raises the errors of
+        `entries`."""
         with self._state:
             indexes = [index for index in self._index.membership_changes if index >= start]
         return [self.entry(index) for index in indexes]
 
     def entry(self, index: int) -> Entry:
-        """One entry. IndexError if it is not in the log; Corrupt (JournalRot), JournalFailed for one read from disk."""
+        """Return the entry at `index`. Raises the same errors as `entries`."""
         return self.entries(index, index + 1, 0)[0]
 
     def entries(self, start: int, stop: int, bytes_max: int) -> list[Entry]:
-        """Entries from `start` to `stop - 1` or the last one, with at most `bytes_max` of memory, but at least one.
+        """Return the entries from `start` up to but excluding `stop`: as many as fit in `bytes_max` of memory, but at
+        least one.
 
-        IndexError if `start` is not in the log; Corrupt (JournalRot), JournalFailed for entries read from disk.
+        Raises IndexError if `start` is not in the log. For entries that are read from disk, raises Corrupt (JournalRot)
+        if a record is invalid, and JournalFailed if the drive fails.
         """
         found: list[Entry] = []
         with self._state:
             self._check()
             stop = min(stop, self._index.next_index)
             if not self._index.first_index <= start < stop:
-                raise IndexError(f"entries {start} to {stop - 1}: the log is {self.first_index} to {self.last_index}")
+                raise IndexError(
+                    f"cannot read entries {start} to {stop - 1}: the log has entries {self.first_index} to "
+                    f"{self.last_index}"
+                )
             budget, index = bytes_max, start
             while index < stop:
                 entry = self._cache.get(index)
@@ -318,18 +347,22 @@ class Journal:
     # Changes in memory
 
     def add(self, index: int, term: int, data: Data) -> None:
-        """Append the next entry. AssertionError if it does not follow the last one."""
+        """Append the next entry in memory. Raises AssertionError if it does not follow the last entry."""
         assert len(data) <= DATA_BYTES_MAX
         with self._state:
             assert index == self._index.next_index, f"entry {index} does not follow {self._index.next_index - 1}"
-            assert term >= self._index.last_term, f"entry {index}: term {term} follows {self._index.last_term}"
+            assert term >= self._index.last_term, (
+                f"entry {index} has term {term}, which is lower than the previous entry's term {self._index.last_term}"
+            )
             self._index.append(index, term, self._record(RecordKind.ENTRY, index, term, data), data)
             self._cache.append(Entry(index, term, data))
 
     def truncate_from(self, index: int) -> None:
-        """Remove the entries from `index` on; AssertionError for the first entry of the log."""
+        """Remove the entries from `index` on. Raises AssertionError if that would remove the first entry of the log."""
         with self._state:
-            assert self._index.first_index < index, f"entry {index} or one before it is committed and cannot be removed"
+            assert self._index.first_index < index, (
+                f"cannot truncate the log from entry {index}: that would remove its first entry, which is committed"
+            )
             if index >= self._index.next_index:
                 return
             self._record(RecordKind.TRUNCATE, index, 0)
@@ -339,37 +372,40 @@ class Journal:
             self._taken_index = min(self._taken_index, index - 1)
 
     def reset(self, index: int, term: int) -> None:
-        """Remove all entries and restart the log with entry `index`, whose data is empty and which, like every first
-        entry, counts as committed. Term and vote stay.
+        """Remove all entries and restart the log with an empty entry at `index`. The current term and the vote are
+        kept.
 
-        For a database that contains all entries up to `index`. Raises Refused (NotBeyondLog) unless `index` is beyond
-        the last entry: a member never forgets what it has acknowledged.
+        Use this when the database already contains all entries up to `index`. Like every first entry, the new entry
+        counts as committed. Raises Refused (NotBeyondLog) unless `index` is after the last entry, because a member must
+        never forget an entry that it has acknowledged.
         """
         with self._state:
             if index < self._index.next_index:
                 raise Refused(
-                    "NotBeyondLog", f"the log ends with entry {self.last_index} and cannot restart at {index}"
+                    "NotBeyondLog",
+                    f"cannot restart the log at entry {index}, because it already extends to entry {self.last_index}",
                 )
             position = self._record(RecordKind.RESET, index, term)
             self._index.reset(index, term, position)
             self._cache.reset(Entry(index, term, b""))
 
     def set_term(self, term: int, voted_for: int | None) -> None:
-        """Set term and vote. AssertionError if the term decreases, or the vote of a term changes."""
+        """Set the current term and the vote. Raises AssertionError if the term decreases, or the vote changes within a
+        term."""
         with self._state:
             if (term, voted_for) == (self._term, self._voted_for):
                 return
             assert term > self._term or (term == self._term and self._voted_for is None), (
-                f"term {term}, vote {voted_for} cannot follow term {self._term}, vote {self._voted_for}"
+                f"cannot change from term {self._term} with vote {self._voted_for} to term {term} with vote {voted_for}"
             )
             self._record(RecordKind.VOTE, vote_field(voted_for), term)
             self._term, self._voted_for = term, voted_for
 
     def _record(self, kind: RecordKind, index: int, term: int, data: Data = b"") -> int:
-        """Add a record to the pending batch; returns its position."""
+        """Add a record to the pending batch, and return its offset in the segment."""
         self._check()
         position = self._tail
-        assert position - self._synced < _PENDING_BYTES_MAX, "too many bytes were added without a sync"
+        assert position - self._synced < _PENDING_BYTES_MAX, "too many bytes were added to the journal without a sync"
         self._pending.append(self._active.codec.encode(kind, position, self._synced, index, term, data))
         if data:
             self._pending.append(data)
@@ -381,7 +417,8 @@ class Journal:
     # Writing to disk
 
     def sync(self) -> None:
-        """Make all changes before the call durable. Blocking. Raises JournalFailed."""
+        """Make all changes made before this call durable. Blocks; call it in a thread. Raises JournalFailed if the
+        drive fails."""
         with self._io:
             ends_segment = bool(self._pending) and self._can_begin_successor(self._tail)
             with self._state:
@@ -391,9 +428,11 @@ class Journal:
                 self._complete(batch)
 
     def mark_idle(self) -> None:
-        """Write and sync a mark, which proves that the last batch was durable, unless there are new changes. Blocking.
+        """Write and sync a MARK record, which proves that the last batch was durable. Do nothing if there are new
+        changes.
 
-        Without it, corruption in the last batch cannot be distinguished from a torn tail. Raises JournalFailed.
+        Without the mark, corruption in the last batch cannot be distinguished from a torn write. Blocks; call it in a
+        thread. Raises JournalFailed if the drive fails.
         """
         with self._io:
             is_due = not (self._pending or self._marked)
@@ -409,10 +448,12 @@ class Journal:
                 self._complete(batch)
 
     def preallocate(self, bytes_min: int = 0) -> bool:
-        """Preallocate space (see `preallocated`), at least `bytes_min`; returns whether that much is available.
-        Blocking.
+        """Preallocate disk space for the journal if it is running low, and return whether at least `bytes_min` is
+        available.
 
-        Raises JournalFailed, but not for a full disk, since nothing is written."""
+        Blocks; call it in a thread. Raises JournalFailed if the drive fails. A full disk is not a failure here, because
+        nothing is written.
+        """
         with self._io:
             with self._state:
                 self._check()
@@ -426,15 +467,16 @@ class Journal:
                 self._fail(error)
 
     def cut(self, below_index: int, segments_max: int | None = None) -> bool:
-        """Delete the oldest segments that only have entries below `below_index`, at most `segments_max`; returns
-        whether more can be deleted. The last entry always stays. Blocking.
+        """Compact the log by deleting the oldest segments that only have entries below `below_index`.
 
-        An interruption anywhere loses nothing of term, vote and truncations. Raises JournalFailed.
+        Deletes at most `segments_max` segments, and returns whether more can be deleted. The last entry is always kept.
+        An interruption at any point loses no term, vote or truncation. Blocks; call it in a thread. Raises
+        JournalFailed if the drive fails.
         """
         with self._io:
             with self._state:
                 self._check()
-                if self._durable_index < self.first_index:  # a reset is not synced yet
+                if self._durable_index < self.first_index:  # a reset of the log is not synced yet
                     return False
                 droppable = range(self._sequences[0], self._sequence_of(min(below_index, self._durable_index)))
                 dropped = [self._segments.pop(sequence) for sequence in droppable[:segments_max]]
@@ -442,7 +484,7 @@ class Journal:
                 self._cache.truncate_below(self._index.first_index)
                 self._reader.close_dropped()
             try:
-                for segment in dropped:  # in order: a gap would look like a lost segment
+                for segment in dropped:  # oldest first, because a gap after a crash would look like a lost segment
                     self._disk.unlink(segment.path)
                     self._disk.sync_directory(self._directory)
             except OSError as error:
@@ -454,7 +496,7 @@ class Journal:
         with self._io, self._state:
             if self._lock < 0:
                 return
-            self._failed = self._failed or OSError(errno.EBADF, "it is closed")
+            self._failed = self._failed or OSError(errno.EBADF, "the journal is closed")
             self._reader.close()
             for segment in self._segments.values():
                 if segment.fd is not None:
@@ -473,7 +515,8 @@ class Journal:
             self._cache.set_durable(self._durable_index)
 
     def _take_batch(self, *, ends_segment: bool) -> _Batch | None:
-        """Take the pending batch. If it ends the segment, later changes go to a new one."""
+        """Remove and return the pending batch, or None if it is empty. With `ends_segment`, later changes go to a new
+        segment."""
         if not self._pending:
             return None
         segment, position, pieces = self._active, self._synced, self._pending
@@ -482,14 +525,18 @@ class Journal:
         successor = None
         if ends_segment:
             successor = self._begin_successor()
-            self._marked = True  # the successor proves that all of the old segment was synced
+            self._marked = True  # no MARK needed: the new segment's existence proves that the old one was synced
         else:
             segment.end = self._tail
         return _Batch(segment, position, pieces, self._changes, successor)
 
     def _can_begin_successor(self, end: int) -> bool:
-        """On a full disk the segment grows beyond its size, into preallocated space: failing to create a successor
-        would end the member, while this way it only refuses growing commands until there is space again."""
+        """Return whether the active segment is full at offset `end` and a new segment can be created.
+
+        On a full disk, the segment grows beyond its normal size, into preallocated space. A failure to create the next
+        segment would stop the member. This way the member only refuses commands that add data, until there is free
+        space again.
+        """
         if end < self._limits.journal_segment_bytes or self._failed is not None:
             return False
         try:
@@ -514,7 +561,7 @@ class Journal:
         return segment, data
 
     def _write(self, batch: _Batch) -> None:
-        """Write and sync the batch, and then the successor and the seal if the segment is full."""
+        """Write and sync the batch. If the segment is full, also create the next segment and seal the full one."""
         disk, segment, fd = self._disk, batch.segment, batch.segment.fd
         assert fd is not None
         data = b"".join(batch.pieces)
@@ -533,21 +580,23 @@ class Journal:
         successor, head = batch.successor
         successor.fd, _, successor.allocated = write_segment(disk, successor.path, iter((head,)), self._piece_bytes)
         seal(disk, segment, fd)
-        with self._state:  # not while an entry is read through it
+        with self._state:  # waits for any read that is still using this file descriptor
             segment.fd = None
         disk.close(fd)
 
     def _check(self) -> None:
         if self._failed is not None:
-            raise JournalFailed(self._failed.errno, f"journal {self._directory} has failed: {self._failed}")
+            raise JournalFailed(
+                self._failed.errno, f"journal {self._directory} is unusable after an earlier error: {self._failed}"
+            )
 
     def _fail(self, error: OSError) -> NoReturn:
         self._failed = self._failed or error
-        raise JournalFailed(error.errno, f"journal {self._directory} has failed for good: {error}") from error
+        raise JournalFailed(error.errno, f"journal {self._directory} has failed permanently: {error}") from error
 
 
 def _take_lock(disk: Disk, directory: Path) -> int:
     try:
         return disk.lock(directory / _LOCK_NAME)
     except BlockingIOError as error:
-        raise Refused("JournalInUse", f"another process uses {directory}") from error
+        raise Refused("JournalInUse", f"the journal in {directory} is in use by another process") from error

@@ -1,16 +1,20 @@
-"""Disk space preallocated for journal and database, and what a member still accepts when the disk is full. No I/O.
+"""The disk space that is preallocated for the journal and the database, and what a member accepts when its disk is
+full.
 
 Rules:
-* Journal and database each preallocate a piece of `piece` bytes, and the next one once less than half of it is left.
-  They do so also while the disk is short of space, but only if two pieces are free. So as much is left for other files
-  on the disk (logs, notes, a snapshot) as is allocated, and the last bytes are never taken.
-* When less than a quarter of a piece is left (`used_up`), the member gets no additional commands, not even deletes
-  (`metaraft.server.health_reports`). That quarter is for entries already on their way: two at the leader, and at a
-  follower those that arrive until its next report, a second later. What does not fit is not appended to the log. A
-  follower drops the message, as a network might, and receives it again; a leader refuses the waiting commands.
-* The last sixteenth is reserved for what a cluster needs to elect a leader and to be repaired, at the leader: votes, a
-  leader's first entry, marks, and membership changes, of some hundred bytes each, one at a time. A follower with no
-  more than that accepts nothing, as if it were down. If its disk cannot get more space, the member must be replaced.
+* The journal and the database each preallocate a piece of `piece` bytes, and the next piece once less than half of it
+  is left. They also do so while the disk is low on space, but only if two pieces are free. So other files on the disk
+  (logs, marker files, a snapshot) are left at least as much space as is allocated, and the last bytes are never used.
+* When less than a quarter of a piece is left (`used_up`), the member gets no new commands, not even deletes
+  (`metaraft.server.health_reports`). That quarter is for entries that are already in flight: two at the leader, and at
+  a follower those that arrive until its next report, a second later. An entry that does not fit is not appended to the
+  log. A follower drops the message, as a network might, and receives it again. A leader refuses the waiting commands.
+* At the leader, the last sixteenth is reserved for what a cluster needs to elect a leader and to be repaired: votes, a
+  leader's first entry, MARK records and membership changes. Each has a few hundred bytes, and they come one at a time.
+  A follower with only that reserve left accepts nothing, as if it were down. If its disk cannot get more space, the
+  member must be replaced.
+
+This module does no I/O.
 """
 
 from collections.abc import Iterable
@@ -21,38 +25,41 @@ from metaraft.journal.records import RECORD_BYTES
 from metaraft.raft.messages import AppendEntries, Message
 
 SMALL_BYTES_MAX = 4096
-"""Size of an append that may hold only the first entry of a leader and a membership change."""
+"""The size of the largest append that is accepted when the database's preallocated space is used up. It is enough for a
+leader's first entry and a membership change."""
 
 
 class Preallocation(msgspec.Struct, frozen=True):
-    """Preallocated bytes `left`; space is allocated by the `piece`."""
+    """The preallocated space of a file: `left` bytes are still unused, and more is allocated `piece` bytes at a
+    time."""
 
     left: int
     piece: int
 
     @property
     def wanted(self) -> bool:
-        """Whether to allocate the next piece."""
+        """Whether so little preallocated space is left that the next piece should be allocated."""
         return self.left < self.piece // 2
 
     @property
     def used_up(self) -> bool:
-        """Whether to refuse commands."""
+        """Whether so little preallocated space is left that new commands must be refused."""
         return self.left < self.piece // 4
 
     @property
     def reserve(self) -> int:
-        """Bytes that commands may not use."""
+        """The preallocated bytes that are reserved for elections and membership changes, and that commands may not
+        use."""
         return self.piece // 16
 
 
 def can_preallocate(free: int, size: int) -> bool:
-    """Whether `size` bytes may be preallocated on a disk with `free` bytes."""
+    """Return whether `size` bytes may be preallocated on a disk that has `free` bytes of free space."""
     return free >= 2 * size
 
 
 def journal_bytes(message: Message) -> int:
-    """Bytes that a message adds to the journal, not counting votes."""
+    """Return the number of bytes that a message adds to the journal, not counting votes."""
     if type(message) is not AppendEntries or not message.entries:
         return 0
     return sum([RECORD_BYTES + len(data) for _, data in message.entries])
@@ -61,7 +68,8 @@ def journal_bytes(message: Message) -> int:
 def accepted_when_full(
     inbox: Iterable[tuple[int, str, Message]], journal: Preallocation, database: Preallocation
 ) -> list[tuple[int, str, Message]]:
-    """The messages to accept while no more space can be allocated; the others count as lost in the network."""
+    """Return the messages that fit in the remaining preallocated space. The others are treated as lost in the
+    network."""
     left, accepted = journal.left - journal.reserve, []
     for slot, incarnation, message in inbox:
         size = journal_bytes(message)

@@ -5,15 +5,16 @@ numbers are little-endian; positions are 64-bit offsets in the file.
 
     record = crc32c u32 | tag and kind u32 | data length u32 | back u32 | position u64 | index u64 | term u64 | data
 
-* The checksum covers all that follows it and is seeded with the segment's salt; the tag is derived from the salt too.
-  Each record contains its own position. So neither bytes stored by a client nor a record from elsewhere can be mistaken
-  for a record here.
-* `position - back` is the offset up to which the file was known to be synced when the record's batch was written: each
-  record proves that all below that offset was durable. An invalid record below it is therefore corruption, and one
-  without such a proof is a torn tail. (A power cut may keep any subset of the pages of the last batch: a valid record
-  of the *same* batch after an invalid one proves nothing, one of a later batch proves corruption.)
-* A header summarizes the previous segment, so that a start need not read that segment. The summary lies in bytes that
-  earlier releases fill with zeros and ignore.
+* The checksum covers the rest of the record and is seeded with the segment's salt. The tag is derived from the salt
+  too, and each record contains its own position. So neither bytes stored by a client nor a record from another file can
+  be mistaken for a record here.
+* `position - back` is the offset up to which the file was known to be synced when the record's batch was written. So
+  each record proves that all bytes below that offset were durable. An invalid record below that offset is corruption,
+  and an invalid record without such a proof is a torn write. (A power cut may keep any subset of the pages of the last
+  batch. So a valid record of the *same* batch after an invalid record proves nothing, but a valid record of a later
+  batch proves corruption.)
+* A header summarizes the previous segment, so that the segment need not be read at startup. The summary is stored in
+  bytes that earlier releases fill with zeros and ignore.
 
 Source: the write-ahead logs of etcd (`server/storage/wal`) and RocksDB (wiki, 'Write Ahead Log File Format');
 'Protocol-Aware Recovery for Consensus-Based Storage' (FAST 2018) for distinguishing corruption from a crash.
@@ -29,17 +30,17 @@ import msgspec
 from awscrt.checksums import crc32c
 
 FORMAT = 1
-"""Version of this format; journals of other versions are refused."""
+"""The version of the journal's file format. Journals of other versions are refused."""
 
 HEADER_BYTES = 512
 RECORD_BYTES = 40
 """Length of a record without its data."""
 
 DATA_BYTES_MAX = 1 << 30
-"""Size limit of an entry's data; far above `limits.entry_bytes_max`."""
+"""The size limit of an entry's data in the file format. It is far above `limits.entry_bytes_max`."""
 
 _WINDOW_BYTES = 1 << 20
-_TAG_AT = 5  # the tag follows the checksum and the kind
+_TAG_AT = 5  # offset of the tag in a record, after the checksum and the kind
 _MAGIC = b"TRILJRNL"
 _HEADER = struct.Struct("<8sIIQQQ8sHH")
 _NAMES_BYTES_MAX = HEADER_BYTES - _HEADER.size - 4
@@ -49,16 +50,18 @@ _REST = struct.Struct("<IIIQQQ")
 _RECORD = struct.Struct("<IIIIQQQ")
 
 type Read = Callable[[int, int], bytes]
-"""`read(length, offset)` of a file; returns less only at its end."""
+"""A function `read(length, offset)` that reads from a file. It returns fewer bytes only at the end of the file."""
 
 
 class RecordKind(enum.IntEnum):
-    """Meaning of a record.
+    """The type of a journal record.
 
-    ENTRY: the entry (index, term, data). TRUNCATE: entries from `index` on are void. VOTE: `term` is current and
-    `index - 1` is the slot voted for in it (index 0: none). MARK: only proves that all below it is synced. SEAL: the
-    segment ends here and the next one, with sequence `index`, exists. RESET: all earlier entries are void; the log
-    restarts with the entry (index, term), whose data is not stored here.
+    * ENTRY: the log entry (index, term, data).
+    * TRUNCATE: the entries from `index` on are removed.
+    * VOTE: `term` is the current term, and `index - 1` is the slot voted for in it. An index of 0 means no vote.
+    * MARK: only proves that all bytes before it are synced.
+    * SEAL: the segment ends here, and the next segment, with the sequence number `index`, exists.
+    * RESET: all earlier entries are removed. The log restarts with the entry (index, term), whose data is not stored.
     """
 
     ENTRY = 1
@@ -70,7 +73,10 @@ class RecordKind(enum.IntEnum):
 
 
 class Record(msgspec.Struct, frozen=True, gc=False):
-    """A record with a valid checksum. `synced`: all below this offset was synced before it was written."""
+    """A decoded journal record with a valid checksum.
+
+    All bytes below the offset `synced` were durable before this record was written.
+    """
 
     kind: int
     position: int
@@ -82,8 +88,11 @@ class Record(msgspec.Struct, frozen=True, gc=False):
 
 
 class Run(NamedTuple):
-    """Consecutive entries of one term in the segment `sequence`, without a void entry between them. Entry `first` is at
-    `position`. A run ends where the next one begins."""
+    """A run of consecutive log entries that have the same term and are stored in the same segment, `sequence`.
+
+    No truncated entry is stored between them. The entry with index `first` is at offset `position`. A run ends where
+    the next run begins.
+    """
 
     sequence: int
     first: int
@@ -98,14 +107,17 @@ class Codec(NamedTuple):
     seed: int
 
     def encode(self, kind: int, position: int, synced: int, index: int, term: int, data: bytes = b"") -> bytes:
-        """The record without its data, which the caller writes after it."""
+        """Encode a record's fixed-size header, whose checksum covers `data`. The caller writes `data` after the
+        header."""
         rest = _REST.pack(self.tag << 8 | kind, len(data), position - synced, position, index, term)
         checksum = crc32c(rest, self.seed)
         return _U32.pack(crc32c(data, checksum) if data else checksum) + rest
 
     def claimed_bytes(self, window: bytes, at: int, position: int) -> int | None:
-        """Length of the record that seems to begin at window[at:], or None. The checksum is not verified; the window
-        must hold RECORD_BYTES from `at` on."""
+        """Return the length that the record at `window[at:]` claims to have, or None if no record seems to start there.
+
+        The checksum is not verified. The window must hold at least RECORD_BYTES from `at` on.
+        """
         tag: int
         length: int
         _, tag, length, _, claimed, _, _ = _RECORD.unpack_from(window, at)
@@ -114,11 +126,14 @@ class Codec(NamedTuple):
         return RECORD_BYTES + length
 
     def decode(self, window: bytes, at: int, position: int) -> Record | None:
-        """The record at window[at:], or None if it is incomplete or invalid."""
+        """Decode the record at `window[at:]`. Return None if it is incomplete or invalid."""
         return next(self.decode_all(window, at, position), None)
 
     def decode_all(self, window: bytes, at: int, position: int) -> Iterator[Record]:
-        """The records from window[at:] on, up to the first that is incomplete or invalid. A start decodes a million."""
+        """Yield the records from `window[at:]` on, and stop at the first one that is incomplete or invalid.
+
+        This must be fast, because a member may decode a million records at startup.
+        """
         own_tag, seed = self
         size, unpack = len(window), _RECORD.unpack_from
         while (body := at + RECORD_BYTES) <= size:
@@ -133,14 +148,17 @@ class Codec(NamedTuple):
             at = end
 
     def read_window(self, read: Read, position: int, wanted: int, stop: int) -> bytes:
-        """`wanted` bytes from `position` on, or more if the record there seems to be longer and to end by `stop`."""
+        """Read `wanted` bytes at `position`, or the entire record there if it claims to be longer and to end by
+        `stop`."""
         window = read(min(wanted, stop - position), position)
         length = self.claimed_bytes(window, 0, position) if len(window) >= RECORD_BYTES else None
         return read(length, position) if length is not None and len(window) < length <= stop - position else window
 
     def walk(self, read: Read, start: int, stop: int) -> Iterator[Record]:
-        """Records from `start` on, up to the first that is invalid or ends after `stop`. Memory is bounded by the
-        window and the largest record."""
+        """Yield the records from offset `start` on, and stop at the first one that is invalid or ends after `stop`.
+
+        Memory use is bounded by the read window and the largest record.
+        """
         while start + RECORD_BYTES <= stop:
             record = None
             for record in self.decode_all(self.read_window(read, start, _WINDOW_BYTES, stop), 0, start):
@@ -150,11 +168,11 @@ class Codec(NamedTuple):
             start = record.end
 
     def find_proof(self, read: Read, bad: int, stop: int) -> Record | None:
-        """A valid record after `bad` which proves that the bytes at `bad` were once synced; None if there is none."""
+        """Return a valid record after offset `bad` which proves that the bytes at `bad` had been synced, or None."""
         return next((record for record in self.search(read, bad, stop, _WINDOW_BYTES) if record.synced > bad), None)
 
     def search(self, read: Read, start: int, stop: int, window_bytes: int) -> Iterator[Record]:
-        """The valid records that begin from `start` to before `stop`. `start` may lie within a record."""
+        """Yield the valid records that begin between the offsets `start` and `stop`. `start` may be inside a record."""
         needle = _U32.pack(self.tag << 8)[1:]
         for base in range(start, stop, window_bytes):
             window = read(min(window_bytes, stop - base) + RECORD_BYTES - 1, base)
@@ -174,11 +192,11 @@ class Codec(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Header:
-    """Header of a segment: the owner of the journal, and the link to the previous segment.
+    """The header of a segment, which identifies the journal's owner and links to the previous segment.
 
-    `first_index` is the index of the next entry at the time the segment was created; `previous_end` is the offset at
-    which the records of the previous segment end (0 in the first one). `previous_runs` is the summary of the previous
-    segment; it is left out if it does not fit.
+    `first_index` is the index of the next entry at the time the segment was created. `previous_end` is the offset at
+    which the records of the previous segment end, or 0 in the first segment. `previous_runs` is the summary of the
+    previous segment, and is omitted if it does not fit.
     """
 
     cluster_id: str
@@ -192,15 +210,21 @@ class Header:
 
     @property
     def codec(self) -> Codec:
-        """Codec of the segment's records."""
+        """The codec that encodes and decodes this segment's records."""
         return Codec(0x800000 | int.from_bytes(self.salt[:3], "little"), crc32c(self.salt))
 
     def encode(self) -> bytes:
-        """HEADER_BYTES bytes; the last four are a checksum. Raises ValueError if the names are too long."""
+        """Encode the header as HEADER_BYTES bytes, of which the last four are a checksum.
+
+        Raises ValueError if the cluster id and the incarnation are too long.
+        """
         cluster_id, incarnation = self.cluster_id.encode(), self.incarnation.encode()
         names = cluster_id + incarnation
         if len(names) > _NAMES_BYTES_MAX:
-            raise ValueError(f"cluster id and incarnation have {len(names)} bytes; at most {_NAMES_BYTES_MAX} fit")
+            raise ValueError(
+                f"the cluster id and the member's id have {len(names)} bytes, but a segment header holds at most "
+                f"{_NAMES_BYTES_MAX}"
+            )
         fixed = _HEADER.pack(
             _MAGIC,
             FORMAT,
@@ -220,7 +244,7 @@ class Header:
 
 
 def decode_header(data: bytes) -> Header | int | None:
-    """The header; the version number if it is another format; None if it is incomplete or invalid."""
+    """Decode a segment header. Return only its version number if it has another format, or None if it is invalid."""
     if len(data) != HEADER_BYTES or _U32.unpack_from(data, HEADER_BYTES - 4)[0] != crc32c(data[:-4]):
         return None
     magic, version, slot, sequence, first_index, previous_end, salt, id_bytes, name_bytes = _HEADER.unpack_from(data)

@@ -1,10 +1,10 @@
-"""Reads entries that are no longer cached from their segments, and verifies their checksums.
+"""Reads the entries that are not cached from their segment files, and verifies their checksums.
 
-The index has no positions of single entries. A read finds its first entry by bisecting the file, unless it continues a
-recent read.
+The index does not store the positions of single entries. A read finds its first entry by bisecting the file, unless it
+continues a recent read.
 
-One file of the older segments is open at a time: the one read last. The caller holds the journal's lock. Read errors
-are raised as OSError, wrong content as Corrupt (JournalRot).
+Only one of the older segment files is open at a time: the one that was read last. The caller must hold the journal's
+lock. A read error raises OSError, and invalid content raises Corrupt (JournalRot).
 """
 
 from array import array
@@ -21,21 +21,23 @@ from metaraft.raft.log import Entry
 
 _ENTRY_KINDS = (RecordKind.ENTRY, RecordKind.RESET)
 _READ_BYTES_MIN, _READ_BYTES_MAX = 4 * KIB, 256 * KIB
-_RECENT_READS = 32  # several for each follower, the applier and the mirror
+_RECENT_READS = 32  # enough to remember several reads for each follower, the applier and the mirror
 
 
 class SegmentReader:
-    """Reads entries of a log. `index` and `segments` (by sequence) are those of the journal, which changes them."""
+    """Reads log entries from segment files. It shares `index` and `segments` with the journal, which modifies them."""
 
     def __init__(self, disk: Disk, index: LogIndex, segments: Mapping[int, Segment]) -> None:
         self._disk = disk
         self._index = index
         self._segments = segments
-        self._open: tuple[int, int] | None = None  # (sequence, descriptor)
-        self._recent: deque[tuple[Run, int, array[int]]] = deque(maxlen=_RECENT_READS)  # (run, index, positions)
+        self._open: tuple[int, int] | None = None  # (segment sequence number, file descriptor)
+        # (run, first entry index, file offsets of the entries).
+        self._recent: deque[tuple[Run, int, array[int]]] = deque(maxlen=_RECENT_READS)
 
     def read(self, index: int, stop: int, budget: int) -> list[Entry]:
-        """Entries from `index` on, with one read from one segment: at least one, at most what the read returned."""
+        """Return entries from `index` on: at least one, and at most as many as a single read from one segment
+        yields."""
         run, run_stop = self._index.locate(index)
         segment, count = self._segments[run.sequence], min(stop, run_stop) - index
         read = partial(self._disk.read, self._descriptor(run.sequence, segment))
@@ -52,20 +54,22 @@ class SegmentReader:
                     found.append(Entry(record.index, record.term, record.data))
                     positions.append(record.end)
                 position = record.end
-            if position == start:  # a later entry that is corrupt is the first of the next read
-                raise corruption(segment.path, position, f"entry {index} is gone: invalid record")
+            # No progress, so this entry is corrupt; a later corrupt entry fails the next read instead.
+            if position == start:
+                raise corruption(segment.path, position, f"entry {index} is lost: invalid record")
         self._recent.appendleft((run, index, positions))
         return found
 
     def _known_position(self, run: Run, index: int) -> int | None:
-        """A position from which only votes and marks precede the entry."""
+        """Return a known file offset from which the entry at `index` is the next entry, or None if there is no such
+        offset."""
         for recent_run, first, positions in self._recent:
             if recent_run is run and 0 <= index - first < len(positions):
                 return positions[index - first]
         return run.position if index == run.first else None
 
     def close_dropped(self) -> None:
-        """Close the open file if its segment was dropped."""
+        """Close the open file if its segment has been deleted from the journal."""
         if self._open is not None and self._open[0] not in self._segments:
             self.close()
 
@@ -85,10 +89,10 @@ class SegmentReader:
 
 
 def _bisect(segment: Segment, read: Read, run: Run, index: int) -> int:
-    """The position of an entry of a run; if the entry is corrupt, the end of the last valid entry before it.
+    """Find the file offset of an entry of `run` by bisection.
 
-    Void entries after the run do not mislead the search: one with this index or a lower one would have made the entry
-    void too.
+    If the entry is corrupt, return the end of the last valid entry before it. Truncated entries after the run cannot
+    mislead the search: a later entry with this index or a lower one would have truncated the wanted entry too.
     """
     low, high = run.position, segment.end
     while low < high:

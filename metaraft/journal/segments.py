@@ -1,15 +1,16 @@
-"""Segment files of the journal: creating, sealing, and recovering them at startup.
+"""The journal's segment files: creating them, sealing them, and recovering them at startup.
 
 * A segment is written and synced under a temporary name, then renamed, and the folder is synced before anything relies
-  on it. So a file `N.segment` with an invalid header is corrupt; no crash leaves one.
+  on the segment. So a file `N.segment` with an invalid header is corrupt, because no crash can leave such a file.
 * Segment N + 1 is created only when all of N is synced. Then N gets a seal, which records that N + 1 exists, and only
-  then is N + 1 used. So a missing segment is detected, and a sealed one must be valid to its last byte.
-* In the newest segment an invalid record is a torn tail, unless a valid record after it proves that it was synced. The
-  valid part is copied to a new file and synced before it is used: bytes that an earlier process left in the page cache
-  may never have reached the disk, and no other process gets the error of its failed fsync. On a full disk the
-  part that no record proves to be synced is written again in place, which needs no space.
-* To skim a sealed segment is to read only its header, its seal and its summary, which is in the next header. A segment
-  without a summary is read in full.
+  then is N + 1 used. So a missing segment is detected, and a sealed segment must be valid to its last byte.
+* In the newest segment, an invalid record is a torn write, unless a valid record after it proves that it was synced.
+  The valid part is copied to a new file and synced before it is used. This is needed because bytes that an earlier
+  process left in the page cache may never have reached the disk, and no other process gets the error of its failed
+  fsync. On a full disk, the part that no record proves to be synced is rewritten in place instead, which needs no
+  space.
+* To **skim** a sealed segment is to read only its header, its seal and its summary, which is in the next header. A
+  segment without a summary is read in full.
 """
 
 import itertools
@@ -41,14 +42,17 @@ SUFFIX = ".segment"
 NEW = ".new"
 
 ALLOCATE_BYTES = 8 * MIB
-"""Size of a preallocated piece. Measured on ext4: an fdatasync takes 2 to 28 % less if the file's size is unchanged.
-Files filled with zeros in advance halve it for 64 KiB, but take 160 ms to create."""
+"""How much space the journal preallocates at a time.
+
+Measured on ext4: an fdatasync takes 2 to 28 % less time if the file's size is unchanged. Filling files with zeros in
+advance halves the time for a 64 KiB write, but such files take 160 ms to create.
+"""
 
 _COPY_BYTES = MIB
 
 
 type Head = Callable[[Codec], bytes]
-"""Encodes the first records of a segment, beginning with a VOTE."""
+"""A function that encodes the first records of a segment, beginning with a VOTE record."""
 
 
 class Owner(NamedTuple):
@@ -61,9 +65,14 @@ class Owner(NamedTuple):
 
 @dataclass(slots=True)
 class Segment:
-    """A segment file. Its records end at `end`, where the seal follows. `fd` is the descriptor of the active segment,
-    else None. Zeros were written up to `padded`. `offset` is the sum of the ends of the segments before it, counted
-    from the oldest one that the process has had. Its replayed records prove that all below `proven` was synced."""
+    """A segment file of the journal.
+
+    * `end`: the offset where the records end and the seal follows.
+    * `fd`: the file descriptor if this is the active segment, otherwise None.
+    * `padded`: the offset up to which zeros were written.
+    * `offset`: the total length of the earlier segments, counted from the oldest one that this process has seen.
+    * `proven`: the offset below which the replayed records prove that all bytes were synced.
+    """
 
     path: Path
     header: Header
@@ -78,7 +87,7 @@ class Segment:
 
 @dataclass(slots=True)
 class Recovered:
-    """State of a journal after recovery; all of it is durable. The last of `segments` is the active one."""
+    """The state of a journal after recovery, all of which is durable. The last of `segments` is the active segment."""
 
     index: LogIndex
     segments: list[Segment]
@@ -87,20 +96,20 @@ class Recovered:
 
 
 def segment_path(directory: Path, sequence: int) -> Path:
-    """Path of a segment; names sort in sequence order."""
+    """Return the path of a segment file. The file names sort by sequence number."""
     return directory / f"{sequence:016d}{SUFFIX}"
 
 
 def sequences(disk: Disk, directory: Path) -> list[int]:
-    """Sequence numbers of the segments in a folder, ascending."""
+    """Return the sequence numbers of the segments in a directory, in ascending order."""
     names = (name.removesuffix(SUFFIX) for name in disk.names(directory) if name.endswith(SUFFIX))
     return sorted(int(name) for name in names if name.isascii() and name.isdigit())
 
 
 def write_segment(disk: Disk, path: Path, pieces: Iterator[bytes], spare: int) -> tuple[int, int, int]:
-    """Create a segment with this content atomically and durably; returns (descriptor, end, allocated).
+    """Create a segment file from `pieces`, atomically and durably, and preallocate `spare` bytes after its end.
 
-    `spare` bytes are preallocated after the end.
+    Return the file descriptor, the length of the content, and the allocated size.
     """
     new = path.with_name(path.name + NEW)
     fd = disk.create(new)
@@ -121,7 +130,7 @@ def write_segment(disk: Disk, path: Path, pieces: Iterator[bytes], spare: int) -
 
 
 def preallocate(disk: Disk, segment: Segment, size: int) -> bool:
-    """Preallocate `size` more bytes for the active segment; False if the disk is too full."""
+    """Preallocate `size` more bytes for the active segment. Return False if the disk is too full."""
     assert segment.fd is not None
     if not can_preallocate(disk.free(segment.path.parent), size):
         return False
@@ -136,8 +145,11 @@ def preallocate(disk: Disk, segment: Segment, size: int) -> bool:
 
 
 def can_create(disk: Disk, directory: Path, size: int) -> bool:
-    """Whether a new file of that size can be created; found out by trying, since free space says nothing about a user's
-    quota. Raises OSError if it fails for another reason."""
+    """Return whether there is space for a new file of `size` bytes.
+
+    This creates a trial file, because the free space does not reflect a user's quota. Raises OSError if the trial fails
+    for a reason other than space.
+    """
     if not can_preallocate(disk.free(directory), size):
         return False
     trial = directory / f"room{SUFFIX}{NEW}"
@@ -158,7 +170,8 @@ def can_create(disk: Disk, directory: Path, size: int) -> bool:
 def begin_segment(
     disk: Disk, directory: Path, owner: Owner, log: LogIndex, *, previous_end: int, head: Head
 ) -> tuple[Segment, bytes]:
-    """The segment that continues a log, and its first bytes: the header and the records of `head`. Creates no file."""
+    """Return the log's next segment and its first bytes, which are the header and the records of `head`. Creates no
+    file."""
     sequence = log.sequence + 1
     header = Header(*owner, sequence, log.next_index, previous_end, disk.random_bytes(8), log.summary())
     codec = header.codec
@@ -167,23 +180,26 @@ def begin_segment(
 
 
 def vote_field(voted_for: int | None) -> int:
-    """The `index` of a VOTE record."""
+    """Encode a vote as the `index` field of a VOTE record: the slot plus one, or 0 for no vote."""
     return 0 if voted_for is None else voted_for + 1
 
 
 def head_vote(codec: Codec, term: int, voted_for: int | None) -> bytes:
-    """Each segment begins with term and vote, because the older segments that hold them may be deleted."""
+    """Encode the VOTE record that starts a segment.
+
+    Each segment repeats the term and the vote, because the older segments that hold them may be deleted.
+    """
     return codec.encode(RecordKind.VOTE, HEADER_BYTES, HEADER_BYTES, vote_field(voted_for), term)
 
 
 def first_records(codec: Codec) -> bytes:
-    """Term 0, no vote, and the empty entry 1 of term 0 that every log begins with."""
+    """Encode the first records of a new journal: term 0 without a vote, and the empty entry 1 of term 0."""
     vote = head_vote(codec, 0, None)
     return vote + codec.encode(RecordKind.ENTRY, HEADER_BYTES + len(vote), HEADER_BYTES, 1, 0)
 
 
 def seal(disk: Disk, segment: Segment, fd: int) -> None:
-    """End a segment whose successor exists, durably."""
+    """Durably append a SEAL record to a segment, which marks it as complete. The next segment must already exist."""
     end = segment.end
     write_all(disk, fd, segment.codec.encode(RecordKind.SEAL, end, end, segment.header.sequence + 1, 0), end)
     disk.truncate(fd, end + RECORD_BYTES)
@@ -191,18 +207,18 @@ def seal(disk: Disk, segment: Segment, fd: int) -> None:
 
 
 def corruption(path: Path, offset: int, what: str) -> Corrupt:
-    """The error for a corrupt journal; a member must not start with it."""
+    """Build the error for a corrupt journal. A member must not start with such a journal."""
     return Corrupt(
         "JournalRot",
-        f"{path}: {what} at offset {offset}, where records were once synced",
+        f"{path}: {what} at offset {offset}; data that was already synced is corrupt or missing",
         detail={"path": str(path), "offset": str(offset)},
     )
 
 
 def recover(disk: Disk, directory: Path, owner: Owner, spare: int, *, skim: bool) -> Recovered:
-    """Read the journal and rewrite its newest segment, with `spare` bytes preallocated after its end.
+    """Replay the journal and rewrite its newest segment durably, with `spare` bytes preallocated after its end.
 
-    Raises Refused (NoJournal, ForeignJournal, JournalFormat), Corrupt (JournalRot), OSError. The folder must be locked.
+    The caller must have locked the directory. Raises the same errors as `replay_all`.
     """
     found = replay_all(disk, directory, owner, skim=skim)
     for name in disk.names(directory):
@@ -217,16 +233,24 @@ def recover(disk: Disk, directory: Path, owner: Owner, spare: int, *, skim: bool
 
 
 def _may_lack_seal(segments: list[Segment]) -> bool:
-    """Whether the process ended before it used the newest segment. The seal of the one before it may be missing then,
-    or only in the page cache."""
+    """Return whether the last process stopped before it used the newest segment.
+
+    In that case, the seal of the previous segment may be missing, or may be only in the page cache.
+    """
     return len(segments) > 1 and segments[-1].end == HEADER_BYTES + RECORD_BYTES
 
 
 def replay_all(disk: Disk, directory: Path, owner: Owner, *, skim: bool) -> Recovered:
-    """Read the journal and change nothing, so its last batch may not be durable. Raises as `recover`."""
+    """Replay all segments without changing any file. The last batch in the result may not be durable.
+
+    Raises Refused if the journal is missing (NoJournal), belongs to another member (ForeignJournal) or has an unknown
+    format (JournalFormat). Raises Corrupt (JournalRot) if synced records are lost, and OSError if the drive fails.
+    """
     found = sequences(disk, directory)
     if not found:
-        raise Refused("NoJournal", f"{directory} has no journal; only the creation of a cluster or member creates one")
+        raise Refused(
+            "NoJournal", f"{directory} has no journal; a journal is created only when a cluster or a member is created"
+        )
     for missing in sorted(set(range(found[0], found[-1] + 1)) - set(found)):
         raise corruption(segment_path(directory, missing), 0, "missing segment")
     segments = [_check_header(disk, directory, owner, sequence) for sequence in found]
@@ -239,14 +263,17 @@ def replay_all(disk: Disk, directory: Path, owner: Owner, *, skim: bool) -> Reco
         sealed[-1] = True
     for segment, is_sealed in zip(segments, sealed, strict=False):
         if not is_sealed:
-            raise corruption(segment.path, segment.end, "no seal")
+            raise corruption(segment.path, segment.end, "missing end-of-segment record")
     if replay.index.first_index == replay.index.next_index:
-        raise corruption(active.path, active.end, "no entry")
+        raise corruption(active.path, active.end, "the journal ends without any log entry")
     return Recovered(replay.index, segments, replay.term, replay.voted_for)
 
 
 def verify_sealed(disk: Disk, segment: Segment) -> None:
-    """Read all records of a sealed segment. Raises Corrupt (JournalRot), OSError."""
+    """Verify the checksums of all records of a sealed segment.
+
+    Raises Corrupt (JournalRot) if a record is invalid, and OSError if the drive fails.
+    """
     with _opened(disk, segment.path) as fd:
         records = segment.codec.walk(partial(disk.read, fd), HEADER_BYTES, segment.end)
         end = max((record.end for record in records), default=HEADER_BYTES)
@@ -255,14 +282,17 @@ def verify_sealed(disk: Disk, segment: Segment) -> None:
 
 
 def read_owner(disk: Disk, directory: Path) -> Owner | None:
-    """The member in the oldest segment's header; None if that is missing or invalid."""
+    """Return the journal's owner from the oldest segment's header, or None if that header is missing or invalid."""
     found = sequences(disk, directory)
     header = _read_header(disk, segment_path(directory, found[0])) if found else None
     return Owner(header.cluster_id, header.slot, header.incarnation) if isinstance(header, Header) else None
 
 
 def read_incarnation(disk: Disk, directory: Path) -> str:
-    """Incarnation in the oldest segment's header; empty if that is missing or invalid, which `recover` reports."""
+    """Return the owner's incarnation from the oldest segment's header.
+
+    Return the empty string if that header is missing or invalid, which `recover` then reports.
+    """
     return owner.incarnation if (owner := read_owner(disk, directory)) else ""
 
 
@@ -286,10 +316,13 @@ def _check_header(disk: Disk, directory: Path, owner: Owner, sequence: int) -> S
     if header is None:
         raise corruption(path, 0, "invalid segment header")
     if isinstance(header, int):
-        raise Refused("JournalFormat", f"{path} has format {header}; this version reads {FORMAT}")
+        raise Refused(
+            "JournalFormat",
+            f"{path} has journal format {header}, but this version of Trilith reads only format {FORMAT}",
+        )
     theirs = Owner(header.cluster_id, header.slot, header.incarnation)
     if theirs != owner:
-        raise Refused("ForeignJournal", f"{path} belongs to {theirs}, not to {owner}")
+        raise Refused("ForeignJournal", f"{path} is another member's journal: it belongs to {theirs}, not to {owner}")
     if header.sequence != sequence:
         raise corruption(path, 0, f"segment {header.sequence} has the wrong file name")
     return Segment(path, header, header.codec, HEADER_BYTES, HEADER_BYTES)
@@ -304,7 +337,10 @@ class _Replay:
         self.voted_for: int | None = None
 
     def apply_summary(self, segment: Segment, successor: Header) -> None:
-        """Replay a segment without reading it, and set its end. The newest segment has the term and the vote."""
+        """Replay a segment from the summary in the next segment's header, and set its `end`.
+
+        The summary has no term and vote, but the newest segment always provides them.
+        """
         self._begin(segment)
         self.index.append_summary(successor.previous_runs, successor.first_index)
         segment.end = successor.previous_end
@@ -313,17 +349,21 @@ class _Replay:
         if segment.header.sequence != self.index.sequence:
             if segment.header.first_index != self.index.next_index:
                 raise corruption(
-                    segment.path, 0, f"begins at entry {segment.header.first_index}, not {self.index.next_index},"
+                    segment.path,
+                    0,
+                    f"the segment begins at entry {segment.header.first_index} instead of {self.index.next_index}",
                 )
             self.index.begin_segment(segment.header.sequence)
 
     def apply_all(self, segment: Segment, read: Read, stop: int) -> None:
-        """Replay a segment's valid records below `stop`, and set its end."""
+        """Replay a segment's valid records below the offset `stop`, and set the segment's `end`."""
         self._begin(segment)
         index, entry_kind = self.index, int(RecordKind.ENTRY)
         for record in segment.codec.walk(read, HEADER_BYTES, stop):
             if record.position == HEADER_BYTES and record.kind != RecordKind.VOTE:
-                raise corruption(segment.path, record.position, "no term in the first record")
+                raise corruption(
+                    segment.path, record.position, "the segment does not start with a term and vote record"
+                )
             if record.kind == entry_kind and record.index == index.next_index and record.term >= index.last_term:
                 index.append(record.index, record.term, record.position, record.data)
             else:
@@ -331,7 +371,8 @@ class _Replay:
             segment.end, segment.proven = record.end, record.synced
 
     def _apply_other(self, segment: Segment, record: Record) -> None:
-        """Apply a record that is not the next entry. A valid checksum with an impossible meaning is corruption too."""
+        """Replay a record other than the next log entry. A record that cannot occur here is corrupt, despite its
+        checksum."""
         index, kind = self.index, record.kind
         if kind == RecordKind.TRUNCATE and record.index <= index.next_index:
             index.truncate_from(record.index)
@@ -340,13 +381,15 @@ class _Replay:
         elif kind == RecordKind.RESET and record.index >= index.next_index:
             index.reset(record.index, record.term, record.position)
         elif kind == RecordKind.SEAL:
-            raise corruption(segment.path, record.position, "a seal, but no following segment,")
+            raise corruption(
+                segment.path, record.position, "the next segment is missing, although this segment refers to it"
+            )
         elif kind != RecordKind.MARK:
-            raise corruption(segment.path, record.position, f"record of kind {kind} out of order")
+            raise corruption(segment.path, record.position, f"unexpected record of kind {kind}")
 
 
 def _replay_older(disk: Disk, segment: Segment, successor: Segment, replay: _Replay, *, skim: bool) -> bool:
-    """Replay a segment that is not the newest, all of which must be valid; returns whether it is sealed."""
+    """Replay a segment other than the newest, and return whether it is sealed. All its records must be valid."""
     with _opened(disk, segment.path) as fd:
         read, end = partial(disk.read, fd), successor.header.previous_end
         if skim and successor.header.previous_runs:
@@ -362,7 +405,7 @@ def _replay_older(disk: Disk, segment: Segment, successor: Segment, replay: _Rep
 
 
 def _replay_newest(disk: Disk, segment: Segment, replay: _Replay) -> None:
-    """Replay the newest segment up to its torn tail, if any."""
+    """Replay the newest segment, ignoring a torn write at its end."""
     with _opened(disk, segment.path) as fd:
         read, size = partial(disk.read, fd), disk.size(fd)
         replay.apply_all(segment, read, size)
@@ -371,8 +414,10 @@ def _replay_newest(disk: Disk, segment: Segment, replay: _Replay) -> None:
 
 
 def _replace_by_copy(disk: Disk, segment: Segment, spare: int) -> bool:
-    """Replace the newest segment by a synced copy that ends with a mark, so all of it is known to be durable. False if
-    the disk has no room for that."""
+    """Replace the newest segment with a synced copy that ends with a MARK record, so that all of it is durable.
+
+    Return False if the disk has too little free space for the copy.
+    """
     source, end = disk.open(segment.path), segment.end
 
     def pieces() -> Iterator[bytes]:
@@ -395,9 +440,10 @@ def _replace_by_copy(disk: Disk, segment: Segment, spare: int) -> bool:
 
 
 def _rewrite_in_place(disk: Disk, segment: Segment) -> None:
-    """Make the newest segment durable within the space that it has, and end it with a mark.
+    """Make the newest segment durable without using additional space, and end it with a MARK record.
 
-    Zeros replace all after its end: a record of a torn batch must not become valid again behind a new one.
+    All bytes after its end are overwritten with zeros, so that a record of a torn batch cannot become valid again
+    behind a new record.
     """
     fd, end = disk.open(segment.path), segment.end
     try:

@@ -1,1 +1,1 @@
-"""Raft core as a pure step function; the only user of PySyncObj."""
+"""The Raft core, written as a step function without I/O. This is the only package that uses PySyncObj."""

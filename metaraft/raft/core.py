@@ -1,22 +1,22 @@
-"""The Raft core as a step function: messages, proposals and the time go in; what to sync and to send comes out.
+"""The Raft core as a step function. It takes messages, proposals and the time, and returns what to sync and to send.
 
     ready = core.step(inbox=..., proposals=..., reads=..., now=...)
-    send(ready.appends)              # of a leader: before or during the sync
+    send(ready.appends)              # a leader's appends: before or during the sync
     await journal.sync()             # if ready.sync: entries, term and vote
     send(ready.messages)             # votes and responses: never before the sync
     apply(..., ready.status.commit)  # the journal's entries up to the commit index: never before the sync
 
 Rules:
-* No I/O, no clock and no random source of its own: the same seed and steps give the same result.
-* All of a step is synced before the next one starts (checked). So all that a leader counts for itself is on its disk,
-  and no response promises what a power failure could undo. Followers may sync an entry before the leader does; the
-  leader counts its own copy from its next step on, or from `commit_synced` (Ongaro's dissertation, 10.2.1).
-* `next_wakeup` is the time of the next step if no message arrives. Nothing is polled.
-* The core reports a commit index. Committed entries are read from the journal.
-* `BrokenInvariant` from any call: the process must end. `LostEntries`: it must not be started again either.
+* The core does no I/O and has no clock or random source of its own. The same seed and steps give the same result.
+* All changes of a step are synced before the next step starts, and the core checks this. So every entry that a leader
+  counts for itself is on its disk, and no response promises anything that a power failure could undo. Followers may
+  sync an entry before the leader does. The leader counts its own copy from its next step on, or from the call of
+  `commit_synced` (Ongaro's dissertation, 10.2.1).
+* `next_wakeup` returns the time of the next step if no message arrives. Nothing is polled.
+* The core reports only a commit index. The caller reads the committed entries from the journal.
+* If any call raises `BrokenInvariant`, the process must exit. After `LostEntries`, it must not be restarted either.
 
-The implementation is PySyncObj, wrapped by `metaraft.raft.engine`. The shape of the loop is that of etcd's raft
-(`doc.go`).
+The implementation is PySyncObj, wrapped by `metaraft.raft.engine`. The loop follows etcd's raft (`doc.go`).
 """
 
 import math
@@ -45,20 +45,25 @@ type State = Literal["follower", "candidate", "leader"]
 
 _STATES: dict[int, State] = {FOLLOWER: "follower", CANDIDATE: "candidate", LEADER: "leader"}
 
-_RECENT = 8  # appends
+_RECENT = 8  # how many appends after a read round still count as "recent"
 
 HUNG_S = 10.0
-"""A disk hangs if one sync takes longer. Its member falls silent then, so that the others go on without it."""
+"""The sync duration above which a disk counts as hung. Its member then stops sending `SlowSync` messages, so that the
+other members continue without it."""
 
 
 class CoreStatus(msgspec.Struct, frozen=True):
-    """State of a member after a step.
+    """The Raft state of a member after a step.
 
-    `match` (leader only): for each other slot, the index up to which its log is known to match. `safe_cut` (leader
-    only, else 0): a committed index that all members have acknowledged; only a new incarnation in a slot can need an
-    entry below it. `needs_snapshot`: slots whose next entry is no longer in this leader's log; they get heartbeats
-    only. `membership`: the one in force, committed or not. `transfer`: the slot that leadership is being transferred
-    to; meanwhile this leader takes no proposals. `may_read`: it leads, and has committed an entry of its term.
+    * `match` (leader only): for each other slot, the index up to which that follower's log is known to match.
+    * `safe_cut` (leader only, otherwise 0): a committed index that all members have acknowledged. Only a member that
+      replaces another one can need an entry below this index.
+    * `needs_snapshot`: the slots whose next entry has been compacted out of this leader's log. They get only
+      heartbeats.
+    * `membership`: the membership in force, whether committed or not.
+    * `transfer`: the slot that leadership is being transferred to. During the transfer, this leader accepts no
+      proposals.
+    * `may_read`: whether this member is the leader and has committed an entry of its own term.
     """
 
     state: State
@@ -75,14 +80,18 @@ class CoreStatus(msgspec.Struct, frozen=True):
 
 
 class Ready(msgspec.Struct, frozen=True):
-    """What to do after a step: send `appends`, sync the journal (if `sync`), then send `messages`, and apply up to
+    """The work that the caller must do after a step.
+
+    The order is: send `appends`, sync the journal (if `sync`), send `messages`, and apply the entries up to
     `status.commit`.
 
-    `proposed` has for each proposal its (index, term), or None if it was not added, because this member does not lead
-    or transfers its leadership. `changed` is the same for the membership change. If another term is committed at that
-    index, the entry is lost. `read_round` is the ReadIndex round of this step's reads; None if there were none, or this
-    is no leader. The round appears once in `reads_confirmed`, now or later, with the index that must be applied before
-    its reads, unless leadership ends first.
+    `proposed` has the (index, term) of each proposal, or None if the proposal was not appended because this member is
+    not the leader or is transferring leadership. `changed` is the same for the membership change. If an entry of
+    another term is committed at that index, the proposal is lost.
+
+    `read_round` is the ReadIndex round of this step's reads. It is None if there were no reads or this member is not
+    the leader. Unless leadership ends first, the round appears once in `reads_confirmed`, in this step or a later one,
+    with the index that must be applied before its reads are served.
     """
 
     appends: list[tuple[int, Message]]
@@ -96,7 +105,7 @@ class Ready(msgspec.Struct, frozen=True):
 
 
 class Core:
-    """One member: this process's incarnation, in its slot."""
+    """The Raft state machine of one member, which the caller drives by calling `step`."""
 
     def __init__(
         self,
@@ -111,21 +120,27 @@ class Core:
         timings: Timings,
         limits: Limits,
     ) -> None:
-        """`applied` is the index of the state machine, and the initial commit index. `membership` is as of that index,
-        and lacks the slot of a member that is added later. Raises ValueError for timings that cannot work; Corrupt:
-        JournalBehindState, StateBehindJournal."""
+        """Create the core from the member's journal.
+
+        `applied` is the last index that the state machine has applied, and becomes the initial commit index.
+        `membership` is the membership at that index, so it lacks the slot of a member that a later entry adds.
+
+        Raises ValueError for timings that cannot work. Raises Corrupt if the journal ends before `applied`
+        (JournalBehindState) or starts too far after it (StateBehindJournal).
+        """
         reason = invalid_timings(timings)
         if reason is not None:
             raise ValueError(reason)
         if applied > journal.last_index:
             raise Corrupt(
                 "JournalBehindState",
-                f"the state machine has applied {applied}, but the journal ends at {journal.last_index}",
+                f"the database has applied log entry {applied}, but the journal ends at entry {journal.last_index}",
             )
         if applied < journal.first_index - 1:
             raise Corrupt(
                 "StateBehindJournal",
-                f"the state machine has applied {applied}, but the journal begins at {journal.first_index}",
+                f"the database has applied only up to log entry {applied}, but the journal begins at entry "
+                f"{journal.first_index}",
             )
         clock.now = now
         self._member = Member(slot, incarnation, membership, journal, applied, random, timings, limits)
@@ -163,16 +178,23 @@ class Core:
         )
 
     def commit_synced(self) -> int:
-        """After its sync a leader may count its own entries. Returns the commit index. The only voter saves a step."""
+        """Advance the leader's commit index after a journal sync, counting its own synced entries, and return the
+        index.
+
+        This saves a step if the leader is the only voter.
+        """
         if self._log.dirty:
-            raise BrokenInvariant("a leader counts entries that it has not synced")
+            raise BrokenInvariant("the leader tried to commit entries that it has not synced")
         self._member.advance_commit()
         return self._member.commit
 
     def can_wait(self, slot: int, message: Message) -> bool:
-        """Whether a message needs no step of its own: it only acknowledges entries that other members have committed
-        already, or the heartbeat of an idle leader. Raft takes the wait for a delay of the network, and the next
-        heartbeat ends it. After recent reads a heartbeat's response does not wait, because reads use its round trip."""
+        """Return whether a message can be deferred to the next step instead of triggering a step of its own.
+
+        That holds for a response that only acknowledges entries that are already committed, or a heartbeat of an idle
+        leader. To Raft the wait looks like a network delay, and it lasts until the next heartbeat at most. After recent
+        reads, a heartbeat's response is not deferred, because reads use its round-trip time.
+        """
         member = self._member
         return (
             type(message) is AppendResponse
@@ -187,15 +209,16 @@ class Core:
         )
 
     def peer_connected(self, slot: int) -> None:
-        """Messages to the slot go over a new connection from now on. Step soon after."""
+        """Record that there is a new connection to the member in `slot`. Call `step` soon afterwards."""
         self._member.connected(slot, True)
 
     def peer_disconnected(self, slot: int) -> None:
-        """Messages to the slot cannot be sent; earlier ones may be lost."""
+        """Record that the connection to the member in `slot` is down. Messages sent earlier may have been lost."""
         self._member.connected(slot, False)
 
     def send_commit(self, slot: int) -> bool:
-        """Let the next step send this leader's commit index to a slot. False: an earlier step has sent it."""
+        """Make the next step send this leader's commit index to a follower. Return False if it has already been
+        sent."""
         peer = self._member.peers.get(slot)
         if peer is None or peer.sent_commit >= self._member.commit:
             return False
@@ -203,23 +226,31 @@ class Core:
         return True
 
     def pause(self, slots: Container[int]) -> None:
-        """Send these slots only heartbeats, and all others their entries."""
+        """Pause replication to the followers in `slots`, which then get only heartbeats, and resume it for all
+        others."""
         for slot, peer in self._member.peers.items():
             peer.is_paused = slot in slots
 
     def set_idle(self, is_idle: bool) -> None:
-        """An idle leader sends fewer heartbeats, and every second one is a `SlowSync`, which needs no response. The
-        election timeouts stay, so failover takes no longer."""
+        """Switch idle mode on or off.
+
+        An idle leader sends fewer heartbeats, and every second heartbeat is a `SlowSync`, which needs no response. The
+        election timeouts do not change, so failover takes no longer.
+        """
         self._member.is_idle = is_idle
 
     def note_slow_sync(self, waited_s: float) -> list[tuple[int, Message]]:
-        """A slow sync delays the next step. Returns the messages to send at once. Call it each heartbeat."""
+        """Record that a slow sync is delaying the next step, and return the `SlowSync` messages to send immediately.
+
+        Call this once per heartbeat interval while the sync lasts.
+        """
         member, self._has_waited = self._member, True
         message = SlowSync(member.term, member.leader, int(waited_s * 1000))
         return [(slot, message) for slot, peer in member.peers.items() if peer.connected and waited_s <= HUNG_S]
 
     def next_wakeup(self, now: float) -> float:
-        """When to step at the latest if nothing arrives: `now` if at once, infinity if never."""
+        """Return the latest time for the next step if no message arrives: `now` if it is due, infinity if none is
+        needed."""
         member = self._member
         if member.majority == 1 and member.state == LEADER:
             if member.commit < self._log.last_index:
@@ -229,14 +260,18 @@ class Core:
         return max(now, member.next_timer())
 
     def refusal(self, change: Change, now: float) -> TrilithError | None:
-        """Why this leader cannot propose the change now, or None."""
+        """Return the error that prevents this leader from proposing the membership change now, or None if it may do
+        so."""
         clock.now = now
         return refusal(self._member.membership, change, self._member.follower_progress())
 
     def transfer_leadership(self, slot: int, now: float) -> TrilithError | None:
-        """Start to transfer leadership from this leader to a slot. Returns the reason if that is not possible now. This
-        member takes no proposals until it is a follower, or the transfer has timed out (the longest election timeout).
-        Step soon after."""
+        """Start transferring leadership to the member in `slot`. Return an error if that is not possible now, otherwise
+        None.
+
+        This member accepts no proposals until it has become a follower or the transfer has timed out, which takes the
+        longest election timeout. Call `step` soon afterwards.
+        """
         clock.now = now
         error = transfer_refusal(self._member.membership, slot, self._member.follower_progress())
         if error is None:
@@ -245,19 +280,20 @@ class Core:
 
     @property
     def sequence(self) -> int:
-        """The highest sequence number of an append that this member has sent."""
+        """The highest sequence number among the AppendEntries messages that this member has sent."""
         return self._member.sequence
 
     def majority_responded_after(self, change: Change, sequence: int) -> bool:
-        """Whether the voters that have responded to this leader's appends numbered above `sequence` would be a majority
-        after the change."""
+        """Return whether the voters that responded to an append numbered above `sequence` would be a majority after
+        `change`."""
         member = self._member
         after = member.membership.changed(change, 0)
         responded = {member.slot, *(slot for slot, peer in member.peers.items() if peer.confirmed > sequence)}
         return len(after.voters & responded) >= after.majority
 
     def replication_lag(self, now: float) -> dict[int, int]:
-        """Replication lag in entries of each other slot that responded to this leader recently."""
+        """Return how many entries each follower lags behind this leader, by slot. Omits followers with no recent
+        response."""
         clock.now = now
         return {slot: self._log.last_index - match for slot, match in self._member.follower_progress().matches.items()}
 
@@ -270,10 +306,14 @@ class Core:
         now: float,
         change: Change | None = None,
     ) -> Ready:
-        """Process (slot, incarnation, message) triples, timers, then proposals (not empty; one entry each), a
-        membership change (as `refusal` allows) and reads."""
+        """Advance the Raft state by one step, and return the work that the caller must do.
+
+        The step processes, in this order: the (slot, incarnation, message) triples of `inbox`, the timers, the
+        proposals, the membership change (if `refusal` allows it) and the reads. Each proposal becomes one entry, and
+        must not be empty.
+        """
         if self._log.dirty:
-            raise BrokenInvariant("a step started before all of the last one was synced")
+            raise BrokenInvariant("a Raft step started before the changes of the previous step were synced")
         clock.now = now
         member, term, led = self._member, self._log.term, self._member.state == LEADER
         if self._has_waited:
@@ -296,16 +336,21 @@ class Core:
             has_reads = self._reads.waiting is not None or self._reads.open is not None
             if keeps_term:
                 member.send_appends(for_reads=has_reads and self._advance_reads(confirmed))
-            elif member.majority > 1:  # the only voter elects itself in one step, and sends appends from the next on
-                raise BrokenInvariant(f"slot {member.slot} leads term {member.term}, which no disk has yet")
+            # Only a sole voter can elect itself in one step; it sends appends from the next step on.
+            elif member.majority > 1:
+                raise BrokenInvariant(
+                    f"the member in slot {member.slot} became leader of term {member.term} before that term was synced"
+                )
             if has_reads and member.majority == 1:
                 self._advance_reads(confirmed)
         appends, member.outbox.messages = member.outbox.messages, []
         return Ready(appends, messages, self._log.dirty, proposed, read_round, confirmed, self.status, changed)
 
     def _advance_reads(self, confirmed: list[ReadRound]) -> bool:
-        """Confirm the open round if a majority has responded; start the next one if there is one. True: one was
-        started."""
+        """Confirm the open ReadIndex round if a majority has responded, and start the waiting round if there is one.
+
+        Return whether a round was started.
+        """
         reads, member = self._reads, self._member
         if reads.open is not None and member.confirmed_since(reads.after):
             confirmed.append(reads.confirm())

@@ -1,12 +1,14 @@
-"""Leader election: pre-vote, votes and campaigns, as a layer over PySyncObj's class.
+"""Leader election with pre-vote, as a layer over PySyncObj's `SyncObj` class.
 
-PySyncObj keeps the states, terms and votes, the campaign and the count. Replaced, and why:
-* It raises the term to start an election: a pre-vote comes first.
-* It counts votes per message, from any sender: only voters count, once each, by the incarnation assigned to the slot.
-* It follows any newer term: a member with a live leader ignores it, unless that leader transfers leadership.
-* It does not respond when it refuses a vote: the candidate must learn the newest term.
-* It needs a majority of all its nodes: its nodes are the counted slots of the membership in force.
-* A leader that steps down would campaign at once: its election timer is reset.
+PySyncObj still manages the states, terms and votes, the campaign and the vote count. This layer changes the following:
+* PySyncObj raises the term to start an election. Here a pre-vote comes first.
+* PySyncObj counts every vote message, from any sender. Here only voters count, once each, and only with the incarnation
+  that is assigned to their slot.
+* PySyncObj adopts any newer term. Here a member with a live leader ignores a vote request for a newer term, unless that
+  leader is transferring leadership.
+* PySyncObj does not respond when it refuses a vote. Here it does, because the candidate must get the newest term.
+* PySyncObj needs a majority of all its nodes. So its nodes are set to the counted slots of the membership in force.
+* In PySyncObj, a leader that steps down campaigns again immediately. Here its election timer is reset.
 
 Source: pysyncobj 0.3.17, `syncobj.py`; Ongaro and Ousterhout (2014); Ongaro's dissertation, 3.10, 4.2.3 and 9.6.
 """
@@ -26,11 +28,12 @@ CANDIDATE = syncobj._RAFT_STATE.CANDIDATE
 LEADER = syncobj._RAFT_STATE.LEADER
 
 _CAMPAIGN_NOW = -1.0
-_TIMER_SLACK_S = 1e-6  # the library's clock advances while it is read
+_TIMER_SLACK_S = 1e-6  # tolerance, because PySyncObj's clock advances slightly with each reading
 
 
 class Elector(syncobj.SyncObj):
-    """The election part of a member. All times are those of the step; messages go to `outbox`."""
+    """The leader election logic of a Raft member. It uses the current step's time, and puts its messages in
+    `outbox`."""
 
     _SyncObj__otherNodes: set[Node]
 
@@ -51,7 +54,7 @@ class Elector(syncobj.SyncObj):
         self.peers: dict[int, Peer] = {}
         self.history = MembershipHistory(membership, log, applied)
         self._incarnation = incarnation
-        self._connected: set[int] = set()  # also slots that the membership lacks so far
+        self._connected: set[int] = set()  # may include slots that are not in the membership yet
         self._random = random
         self._timings = timings
         self._limits = limits
@@ -69,7 +72,7 @@ class Elector(syncobj.SyncObj):
 
     @property
     def state(self) -> int:
-        """FOLLOWER, CANDIDATE or LEADER."""
+        """The member's Raft role: FOLLOWER, CANDIDATE or LEADER."""
         return self._SyncObj__raftState
 
     @property
@@ -84,15 +87,15 @@ class Elector(syncobj.SyncObj):
 
     @property
     def membership(self) -> Membership:
-        """The membership in force, committed or not."""
+        """The latest membership in the log, which is in force even if it is not committed yet."""
         return self.history.current
 
     def _leader_is_alive(self) -> bool:
-        """Whether there was a leader within the shortest election timeout."""
+        """Return whether this member is the leader, or has heard from one within the shortest election timeout."""
         return self.state == LEADER or clock.now - self._leader_heard_at < self._timings.election_timeout_min_s
 
     def _last(self) -> tuple[int, int]:
-        """Index and term of the last entry."""
+        """Return the index and the term of the last log entry."""
         return self.log.last_index, self._SyncObj__getCurrentLogTerm()
 
     def _up_to_date(self, last_index: int, last_term: int) -> bool:
@@ -101,7 +104,8 @@ class Elector(syncobj.SyncObj):
     # ---- membership
 
     def _membership_changed(self) -> None:
-        """Apply the membership in force. The progress of a slot's previous incarnation is reset."""
+        """Update the peers and the majority from the current membership. Reset the progress of any peer that was
+        replaced."""
         membership, assignments = self.membership, self.membership.assignments
         self._is_member = membership.is_assigned(self.slot, self._incarnation)
         self._is_voter = membership.votes(self.slot, self._incarnation)
@@ -143,7 +147,7 @@ class Elector(syncobj.SyncObj):
             self._campaign(transferred=False)
 
     def _campaign(self, *, transferred: bool) -> None:
-        """Let the library campaign in this step's tick."""
+        """Make PySyncObj start an election in the tick of this step."""
         self._pre_votes = None
         self._votes = {self.slot}
         self._request_votes_at = 0.0
@@ -155,12 +159,14 @@ class Elector(syncobj.SyncObj):
         self._cancel_campaign()
 
     def _cancel_campaign(self) -> None:
-        """Undo `_campaign` if the library has not started it (it does not while no member is reachable)."""
+        """Undo `_campaign` if PySyncObj has not started the election, which happens while no other member is
+        reachable."""
         if self._SyncObj__raftElectionDeadline == _CAMPAIGN_NOW:
             self._SyncObj__raftElectionDeadline = clock.now + self._SyncObj__generateRaftTimeout()
 
     def _request_votes(self) -> None:
-        """Repeat requests to members that have not responded: both requests and responses can be lost."""
+        """Send or resend the vote or pre-vote request to the members that have not granted it, since messages can be
+        lost."""
         if clock.now + _TIMER_SLACK_S < self._request_votes_at:
             return
         request: Message
@@ -207,7 +213,8 @@ class Elector(syncobj.SyncObj):
             and self._is_member
             and not self._leader_is_alive()
             and self._up_to_date(message.last_index, message.last_term)
-            and message.last_index >= self._SyncObj__raftCommitIndex  # a fork may have a higher term and a shorter log
+            # Rejects a forked cluster, which may have a higher term and a shorter log.
+            and message.last_index >= self._SyncObj__raftCommitIndex
         )
         self.outbox.post(slot, PreVoteResponse(self.term, message.term, message.round, granted, self.outbox.requester))
 
@@ -224,9 +231,10 @@ class Elector(syncobj.SyncObj):
         }
         super()._SyncObj__onMessageReceived(node, request)
         vote = (node.id, VoteResponse(message.term, True, self.outbox.requester))
-        if self.outbox.messages[-1:] != [vote]:  # the library responds neither to refuse nor to repeat a vote
+        # PySyncObj sends no response when it refuses a vote or has already granted it.
+        if self.outbox.messages[-1:] != [vote]:
             voted = (message.term, node.id) == (self.term, self._SyncObj__votedForNodeId)
-            # the log is compared again: the slot may have another incarnation than when it got the vote
+            # Compare the logs again: the candidate in this slot may have been replaced since it got the vote.
             granted = voted and self._up_to_date(message.last_index, message.last_term)
             self.outbox.post(node.id, VoteResponse(self.term, granted, self.outbox.requester))
 
@@ -237,7 +245,7 @@ class Elector(syncobj.SyncObj):
         self._SyncObj__setState(FOLLOWER)
         self._SyncObj__raftLeader = None
 
-    # ---- called by the library
+    # ---- overrides that PySyncObj calls
 
     def _SyncObj__setState(self, state: int) -> None:  # noqa: N802
         if self.state == LEADER and state != LEADER:

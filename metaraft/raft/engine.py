@@ -1,12 +1,16 @@
-"""Log replication, commit index and leadership: PySyncObj's class with its faulty methods overridden.
+"""Log replication, the commit index and leadership: PySyncObj's `SyncObj` class with its faulty methods overridden.
 
-PySyncObj keeps the step-down, and what `metaraft.raft.elections` leaves to it. Replaced, and why:
-* Its handler of appends truncates matching entries, and its responses have no term: `metaraft.raft.log.take`.
-* Its sending of appends goes back after each response, has no limit, and falls back to dumps: `metaraft.raft.progress`.
-* A new leader's no-op could be committed by its own vote before any sync: it is added after the tick.
-* It walks the log in each step to commit, and unpickles commands to apply them: here only the commit index rises, and
-  the caller reads the log up to it.
-* Its membership changes are not used: `metaraft.raft.membership`.
+PySyncObj still handles the leader's step-down, and the parts that `metaraft.raft.elections` leaves to it. The following
+parts are replaced:
+* PySyncObj's handler of AppendEntries truncates matching entries, and its responses have no term.
+  `metaraft.raft.log.take` replaces it.
+* PySyncObj's sender of AppendEntries rewinds after each response, has no limit, and falls back to full dumps.
+  `metaraft.raft.progress` replaces it.
+* A new leader's no-op entry could be committed by the leader's own vote before any sync. Here the no-op is appended
+  after the tick.
+* PySyncObj walks the log in each step to commit, and unpickles commands to apply them. Here only the commit index
+  advances, and the caller reads the log up to that index.
+* PySyncObj's membership changes are not used. `metaraft.raft.membership` replaces them.
 
 Source: pysyncobj 0.3.17, `syncobj.py`; Ongaro and Ousterhout (2014); Ongaro's dissertation, 3.10 and 4.
 """
@@ -33,17 +37,21 @@ from metaraft.raft.progress import Peer
 from metaraft.raft.pysyncobj_adapter import Node, clock
 
 _IDLE_SHARE = 0.28
-"""Idle heartbeats come before a notice for direct reads expires, and after about half of the shortest election timeout.
-Their responses come after about half of `leader_fallback_s`."""
+"""The heartbeat interval of an idle leader, as a fraction of the tightest timeout that depends on heartbeats.
+
+With this value, a heartbeat arrives before a notice for direct reads expires, and after about half of the shortest
+election timeout. Only every second heartbeat gets a response, so responses arrive after about half of
+`leader_fallback_s`.
+"""
 
 _ROUND_TRIP = attrgetter("round_trip_s")
 
 
 class Member(Elector):
-    """The complete engine of one member."""
+    """The complete Raft algorithm of one member: `Elector` plus log replication and leadership."""
 
     sequence = 0
-    """The highest sequence number of an append sent."""
+    """The highest sequence number among the AppendEntries messages sent so far."""
     heartbeat_due = False
     is_idle = False
     transfer: int | None = None
@@ -51,7 +59,7 @@ class Member(Elector):
     _transfer_until = 0.0
     _won_term: int | None = None
     _noop_index = 0
-    _heartbeat_commit: int | None = None  # that the last heartbeat has carried, if it was an append
+    _heartbeat_commit: int | None = None  # commit index in the last heartbeat; None if that was a SlowSync
 
     # ---- state
 
@@ -61,21 +69,23 @@ class Member(Elector):
 
     @property
     def may_read(self) -> bool:
-        """Whether this leader has committed an entry of its own term, and so knows all earlier commits."""
+        """Whether this member is the leader and has committed an entry of its own term, so that its commit index is
+        current."""
         return self._SyncObj__raftState == LEADER and self._SyncObj__raftCommitIndex >= self._noop_index
 
     def confirmed_since(self, sequence: int) -> bool:
-        """Whether a majority, this leader included, has responded to appends numbered above `sequence`."""
+        """Return whether a majority, including this leader, has responded to an append numbered above `sequence`."""
         return 1 + sum([peer.confirmed > sequence for peer in self._voters.values()]) >= self.majority
 
     def follower_progress(self) -> LeaderProgress:
-        """What membership changes and transfers are decided on."""
+        """Return the leader's view of its followers, which decides whether a membership change or a transfer is
+        allowed."""
         recent = clock.now - self._timings.election_timeout_max_s
         matches = {slot: peer.match for slot, peer in self.peers.items() if peer.responded_at >= recent}
         return LeaderProgress(self.slot, self.may_read, self.commit, self.log.last_index, matches)
 
     def next_timer(self) -> float:
-        """When the next timer expires."""
+        """Return the time at which the next heartbeat, vote request or election is due."""
         if self.state == LEADER:
             return self._SyncObj__newAppendEntriesTime
         if self._pre_votes is not None or self.state == CANDIDATE:
@@ -92,10 +102,13 @@ class Member(Elector):
             peer.reconnected(self.log.last_index)
             self._request_votes_at = 0.0
 
-    # ---- one step, in its order
+    # ---- the phases of one step, in order
 
     def postpone_timers(self, seconds: float) -> None:
-        """This member has waited `seconds` for its disk. It has asked nobody meanwhile, so nobody is late."""
+        """Delay all timeouts by the `seconds` that this member has spent waiting for its disk.
+
+        The member sent no requests during that time, so no peer should count as late.
+        """
         self._SyncObj__raftElectionDeadline += seconds
         self._transfer_until += seconds
         for node in self._SyncObj__lastResponseTime:
@@ -104,8 +117,12 @@ class Member(Elector):
             peer.responded_at += seconds
 
     def receive(self, slot: int, incarnation: str, message: Message) -> None:
-        """Process one message. Ignored are those from a removed slot, a retired incarnation, or a slot that is neither
-        in the membership nor connected; and responses for another incarnation, or not from the assigned one."""
+        """Process one Raft message from a peer.
+
+        A message is ignored if it comes from a removed slot, a replaced incarnation, or a slot that is neither in the
+        membership nor connected. A response is also ignored if it is addressed to another incarnation, or does not come
+        from the incarnation assigned to the slot.
+        """
         requester, is_known = requester_of(message), slot in self.peers or slot in self._connected
         if not is_known or self.history.committed(self.commit).excludes(slot, incarnation):
             return
@@ -114,17 +131,17 @@ class Member(Elector):
             self._SyncObj__onMessageReceived(Node(slot), message)
 
     def tick(self) -> None:
-        """Timers, campaign, commit index, and step-down."""
+        """Run the timers: campaign if an election is due, advance the commit index, and step down without a quorum."""
         if self.state == LEADER:
             self.advance_commit()
             if clock.now >= self._transfer_until:
                 self.transfer = None
             if clock.now < self._SyncObj__newAppendEntriesTime:
-                return  # the library's tick is slow, and its step-down can wait for the next heartbeat
+                return  # PySyncObj's tick is slow, and its step-down check can wait for the next heartbeat
         elif (
             self.state == FOLLOWER and self._won_term is self.transfer is None and clock.now + 0.001 < self.next_timer()
         ):
-            return  # no timer is due, and the library's tick is slow
+            return  # skips PySyncObj's slow tick, because no timer is due
         else:
             self._maybe_begin_pre_vote()
         led = self.state == LEADER
@@ -148,7 +165,8 @@ class Member(Elector):
         return index, self.term
 
     def change(self, change: Change) -> tuple[int, int]:
-        """Append a membership change as the leader: it is in force at once."""
+        """Append a membership change to the leader's log, and return its index and term. It takes effect
+        immediately."""
         data = encode_change(change)
         place = self.propose(data)
         self.history.appended(*place, data)
@@ -156,22 +174,31 @@ class Member(Elector):
         return place
 
     def transfer_leadership(self, slot: int) -> None:
-        """Transfer leadership to a voter: it gets `TimeoutNow` once it has the whole log. Expires after the longest
-        election timeout."""
+        """Start transferring leadership to a voter, which gets `TimeoutNow` once it has the entire log.
+
+        The transfer expires after the longest election timeout.
+        """
         self.transfer = slot
         self._transfer_until = clock.now + self._timings.election_timeout_max_s
 
     def _hand_over_to_best_voter(self) -> None:
-        """This leader has stepped down because no majority responded in time. Its messages may still arrive: then the
-        reachable voter with the longest matching log can campaign at once, without waiting for an election timeout."""
+        """Send `TimeoutNow` to the reachable voter with the longest matching log, after stepping down for lack of a
+        quorum.
+
+        No majority has responded in time, but this member's outgoing messages may still arrive. If so, that voter can
+        campaign immediately, without waiting for an election timeout.
+        """
         reachable = (peer for peer in self._voters.values() if peer.connected)
         successor = max(reachable, key=lambda peer: (peer.match, -peer.slot), default=None)
         if successor is not None:
             self.outbox.post(successor.slot, TimeoutNow(self.term))
 
     def send_appends(self, *, for_reads: bool) -> None:
-        """Send followers the entries they lack; at least a heartbeat to each if one is due, and `for_reads` to enough
-        for a majority."""
+        """Send each follower the entries that it lacks.
+
+        If a heartbeat is due, every follower gets at least an empty append. With `for_reads`, enough followers for a
+        majority get one.
+        """
         to_all = self.heartbeat_due or (for_reads and not self._choose_majority())
         self.heartbeat_due = False
         batches: dict[int, tuple[tuple[tuple[int, bytes], ...], int]] = {}
@@ -181,7 +208,8 @@ class Member(Elector):
                 continue
             prev = last_index if peer.next <= last_index and peer.needs_snapshot(self.log) else peer.next - 1
             if prev < last_index and peer.can_send():
-                # one per step, so that a lagging follower does not delay the others; its response brings the next
+                # Send one batch per step, so that a lagging follower does not delay the others. The follower's response
+                # triggers the next batch.
                 if prev not in batches:
                     entries = self.log.entries(prev + 1, last_index + 1, self._limits.append_bytes_max)
                     batches[prev] = tuple([(e.term, e.data) for e in entries]), sum([len(e.data) for e in entries])
@@ -192,8 +220,11 @@ class Member(Elector):
                 self.outbox.post(peer.slot, TimeoutNow(self.term))
 
     def _choose_majority(self) -> bool:
-        """Mark the fastest voters that make a majority for an append. False if one of them is busy or may be down. One
-        that fails from now on delays reads until the next heartbeat."""
+        """Schedule an append to the fastest voters that make up a majority. Return False if one of them is busy or may
+        be down.
+
+        If a chosen voter fails afterwards, reads are delayed until the next heartbeat.
+        """
         fastest = sorted(self._voters.values(), key=_ROUND_TRIP)[: self.majority - 1]
         for peer in fastest:
             if not peer.is_idle:
@@ -225,11 +256,12 @@ class Member(Elector):
                 self._on_slow_sync(node, message)
 
     def _on_slow_sync(self, node: Node, message: SlowSync) -> None:
-        """Restart the timers that wait for the sender. The message confirms no entry and no read."""
+        """Handle a `SlowSync` by restarting the timeouts that wait for its sender. The message confirms no entry and no
+        read."""
         if message.term < self.term:
             return
         if self.state != LEADER:
-            if message.leader in (None, node.id):  # the sender syncs a vote, or leads
+            if message.leader in (None, node.id):  # the sender is syncing a vote, or is the leader
                 self._pre_votes = None
                 self._SyncObj__raftElectionDeadline = clock.now + self._SyncObj__generateRaftTimeout()
             if message.leader == self.leader == node.id:
@@ -249,7 +281,9 @@ class Member(Elector):
         if message.term > self.term:
             self._adopt(message.term)
         if self.state == LEADER or self.leader not in (None, node.id):
-            raise BrokenInvariant(f"slot {node.id} leads term {message.term}, and so does slot {self.leader}")
+            raise BrokenInvariant(
+                f"term {message.term} has two leaders: the members in slots {node.id} and {self.leader}"
+            )
         self._pre_votes = None
         self._leader_heard_at = clock.now
         self._SyncObj__raftElectionDeadline = clock.now + self._SyncObj__generateRaftTimeout()
@@ -287,24 +321,32 @@ class Member(Elector):
                 self.outbox.post(node.id, EntriesLost(self.term, peer.incarnation, peer.match, match_term))
 
     def _on_entries_lost(self, slot: int, message: EntriesLost) -> None:
-        """Within a term the matching part of a follower's log only grows: if some of it is missing, the disk lost
-        it."""
+        """Raise LostEntries if this member's log lacks an entry that it has acknowledged to the current leader.
+
+        Within a term, the matching part of a follower's log only grows. So if some of it is missing, the disk has lost
+        it.
+        """
         if (message.term, slot, message.incarnation) != (self.term, self.leader, self._incarnation):
             return
         kept = self.log.term_at(message.index)
-        other = message.index_term != 0 and kept not in (None, message.index_term)  # 0: the leader has cut it off
+        # A term of 0 means that the leader has compacted the entry.
+        other = message.index_term != 0 and kept not in (None, message.index_term)
         if message.index > self.log.last_index or other:
             raise LostEntries(
-                f"slot {self.slot} had acknowledged entry {message.index}, which its log up to {self.log.last_index} "
-                "lacks: its folder was reset to an older copy, or its disk lost synced data"
+                f"member {self.slot} had acknowledged log entry {message.index}, but its log, which ends at "
+                f"{self.log.last_index}, lacks that entry: its folder was reset to an older copy, "
+                "or its disk lost synced data"
             )
 
     # ---- leading
 
     def advance_commit(self) -> None:
-        """Commit what a majority has, if it is of this term: below the no-op nothing is committed by counting (figure
-        8). The leader counts with its last index, since a step starts with the whole log synced. The library's own rule
-        has no effect, because its match indexes are never updated."""
+        """Advance the commit index to the last entry that a majority has stored, if that entry is of the current term.
+
+        Entries before the leader's no-op are never committed by counting replicas (Raft paper, figure 8). The leader
+        counts its own last index, because the entire log is synced when a step starts. PySyncObj's own commit rule has
+        no effect, because its match indexes are never updated.
+        """
         commit, last_index = self.commit, self.log.last_index
         if commit == last_index:
             return
@@ -346,14 +388,15 @@ class Member(Elector):
         peer.sent_commit = self.commit
         self.outbox.post(peer.slot, AppendEntries(self.term, self.sequence, self.commit, prev, prev_term, entries))
 
-    # ---- called by the library
+    # ---- overrides that PySyncObj calls
 
     def _SyncObj__applyLogEntries(self) -> bool:  # noqa: N802
-        """Does nothing: the caller reads the journal. (False: no appends are due for it.)"""
+        """Do nothing, because the caller applies entries from the journal. False means that no appends need to be
+        sent."""
         return False
 
     def _checkCommandsToApply(self) -> None:  # noqa: N802
-        """Does nothing: commands come through `propose`, and are never forwarded."""
+        """Do nothing, because commands arrive through `propose` and are never forwarded."""
 
     def _SyncObj__tryLogCompaction(self) -> None:  # noqa: N802
-        """Does nothing: the owner of the log truncates it, and no dump is made."""
+        """Do nothing, because the owner of the log compacts it and PySyncObj's dumps are not used."""

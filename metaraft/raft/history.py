@@ -1,13 +1,14 @@
-"""Tells a **fork**, which is a copy of a cluster that has run on its own, from an older state of the cluster. Pure.
+"""Distinguishes a **fork**, which is a copy of a cluster that has run on its own, from an older state of the cluster.
 
-A fork has the cluster's id and keys, and has committed other entries than the original. Raft assumes that this cannot
-happen, so it would let the fork win by its term. Two rules of every log show the difference:
+A fork has the cluster's id and keys, but has committed other entries than the original. Raft assumes that this cannot
+happen, so it would let the fork win if the fork has a higher term. Two rules that hold in every log reveal a fork:
 
-* Terms never fall along the committed entries.
-* An index and a term name one entry.
+* Terms never decrease along the committed entries.
+* An index and a term identify exactly one entry.
 
-A **landmark** describes one entry. A database keeps the landmarks around each change of the term, because a copy starts
-with an election. So two histories can be compared long after both logs were cut.
+A **landmark** is the fingerprint of one entry. A database keeps the landmarks around each change of term, because a
+copy starts with an election. So two histories can be compared long after both logs were compacted. This module does no
+I/O.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -19,11 +20,15 @@ from blake3 import blake3
 from metaraft.raft.log import Entry
 
 LANDMARKS_MAX = 300
-"""How many landmarks a database keeps (an election adds three, so this covers a hundred elections in 6 kB)."""
+"""The number of landmarks (fingerprints of log entries) that a database keeps. An election adds three, so this covers a
+hundred elections in 6 kB."""
 
 
 class Landmark(msgspec.Struct, frozen=True, array_like=True, order=True):
-    """`digest` is empty if the entry has no data, or if its data is not known."""
+    """The fingerprint of one log entry: its index, its term and a hash of its data.
+
+    `digest` is empty if the entry has no data, or if the data is not known.
+    """
 
     entry: int
     term: int
@@ -35,8 +40,11 @@ def landmark_of(entry: Entry) -> Landmark:
 
 
 def with_entry(landmarks: tuple[Landmark, ...], previous_term: int, entry: Entry) -> tuple[Landmark, ...]:
-    """The landmarks of a database after it has applied an entry. They gain the last entry of a term, the first entry of
-    the next term, and that term's first entry with data. Two copies that start alike differ in that data."""
+    """Return a database's landmarks (fingerprints of log entries) after it has applied `entry`.
+
+    Three entries are recorded at each change of term: the last entry of the old term, the first entry of the new term,
+    and the new term's first entry with data. Two copies that start from the same state differ in that data.
+    """
     last = landmarks[-1] if landmarks else Landmark(0, 0)
     if last.term == entry.term and (last.digest or not entry.data):
         return landmarks
@@ -45,7 +53,10 @@ def with_entry(landmarks: tuple[Landmark, ...], previous_term: int, entry: Entry
 
 
 def contradict(*histories: Iterable[Landmark]) -> bool:
-    """Whether no single log can have committed all these entries. Databases of the first release know no term."""
+    """Return whether the histories conflict, meaning that no single log can have committed all their entries.
+
+    Landmarks without a term are ignored, because databases of the first release did not record the term.
+    """
     merged = sorted(one for landmarks in histories for one in landmarks if one.term)
     return any(
         one.term > other.term
@@ -55,8 +66,11 @@ def contradict(*histories: Iterable[Landmark]) -> bool:
 
 
 def outvoted[T](copies: Sequence[T], differ: Callable[[T, T], bool]) -> tuple[list[T], bool]:
-    """The copies that are of another history than most. An older state from before the fork counts for no side. The
-    second result is False if no side is the largest; the first then has all copies that `differ` from another one."""
+    """Return the copies whose history conflicts with that of the largest group, and whether there is a largest group.
+
+    A copy with an older state from before the fork counts for neither side. If there is a tie, the second result is
+    False, and the first has all copies that `differ` from another copy.
+    """
     rivals = [{at for at, other in enumerate(copies) if other is not one and differ(one, other)} for one in copies]
     fewest = min(filter(None, map(len, rivals)), default=0)
     winners = {at for at, found in enumerate(rivals) if len(found) == fewest}

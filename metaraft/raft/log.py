@@ -1,13 +1,14 @@
-"""The Raft log as the core uses it, and how a follower appends a leader's entries. Pure except for the journal passed
-in.
+"""The Raft log interface that the core uses, and the rules by which a follower appends a leader's entries.
+
+This module changes only the journal that is passed in, and does no I/O.
 
 Rules:
 * The first entry of every new journal has index 1, and counts as committed on all members.
-* Entries that are there already are skipped. The log is truncated only at an entry whose term differs from the leader's
-  (Raft 5.3), and never at or below the commit index: that would undo an acknowledged write, so the process ends instead
-  (`BrokenInvariant`).
-* A conflict's hint skips a whole term, or goes to the follower's last index. Terms never fall along the log, so both
-  sides find it by bisection.
+* Entries that the log already has are skipped. The log is truncated only at an entry whose term differs from the
+  leader's (Raft 5.3). It is never truncated at or below the commit index. That would undo an acknowledged write, so the
+  process exits instead (`BrokenInvariant`).
+* The hint in a conflict response skips an entire term, or points to the follower's last index. Terms never decrease
+  along the log, so both sides find the hint by bisection.
 * Committed entries are the same in every leader's log, so no hint is below the commit index.
 
 Source: Ongaro and Ousterhout (2014), figure 2 and section 5.3; the hint is etcd raft's `findConflictByTerm`.
@@ -30,24 +31,29 @@ class Entry(msgspec.Struct, frozen=True, gc=False):
 
 
 class BrokenInvariant(EndsProcess):
-    """A state that Raft rules out: a bug, or a member that lost what it had acknowledged. The process must end:
-    continuing could lose acknowledged writes."""
+    """Raised for a state that Raft rules out, which means a bug or a member that has lost acknowledged data.
+
+    The process must exit, because continuing could lose acknowledged writes.
+    """
 
 
 class LostEntries(BrokenInvariant):
-    """This member's log lacks entries that it had acknowledged. Its votes and acknowledgements must not count any more,
-    until it is replaced by a new incarnation."""
+    """Raised when this member's log lacks entries that it has acknowledged.
+
+    The member's votes and acknowledgements must not count until the member has been replaced by a new incarnation.
+    """
 
 
 class Log(Protocol):
-    """What the core needs of `metaraft.journal.journal.Journal`; see there. Changes are in memory until its sync."""
+    """The part of `metaraft.journal.journal.Journal` that the Raft core uses. Changes stay in memory until the next
+    sync."""
 
     @property
     def term(self) -> int: ...
 
     @property
     def voted_for(self) -> int | None:
-        """The slot voted for in this term."""
+        """The slot of the candidate that this member has voted for in the current term, or None."""
 
     @property
     def first_index(self) -> int: ...
@@ -57,16 +63,17 @@ class Log(Protocol):
 
     @property
     def dirty(self) -> bool:
-        """Whether there are changes that no sync has covered."""
+        """Whether the log has changes that are not synced to disk yet."""
 
     def term_at(self, index: int) -> int | None:
-        """Term of an entry; None if it was cut off or does not exist."""
+        """Return the term of the entry at `index`, or None if the entry was compacted or does not exist."""
 
     def entries(self, start: int, stop: int, bytes_max: int) -> Sequence[Entry]:
-        """Entries from `start` to before `stop`: at least one, then as many as fit `bytes_max`."""
+        """Return the entries from `start` up to but excluding `stop`: as many as fit in `bytes_max`, but at least
+        one."""
 
     def membership_changes(self, start: int) -> Sequence[Entry]:
-        """The entries from `start` on that change the membership."""
+        """Return the entries from index `start` on that change the membership."""
 
     def add(self, index: int, term: int, data: bytes) -> None: ...
 
@@ -76,20 +83,23 @@ class Log(Protocol):
 
 
 class Accepted(msgspec.Struct, frozen=True):
-    """The append matches: up to `index` this log is the same as the leader's."""
+    """The result of a successful append: the follower's log matches the leader's up to `index`."""
 
     index: int
 
 
 class Conflict(msgspec.Struct, frozen=True):
-    """The append does not follow this log, which cannot match above `index`, where its term is `term`."""
+    """The result of a rejected append: the follower's log cannot match the leader's above `index`.
+
+    `term` is the term of the follower's entry at `index`.
+    """
 
     index: int
     term: int
 
 
 def last_index_with(log: Log, index: int, term: int) -> int | None:
-    """The highest index, `index` at most, whose entry has at most the term `term`; None if no kept entry does."""
+    """Return the highest index up to `index` whose entry has a term of at most `term`, or None if the log has none."""
     kept = range(log.first_index, min(index, log.last_index) + 1)
     count = bisect.bisect_right(kept, term, key=lambda at: _term(log, at))
     return kept[count - 1] if count else None
@@ -107,8 +117,8 @@ def take(log: Log, append: AppendEntries, committed: int) -> Accepted | Conflict
                 continue
             if index <= committed:
                 raise BrokenInvariant(
-                    f"a leader of term {append.term} replaces the committed entry {index} (committed: {committed}) "
-                    f"of term {kept} by one of term {term}"
+                    f"the leader of term {append.term} tried to overwrite the committed entry {index} (commit index "
+                    f"{committed}) of term {kept} with an entry of term {term}"
                 )
             log.truncate_from(index)
         log.add(index, term, data)
@@ -120,11 +130,11 @@ def _conflict(log: Log, append: AppendEntries, committed: int) -> Conflict | Non
     if kept == append.prev_term:
         return None
     if append.prev_index <= committed:
-        if kept is None:  # cut off: it was applied, and every leader has it
+        if kept is None:  # the entry was compacted, so it was applied and every leader has it
             return None
         raise BrokenInvariant(
-            f"a leader of term {append.term} has term {append.prev_term} at the committed index {append.prev_index} "
-            f"(committed: {committed}), where this log has term {kept}"
+            f"the leader of term {append.term} has an entry of term {append.prev_term} at the committed index "
+            f"{append.prev_index} (commit index {committed}), but this member's entry has term {kept}"
         )
     index = last_index_with(log, append.prev_index, append.prev_term)
     hint = max(index if index is not None else committed, committed)
@@ -134,5 +144,7 @@ def _conflict(log: Log, append: AppendEntries, committed: int) -> Conflict | Non
 def _term(log: Log, index: int) -> int:
     term = log.term_at(index)
     if term is None:
-        raise BrokenInvariant(f"the journal keeps {log.first_index} to {log.last_index} but has no entry {index}")
+        raise BrokenInvariant(
+            f"the journal covers entries {log.first_index} to {log.last_index}, but entry {index} is missing"
+        )
     return term

@@ -1,20 +1,23 @@
-"""Cluster membership: which incarnation is assigned to each slot, and changes to it, which are log entries. Pure.
+"""Cluster membership: which incarnation is assigned to each slot, and the log entries that change this. Does no I/O.
+
+A **slot** is a numbered position in the Raft group. An **incarnation** identifies a member's data for the lifetime of
+its disk, so a wiped member comes back as a new incarnation.
 
 Rules:
-* A majority is more than half of the **counted** slots, and only voters belong to one. A change adds or removes at most
+* A majority is more than half of the **counted** slots, and consists only of voters. A change adds or removes at most
   one counted slot, so the majorities before and after the change share a voter.
-* `AddLearner` adds a slot that is **joining**: it gets the log, and is not counted until `PromoteLearner`. `RemoveSlot`
-  removes a slot. The number of a removed slot is never used again.
-* A slot is assigned to an **incarnation**: one life of a member's disk. `ReplaceVoter` assigns it to a successor, a
-  learner: it gets the log and has no vote. `PromoteLearner` gives it the vote. So nothing depends on what a lost disk
-  had acknowledged.
-* A change is in force from when it is appended until it is truncated. A leader appends one at a time, after the
-  previous one and an entry of its own term are committed; it neither replaces nor removes itself, or a voter that
-  the quorum needs.
-* A vote or an acknowledgement counts if it comes from the incarnation assigned to the slot. Requests of every
-  incarnation get a response, unless its replacement or removal is committed: the receiver may learn of the newest
-  membership later than the sender (Ongaro, 4.1), or have a change in its log that never gets committed. For the same
-  reason a learner responds to vote requests, as in etcd's raft: it may have been promoted without knowing it yet.
+* `AddLearner` adds a slot that is **joining**: it receives the log, and is not counted until `PromoteLearner`.
+  `RemoveSlot` removes a slot. The number of a removed slot is never used again.
+* `ReplaceVoter` assigns a slot to a new incarnation, which starts as a learner: it receives the log and has no vote.
+  `PromoteLearner` makes it a voter. So nothing depends on what a lost disk had acknowledged.
+* A change takes effect when it is appended, and is undone if it is truncated. A leader appends one change at a time,
+  and only after the previous change and an entry of its own term are committed. A leader never replaces or removes
+  itself, or a voter that the quorum needs.
+* A vote or an acknowledgement counts only if it comes from the incarnation assigned to the slot. But the requests of
+  every incarnation get a response, unless its replacement or removal is committed. The receiver may get the newest
+  membership later than the sender (Ongaro, 4.1), or have a change in its log that is never committed. For the same
+  reason a learner responds to vote requests, as in etcd's raft: it may have been promoted without having received that
+  entry.
 
 Source: Ongaro's dissertation, 4.1 to 4.2; his 'bug in single-server membership changes' (raft-dev, 2015) for the entry
 of the leader's own term.
@@ -30,34 +33,39 @@ from metaraft.raft.log import BrokenInvariant, Log
 from metaraft.raft.messages import AppendEntries
 
 CHANGE = b"\xc1"
-"""First byte of a change's data. No msgpack value starts with it, so no batch of commands does."""
+"""The first byte of a log entry that changes the membership. No msgpack value starts with this byte, so no batch of
+commands does."""
 
 LAG_MAX = 64
-"""A member that lags by more entries is neither promoted nor made the leader (two or three syncs)."""
+"""The most entries by which a member may lag and still be promoted or made the leader. This is two or three syncs."""
 
 RETIRED_KEPT = 16
-"""How many replaced incarnations of a slot are remembered; an older one is unknown, and does not count."""
+"""How many replaced incarnations are remembered for each slot. An older incarnation is treated as unknown, so its votes
+do not count."""
 
 INCARNATION_DIGITS = 32
 
 SLOTS_MAX = 5
-"""The most slots that a cluster has at one time."""
+"""The maximum number of members that a cluster can have at the same time."""
 
 SLOT_NUMBER_MAX = 999
-"""The highest number of a slot. It bounds the list of removed slots."""
+"""The highest slot number. Slot numbers are never reused, so this limit bounds the list of removed slots."""
 
 RESIZE_LEVEL = 3
 """The feature level that introduced `AddLearner`, `RemoveSlot` and `ChangeAddress`."""
 
 
 def is_incarnation(text: str) -> bool:
-    """Whether the text has the form of an incarnation: `INCARNATION_DIGITS` hex digits."""
+    """Return whether the text is a valid incarnation id, which consists of `INCARNATION_DIGITS` hex digits."""
     return len(text) == INCARNATION_DIGITS and not set(text) - set("0123456789abcdef")
 
 
 class SlotAssignment(msgspec.Struct, frozen=True, array_like=True):
-    """The incarnation assigned to a slot. `address`: where to connect to it, if not as configured. `retired`: earlier
-    incarnations. `joining`: the slot was added, and has not had a voter yet."""
+    """The member (incarnation) that is assigned to one slot of the Raft group.
+
+    `address` is where to connect to the member, if that differs from the configuration. `retired` lists the slot's
+    earlier incarnations. `joining` means that the slot was added and has not had a voter yet.
+    """
 
     added: ClassVar = {"joining": RESIZE_LEVEL}
 
@@ -69,7 +77,11 @@ class SlotAssignment(msgspec.Struct, frozen=True, array_like=True):
 
 
 class ReplaceVoter(msgspec.Struct, frozen=True, array_like=True, tag=1):
-    """Assign the slot to `successor`, as a learner without a vote, at `address` if not empty."""
+    """A membership change that assigns the slot to the incarnation `successor`, which starts as a learner without a
+    vote.
+
+    A non-empty `address` replaces the slot's address.
+    """
 
     slot: int
     successor: str
@@ -77,14 +89,14 @@ class ReplaceVoter(msgspec.Struct, frozen=True, array_like=True, tag=1):
 
 
 class PromoteLearner(msgspec.Struct, frozen=True, array_like=True, tag=2):
-    """Give the incarnation in the slot a vote."""
+    """A membership change that promotes the learner in the slot to a voter."""
 
     slot: int
     incarnation: str
 
 
 class AddLearner(msgspec.Struct, frozen=True, array_like=True, tag=3):
-    """Add a joining slot, and assign it to the incarnation at `address`."""
+    """A membership change that adds a new slot, and assigns it to a learner at `address`."""
 
     slot: int
     incarnation: str
@@ -92,13 +104,13 @@ class AddLearner(msgspec.Struct, frozen=True, array_like=True, tag=3):
 
 
 class RemoveSlot(msgspec.Struct, frozen=True, array_like=True, tag=4):
-    """Remove the slot for good."""
+    """A membership change that removes a member's slot permanently."""
 
     slot: int
 
 
 class ChangeAddress(msgspec.Struct, frozen=True, array_like=True, tag=5):
-    """Set the address of the incarnation in the slot."""
+    """A membership change that sets the network address of the member in the slot."""
 
     slot: int
     incarnation: str
@@ -109,8 +121,11 @@ type Change = ReplaceVoter | PromoteLearner | AddLearner | RemoveSlot | ChangeAd
 
 
 class Membership(msgspec.Struct, frozen=True, array_like=True):
-    """The assignments of all slots. `index`: the entry that changed them last; 0: as created. `removed`: previous
-    slots."""
+    """The Raft configuration: which member is assigned to each slot.
+
+    `index` is the log entry of the last change, or 0 for the initial membership. `removed` lists the slots that were
+    removed.
+    """
 
     added: ClassVar = {"removed": RESIZE_LEVEL}
 
@@ -120,7 +135,8 @@ class Membership(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def counted(self) -> frozenset[int]:
-        """The slots of which a majority is needed: all that are not joining."""
+        """The slots that count towards the size of the quorum: all slots except newly added ones that await
+        promotion."""
         return frozenset(slot for slot, assignment in self.assignments.items() if not assignment.joining)
 
     @property
@@ -132,21 +148,24 @@ class Membership(msgspec.Struct, frozen=True, array_like=True):
         return frozenset(slot for slot, assignment in self.assignments.items() if assignment.voter)
 
     def is_assigned(self, slot: int, incarnation: str) -> bool:
-        """Whether the slot is assigned to this incarnation, with or without a vote."""
+        """Return whether the slot is assigned to this incarnation, as a voter or as a learner."""
         return slot in self.assignments and self.assignments[slot].incarnation == incarnation
 
     def votes(self, slot: int, incarnation: str) -> bool:
-        """Whether the slot is assigned to this incarnation, with a vote."""
+        """Return whether the slot is assigned to this incarnation as a voter."""
         return self.is_assigned(slot, incarnation) and self.assignments[slot].voter
 
     def excludes(self, slot: int, incarnation: str) -> bool:
-        """Whether this incarnation was replaced, or its slot was removed."""
+        """Return whether this incarnation was replaced or its slot was removed."""
         if slot in self.assignments:
             return incarnation in self.assignments[slot].retired
         return slot in self.removed
 
     def changed(self, change: Change, index: int) -> "Membership":
-        """The membership from the entry `index` on. A change that does not fit changes no assignment."""
+        """Return the membership that results from `change` at log entry `index`.
+
+        A change that does not apply to this membership leaves the assignments as they are.
+        """
         slot, assignments = change.slot, self.assignments
         old = assignments.get(slot)
         match change:
@@ -168,24 +187,27 @@ class Membership(msgspec.Struct, frozen=True, array_like=True):
 
 
 NO_MEMBERS = Membership({})
-"""No slots: the membership in rows that belong to no member."""
+"""The empty membership, stored in a database that does not belong to any member."""
 
 _decode: msgspec.msgpack.Decoder[Change] = msgspec.msgpack.Decoder(Change)
 
 
 def encode_change(change: Change) -> bytes:
-    """The change as the data of an entry."""
+    """Encode a membership change as the data of a log entry."""
     return CHANGE + msgspec.msgpack.encode(change)
 
 
 def is_batch(data: bytes) -> bool:
-    """Whether an entry's data are commands: neither a leader's no-op, which is empty, nor a membership change."""
+    """Return whether a log entry's data is a batch of commands, rather than a leader's empty no-op or a membership
+    change."""
     return data[:1] not in (b"", CHANGE)
 
 
 def decode_change(data: bytes) -> Change:
-    """The change in an entry whose data starts with `CHANGE`. Raises BrokenInvariant if this program does not know
-    it."""
+    """Decode the membership change in a log entry whose data starts with `CHANGE`.
+
+    Raises BrokenInvariant if this version of Trilith cannot decode the change.
+    """
     try:
         return _decode.decode(memoryview(data)[1:])
     except UNDECODABLE as error:
@@ -193,7 +215,7 @@ def decode_change(data: bytes) -> Change:
 
 
 class MembershipHistory:
-    """The membership in force at one member: the applied one, and the changes in its log since."""
+    """Tracks a member's current membership: the last applied membership, followed by the later changes in the log."""
 
     def __init__(self, membership: Membership, log: Log, applied: int) -> None:
         self._history: list[tuple[int, Membership]] = [(0, membership)]  # (term of the entry, membership)
@@ -205,18 +227,19 @@ class MembershipHistory:
         return self._history[-1][1]
 
     def committed(self, commit: int) -> Membership:
-        """The newest membership that no truncation can undo."""
+        """Return the newest committed membership, which no log truncation can undo."""
         if (newest := self._history[-1][1]).index <= commit:
             return newest
         return next(assignments for _, assignments in reversed(self._history) if assignments.index <= commit)
 
     def appended(self, index: int, term: int, data: bytes) -> None:
-        """An entry was added to the log."""
+        """Update the history for an entry that was appended to the log, if the entry is a membership change."""
         if data[:1] == CHANGE:
             self._history.append((term, self.current.changed(decode_change(data), index)))
 
     def followed(self, log: Log, append: AppendEntries, commit: int) -> None:
-        """A leader's append was added to the log: it may have truncated changes, and added others."""
+        """Update the history after a leader's append, which may have truncated some membership changes and added
+        others."""
         history = self._history
         while len(history) > 1 and history[1][1].index <= commit:
             del history[0]
@@ -239,10 +262,13 @@ class LeaderProgress(msgspec.Struct, frozen=True):
 
 
 def next_promotion(membership: Membership, lacking: dict[int, int]) -> PromoteLearner | None:
-    """The promotion that leads towards an odd number of voters, if one is possible. `lacking` is the leader's.
+    """Return the next promotion of a learner that leads to an odd number of voters, or None if there is none.
 
-    An even number of voters survives no more failures than the next lower number, and two voters stop when either
-    fails. So joining members are promoted in pairs, and a single one only where a removal has left an even number.
+    `lacking` is the leader's replication lag for each slot, in entries.
+
+    An even number of voters survives no more failures than the next lower number, and a group of two voters stops when
+    either fails. So joining members are promoted in pairs. A single member is promoted only if a removal has left an
+    even number.
     """
     ready = [
         PromoteLearner(slot, assignment.incarnation)
@@ -253,7 +279,7 @@ def next_promotion(membership: Membership, lacking: dict[int, int]) -> PromoteLe
 
 
 def refusal(membership: Membership, change: Change, progress: LeaderProgress) -> TrilithError | None:
-    """Why a leader must not append this change now, or None."""
+    """Return the error that prevents the leader from appending this membership change now, or None if it may do so."""
     slot = change.slot
     if slot not in membership.assignments and not isinstance(change, AddLearner):
         return Refused("NoSuchSlot", f"there is no slot {slot}; the slots are {sorted(membership.assignments)}")
@@ -297,7 +323,8 @@ def _retirement_refusal(
     responding = after.voters & {progress.leader, *progress.matches}
     if len(responding) >= after.majority:
         return None
-    kind = Refused if len(after.voters) < after.majority else Unavailable  # silent members may come back
+    # Unavailable can be retried: unresponsive members may come back.
+    kind = Refused if len(after.voters) < after.majority else Unavailable
     return kind(
         "CostsQuorum",
         f"without slot {slot} only {sorted(responding)} of the voters {sorted(after.voters)} respond; "
@@ -306,7 +333,7 @@ def _retirement_refusal(
 
 
 def transfer_refusal(membership: Membership, slot: int, progress: LeaderProgress) -> TrilithError | None:
-    """Why a leader cannot transfer its leadership to this slot now, or None."""
+    """Return the error that prevents the leader from transferring leadership to `slot` now, or None if it may do so."""
     if slot not in membership.assignments:
         return Refused("NoSuchSlot", f"there is no slot {slot}; the slots are {sorted(membership.assignments)}")
     if slot == progress.leader:

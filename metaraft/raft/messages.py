@@ -1,12 +1,12 @@
-"""Messages between Raft members: a closed, tagged union in msgpack.
+"""The messages between Raft members: a closed, tagged union in msgpack.
 
 Rules:
-* Every message has its sender's term, and is sent with its sender's incarnation. A response names the incarnation that
-  it is for (`requester`): another one may have, or have had, the same slot.
-* An append, and each round of vote requests, has a number that its sender never reuses in a term. A response repeats
-  term and number; one that matches no open request is dropped.
-* An accepted append's response has the index up to which the follower's log matches the leader's and is synced.
-* The size is checked before decoding (`decode_message`), which creates only the structs in this module.
+* Every message has its sender's term, and is sent with its sender's incarnation. A response also has the incarnation
+  that it is addressed to (`requester`), because another incarnation may have, or have had, the same slot.
+* Each append and each round of vote requests has a number that its sender never reuses within a term. A response
+  repeats the term and the number. A response that matches no open request is dropped.
+* The response to an accepted append has the index up to which the follower's log matches the leader's and is synced.
+* `decode_message` checks the size before decoding, and creates only the structs of this module.
 
 Source: Ongaro and Ousterhout, 'In Search of an Understandable Consensus Algorithm' (2014), figure 2; Ongaro's
 dissertation for pre-vote (9.6) and leadership transfer (3.10); etcd's raft for the conflict hint
@@ -19,7 +19,10 @@ from cluster.errors import UNDECODABLE, Refused
 
 
 class PreVote(msgspec.Struct, frozen=True, array_like=True, tag=1):
-    """Asks whether a vote would be granted, before the sender raises its term; `term` is its present one."""
+    """A request that checks whether a vote would be granted, sent before the sender raises its term.
+
+    `term` is the sender's current term.
+    """
 
     term: int
     round: int
@@ -38,7 +41,10 @@ class PreVoteResponse(msgspec.Struct, frozen=True, array_like=True, tag=2):
 
 
 class RequestVote(msgspec.Struct, frozen=True, array_like=True, tag=3):
-    """Asks for a vote in `term`. May be repeated within the term. `transfer`: the leader has started this election."""
+    """A request for a vote in `term`, which may be repeated within the term.
+
+    `transfer` means that the leader has started this election to transfer leadership.
+    """
 
     term: int
     last_index: int
@@ -55,7 +61,10 @@ class VoteResponse(msgspec.Struct, frozen=True, array_like=True, tag=4):
 
 
 class AppendEntries(msgspec.Struct, frozen=True, array_like=True, tag=5):
-    """AppendEntries: entries as (term, data) that follow (`prev_index`, `prev_term`); a heartbeat if there are none."""
+    """Raft's AppendEntries request, which is a heartbeat if it has no entries.
+
+    `entries` are (term, data) pairs that follow the entry at `prev_index`, whose term is `prev_term`.
+    """
 
     term: int
     sequence: int
@@ -66,9 +75,12 @@ class AppendEntries(msgspec.Struct, frozen=True, array_like=True, tag=5):
 
 
 class AppendResponse(msgspec.Struct, frozen=True, array_like=True, tag=6):
-    """Response to `AppendEntries`. Accepted: the logs match up to `index`. Not accepted: the follower's log cannot
-    match above `index`, where its term is `hint_term`. If `term` is above the append's, it only reports the newer
-    term."""
+    """Response to `AppendEntries`.
+
+    If `accepted`, the logs match up to `index`. Otherwise the follower's log cannot match above `index`, and the
+    follower's entry there has the term `hint_term`. If `term` is higher than the request's, the response only reports
+    the newer term.
+    """
 
     term: int
     sequence: int
@@ -79,15 +91,19 @@ class AppendResponse(msgspec.Struct, frozen=True, array_like=True, tag=6):
 
 
 class TimeoutNow(msgspec.Struct, frozen=True, array_like=True, tag=7):
-    """From the leader of `term`, which transfers its leadership: campaign at once, without a pre-vote."""
+    """A leader's request that the receiver campaign immediately, without a pre-vote, in order to take over
+    leadership."""
 
     term: int
 
 
 class EntriesLost(msgspec.Struct, frozen=True, array_like=True, tag=8):
-    """To an incarnation that acknowledged the leader's log up to `index` (whose term is `index_term`; 0: cut off) in
-    this `term`, and now reports a log that does not match so far: its disk was reset to an older state, or lost synced
-    data."""
+    """A leader's message that notifies a follower that it has lost entries which it had acknowledged.
+
+    In this `term`, the follower acknowledged the log up to `index`, but it has since reported a log that does not match
+    that far. So its disk was reset to an older state, or lost synced data. `index_term` is the term of the entry at
+    `index`, or 0 if the leader has compacted that entry.
+    """
 
     term: int
     incarnation: str
@@ -96,9 +112,11 @@ class EntriesLost(msgspec.Struct, frozen=True, array_like=True, tag=8):
 
 
 class SlowSync(msgspec.Struct, frozen=True, array_like=True, tag=9):
-    """To all members, each heartbeat: the sender is alive, and has waited this long for its disk. It promises nothing,
-    so `term` need not be synced. `leader` is the leader that the sender knows in that term. An idle leader also
-    sends it, with no wait."""
+    """A keep-alive message: the sender is running, but has been waiting `waited_ms` for its disk.
+
+    It goes to all members once per heartbeat interval. It promises nothing, so `term` need not be synced. `leader` is
+    the sender's leader in that term. An idle leader also sends this message as a heartbeat, with a wait of 0.
+    """
 
     term: int
     leader: int | None
@@ -106,7 +124,7 @@ class SlowSync(msgspec.Struct, frozen=True, array_like=True, tag=9):
 
 
 SLOW_SYNC_LEVEL = 4
-"""Older programs close the connection when they receive a `SlowSync`."""
+"""The feature level from which members send `SlowSync`. Older versions close the connection when they receive one."""
 
 type Request = PreVote | RequestVote | AppendEntries | TimeoutNow | EntriesLost | SlowSync
 type Response = PreVoteResponse | VoteResponse | AppendResponse
@@ -118,7 +136,7 @@ _NUMBERS_MAX = 1 << 63
 
 
 def requester_of(message: Message) -> str | None:
-    """The incarnation that a response is for; None for a request."""
+    """Return the incarnation of the member that a response is addressed to, or None if the message is a request."""
     requester: str | None = getattr(message, "requester", None)
     return requester
 
@@ -128,7 +146,10 @@ def encode_message(incarnation: str, message: Message) -> bytes:
 
 
 def decode_message(body: bytes | memoryview, bytes_max: int) -> tuple[str, Message]:
-    """The sender's incarnation and the message from a frame's body. Raises Refused: MessageTooLarge, BadMessage."""
+    """Decode a frame's body, and return the sender's incarnation and the message.
+
+    Raises Refused if the body exceeds `bytes_max` (MessageTooLarge), or is malformed or invalid (BadMessage).
+    """
     if len(body) > bytes_max:
         raise Refused("MessageTooLarge", f"a Raft message has {len(body)} bytes; at most {bytes_max} are allowed")
     try:
@@ -142,19 +163,22 @@ def decode_message(body: bytes | memoryview, bytes_max: int) -> tuple[str, Messa
 
 
 def invalid(message: Message) -> str | None:
-    """Why no member can have sent this, or None. (Numbers have 63 bits and are not negative; terms never fall.)"""
+    """Return the reason why no correct member can have sent this message, or None if the message is valid.
+
+    Numbers must be non-negative and fit in 63 bits, and the terms of the entries must never decrease.
+    """
     for value in msgspec.structs.astuple(message):
         if type(value) is int and not 0 <= value < _NUMBERS_MAX:
             return f"a number is out of range: {value}"
     if type(message) is not AppendEntries:
         return None
     if message.prev_index < 1:
-        return f"entries follow index {message.prev_index}; the first index is 1"
+        return f"the previous log index is {message.prev_index}, but indexes start at 1"
     before = message.prev_term
     for term, _ in message.entries:
         if term < before:
-            return f"its entries' terms fall from {before} to {term}"
+            return f"the terms of the entries decrease from {before} to {term}"
         before = term
     if before > message.term:
-        return f"it has an entry of term {before}, above its own, {message.term}"
+        return f"an entry has term {before}, which is higher than the message's term {message.term}"
     return None

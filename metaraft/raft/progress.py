@@ -1,13 +1,13 @@
-"""A leader's view of one follower: what it has, what is in flight, and what to send next. Pure.
+"""A leader's view of one follower: what the follower has, what is in flight, and what to send next. Does no I/O.
 
 Rules:
-* Probing: it is not known where the logs match, so one append with entries is sent at a time. Replicating: appends are
-  pipelined, up to a limit. There is no retransmission timer: each heartbeat follows the last entry sent, so its
-  response either confirms all earlier appends (responses were lost) or is a conflict (appends were lost), which starts
-  the retransmission.
-* A response counts only if it has the number of an open append. The first conflict closes all open ones, so conflicts
-  of the appends pipelined after it have no effect.
-* `match` only rises, and never above the last index of the append responded to.
+* While probing, the leader does not know where the logs match, so it sends one append with entries at a time. While
+  replicating, it pipelines appends up to a limit.
+* There is no retransmission timer. Each heartbeat refers to the last entry sent. So its response either confirms all
+  earlier appends (if responses were lost), or is a conflict (if appends were lost), which starts the retransmission.
+* A response counts only if it has the number of an open append. The first conflict closes all open appends, so the
+  conflicts of the appends that were pipelined after it have no effect.
+* `match` never decreases, and never exceeds the last index of the append that the response is for.
 """
 
 import math
@@ -19,17 +19,18 @@ from metaraft.raft.log import Log, last_index_with
 from metaraft.raft.messages import AppendResponse
 
 APPENDS_MAX = 32
-"""Appends with entries in flight to one follower (32 batches hide any loopback or rack latency)."""
+"""The maximum number of appends with entries in flight to one follower. 32 batches hide any loopback or rack
+latency."""
 
 BYTES_MAX = 8 << 20
-"""Bytes of entries in flight to one follower: two appends of the largest size."""
+"""The maximum number of entry bytes in flight to one follower. This is two appends of the largest size."""
 
 OPEN_MAX = 4 * APPENDS_MAX
-"""Appends awaiting a response, heartbeats included; beyond it the oldest are dropped."""
+"""The maximum number of appends, including heartbeats, that await a response. Beyond it, the oldest are forgotten."""
 
 
 class Sent(msgspec.Struct, frozen=True, gc=False):
-    """An append awaiting its response: it has the entries after `prev` up to `last`."""
+    """An AppendEntries request that awaits its response. It carries the entries after index `prev`, up to `last`."""
 
     sequence: int
     prev: int
@@ -39,47 +40,47 @@ class Sent(msgspec.Struct, frozen=True, gc=False):
 
 
 class Peer:
-    """Progress of one follower in this term."""
+    """The leader's record of one follower's replication progress in the current term."""
 
     def __init__(self, slot: int) -> None:
         self.slot = slot
         self.incarnation = ""
         self.connected = False
         self.is_paused = False
-        """Whether it gets only heartbeats, because it has no room for entries."""
+        """Whether the follower gets only heartbeats, because its drive has no free space for entries."""
         self.match = 0
         self.next = 0
         self.probing = True
         self.send_now = True
-        """Whether to send it something in this step, if only a heartbeat."""
+        """Whether the follower must get an append in this step, even if it is only a heartbeat."""
         self.sent_commit = 0
-        """The commit index in the last append."""
+        """The commit index in the last append that was sent to the follower."""
         self.confirmed = 0
-        """Highest number of an append that it responded to in this term."""
+        """The highest sequence number of an append that the follower has responded to in this term."""
         self.responded_at = -math.inf
-        """When it last responded in this term."""
+        """The time of the follower's last response in this term."""
         self.round_trip_s = math.inf
-        """How long its last response took."""
+        """The round-trip time of the follower's last response."""
         self.lost_entries = False
-        """Whether its last response rejected entries that it had accepted in this term."""
+        """Whether the follower's last response rejected entries that it had already accepted in this term."""
         self._open: deque[Sent] = deque()
         self._with_entries = 0
         self._bytes = 0
 
     def reset(self, last_index: int) -> None:
-        """A term of leadership started, or the slot has another incarnation."""
+        """Reset the follower's progress, because a new term of leadership has started or the follower was replaced."""
         self.match = 0
         self.confirmed = 0
         self.responded_at = -math.inf
         self._probe(last_index + 1)
 
     def reconnected(self, last_index: int) -> None:
-        """There is a new connection: appends in flight are lost."""
+        """Start probing the follower again after a reconnect, because the appends that were in flight are lost."""
         self._probe(self.match + 1 if self.match else last_index + 1)
 
     @property
     def is_idle(self) -> bool:
-        """Whether it is connected and has responded to all appends."""
+        """Whether the follower is connected and has responded to all appends."""
         return self.connected and not self._open
 
     def can_send(self) -> bool:
@@ -90,7 +91,7 @@ class Peer:
         return self._with_entries < APPENDS_MAX and self._bytes < BYTES_MAX
 
     def needs_snapshot(self, log: Log) -> bool:
-        """Whether the next entries it needs were cut from the log."""
+        """Return whether the next entries that the follower needs have been compacted out of the log."""
         return self.next - 1 < log.first_index
 
     def sent(self, sequence: int, prev: int, last: int, size: int, now: float) -> None:
@@ -105,7 +106,8 @@ class Peer:
             self._close()
 
     def answered(self, answer: AppendResponse, log: Log, now: float) -> bool:
-        """Process a response of this term. False: it matches no open append, and changed nothing."""
+        """Update the progress from a response of this term. Return False, changing nothing, if it matches no open
+        append."""
         for sent in self._open:
             if sent.sequence == answer.sequence:
                 break
@@ -124,13 +126,16 @@ class Peer:
             self.probing = False
         elif sent.prev > self.match:
             self._probe(self._probe_index(sent, answer, log) + 1)
-            self.send_now = not self.needs_snapshot(log)  # without a snapshot there is nothing to send
+            self.send_now = not self.needs_snapshot(log)  # a follower that needs a snapshot cannot be sent any entries
         return True
 
     def _probe_index(self, sent: Sent, answer: AppendResponse, log: Log) -> int:
-        """The highest index where the logs may match: below the rejected append's `prev`, not below the known match."""
+        """Return the highest index at which the logs may match, after the follower has rejected an append.
+
+        The result is below the rejected append's `prev`, but not below the known `match`.
+        """
         found = last_index_with(log, min(answer.index, sent.prev), answer.hint_term)
-        if found is None:  # cut off, or nothing in common: below all kept entries
+        if found is None:  # the entry was compacted, or the logs share none: probe below the first retained entry
             found = min(answer.index, log.first_index - 1)
         return max(self.match, min(found, sent.prev - 1))
 

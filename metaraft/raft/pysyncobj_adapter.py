@@ -1,10 +1,12 @@
-"""PySyncObj without its clock, randomness, files, sockets and pickle: the adapter between the library and the core.
+"""The adapter between PySyncObj and the Raft core. It removes the library's clock, files, sockets and use of pickle.
 
-`syncobj` here is a private copy of the module `pysyncobj.syncobj`, so replacements in it affect the core only. Replaced
-are the clock (set by each step), pickle (raises), the journal (ours is passed in), and the dump serializer, the poller
-and the name resolver (do nothing: there are no dumps and no sockets).
+`syncobj` here is a private copy of the module `pysyncobj.syncobj`, so replacements in it affect only the core:
+* The clock is set by each step.
+* Any use of pickle raises an error.
+* The journal is Trilith's own, and is passed in.
+* The dump serializer, the poller and the name resolver do nothing, because there are no dumps and no sockets.
 
-Source: PySyncObj 0.3.17; another version is refused at import, because private methods are overridden.
+Source: PySyncObj 0.3.17. Importing this module fails with any other version, because private methods are overridden.
 """
 
 import _socket
@@ -19,9 +21,10 @@ from cluster.limits import Timings
 from metaraft.raft.log import BrokenInvariant, Log
 from metaraft.raft.messages import Message, VoteResponse
 
-import_with({"cryptography.fernet": None}, "pysyncobj")  # only for the library's own connections, which are not used
+# Skips cryptography: PySyncObj needs it only for its own, unused connections.
+import_with({"cryptography.fernet": None}, "pysyncobj")
 
-from pysyncobj.config import SyncObjConf  # noqa: E402 - after that import
+from pysyncobj.config import SyncObjConf  # noqa: E402 - must follow `import_with`
 from pysyncobj.node import Node as Node  # noqa: E402, PLC0414 - exported
 from pysyncobj.transport import Transport  # noqa: E402
 from pysyncobj.version import VERSION  # noqa: E402
@@ -29,16 +32,22 @@ from pysyncobj.version import VERSION  # noqa: E402
 VERSION_KNOWN = "0.3.17"
 
 if VERSION != VERSION_KNOWN:
-    raise ImportError(f"pysyncobj is {VERSION}; the core overrides private methods and needs {VERSION_KNOWN}")
+    raise ImportError(
+        f"pysyncobj {VERSION} is installed, but Trilith needs exactly {VERSION_KNOWN} because it overrides private "
+        "methods"
+    )
 
 
-# Importing the library replaces this function by one for Windows, for the whole process.
+# Importing PySyncObj replaces `socket.inet_ntop` with a Windows version for the entire process. Restore the original.
 socket.inet_ntop = _socket.inet_ntop
 
 
 class Clock:
-    """The library's clock: the time of the step, advanced by the smallest possible amount at each reading so that no
-    loop hangs."""
+    """The clock that PySyncObj reads: the time of the current step.
+
+    Each reading advances it by the smallest possible amount, so that no loop in the library waits forever for time to
+    pass.
+    """
 
     def __init__(self) -> None:
         self.now = 0.0
@@ -49,14 +58,16 @@ class Clock:
 
 
 class _NoPickle:
-    """Replaces pickle: reaching it is a bug."""
+    """A stand-in for the pickle module that raises on any use, because PySyncObj must never reach pickle."""
 
     def __getattr__(self, name: str) -> NoReturn:
-        raise BrokenInvariant(f"pickle.{name} was called; nothing from a network or a disk is ever unpickled")
+        raise BrokenInvariant(
+            f"PySyncObj tried to call pickle.{name}, but data from the network or a disk must never be unpickled"
+        )
 
 
 class _Nothing:
-    """Replaces the dump serializer, the poller and the name resolver, which have nothing to do."""
+    """A stub that replaces PySyncObj's dump serializer, poller and name resolver, none of which is needed."""
 
     def __init__(self, *_: object) -> None:
         pass
@@ -71,7 +82,7 @@ clock = Clock()
 
 
 def private_copy(replaced: dict[str, Any]) -> ModuleType:
-    """A new copy of the library's main module, with some of its names replaced."""
+    """Load a private copy of `pysyncobj.syncobj`, and replace the given module attributes in it."""
     spec = importlib.util.find_spec("pysyncobj.syncobj")
     assert spec is not None
     assert spec.loader is not None
@@ -100,8 +111,10 @@ else:
 
 
 class LibraryJournal:
-    """The journal's interface to the library. (`metaraft.raft.elections` overrides how the library reads the last
-    entry.)"""
+    """Adapts Trilith's journal to the interface that PySyncObj expects.
+
+    `metaraft.raft.elections` overrides how PySyncObj reads the last entry.
+    """
 
     def __init__(self, log: Log, applied: int) -> None:
         self._log = log
@@ -111,9 +124,11 @@ class LibraryJournal:
         return self._log.last_index - self._log.first_index + 1
 
     def add(self, command: bytes, index: int, term: int) -> None:
-        """Only the library's own no-op is added here; it is stored as empty data."""
+        """Append a new leader's no-op entry, stored as empty data. PySyncObj must not append any other entry."""
         if command != bytes([syncobj._COMMAND_TYPE.NO_OP]):
-            raise BrokenInvariant(f"the library itself adds the entry {index} of term {term}, which is no no-op")
+            raise BrokenInvariant(
+                f"PySyncObj tried to append entry {index} of term {term}, but it may only append no-op entries"
+            )
         self._log.add(index, term, b"")
 
     def setCurrentTerm(self, term: int, voted_for: int | None) -> None:  # noqa: N802 (the library's name)
@@ -126,7 +141,8 @@ class LibraryJournal:
         return self._log.voted_for
 
     def getRaftCommitIndex(self) -> int:  # noqa: N802 (the library's name)
-        """At a start the applied index is the highest one known to be committed."""
+        """Return the initial commit index: the applied index, which is the highest index known to be committed at
+        startup."""
         return self._applied
 
     def onOneSecondTimer(self) -> None:  # noqa: N802 (the library's name)
@@ -134,32 +150,34 @@ class LibraryJournal:
 
 
 class Outbox(Transport):
-    """The library's transport: collects messages until the end of the step. It has no address and no socket."""
+    """A PySyncObj transport that collects outgoing messages until the end of the step. It has no address and no
+    socket."""
 
     def __init__(self) -> None:
         super().__init__(None, None, [])
         self.messages: list[tuple[int, Message]] = []
         self.requester = ""
-        """The incarnation whose message is being processed."""
+        """The incarnation of the peer whose message is being processed. Responses are addressed to it."""
 
     def post(self, slot: int, message: Message) -> None:
-        """Send after the step and its sync."""
+        """Queue a message for the member in `slot`. It is sent after the step and its journal sync."""
         self.messages.append((slot, message))
 
     def send(self, node: Node, message: dict[str, Any]) -> bool:
-        """Send a message of the library itself: a vote. (Vote requests are sent, and repeated, by `Elector`.)"""
+        """Queue a vote that PySyncObj itself sends. Its vote requests are dropped, because `Elector` sends and repeats
+        them."""
         match message:
             case {"type": "request_vote"}:
                 pass
             case {"type": "response_vote", "term": term}:
                 self.post(node.id, VoteResponse(term, True, self.requester))
             case _:
-                raise BrokenInvariant(f"the library sends a {message.get('type')!r}, which the core does not use")
+                raise BrokenInvariant(f"PySyncObj tried to send an unsupported message of type {message.get('type')!r}")
         return True
 
 
 def configuration(journal: LibraryJournal, timings: Timings) -> SyncObjConf:
-    """The library's settings, without threads of its own. (It refuses timings that do not fit together.)"""
+    """Build PySyncObj's settings, with its own threads turned off. PySyncObj rejects timings that are inconsistent."""
     return SyncObjConf(
         autoTick=False,
         journalFile=journal,

@@ -1,44 +1,47 @@
-"""ReadIndex at the leader: rounds that prove that it still led after the round's reads arrived. Pure.
+"""ReadIndex at the leader: rounds of heartbeats which prove that it was still the leader after a read arrived.
 
 Rules:
-* One round at a time; reads that arrive meanwhile share the next. A round starts only when an entry of the leader's own
-  term is committed, and records the commit index.
-* It is confirmed when a majority, the leader included, has responded to appends numbered after its start.
-* When leadership ends, open rounds are lost.
+* One round is open at a time. Reads that arrive meanwhile share the next round.
+* A round starts only after an entry of the leader's own term is committed, and records the commit index.
+* A round is confirmed when a majority, including the leader, has responded to appends sent after its start.
+* When leadership ends, unconfirmed rounds are dropped.
 
-Source: Ongaro's dissertation, 6.4.
+This module does no I/O. Source: Ongaro's dissertation, 6.4.
 """
 
 import msgspec
 
 
 class ReadRound(msgspec.Struct, frozen=True):
-    """A confirmed round: its reads must see everything up to `index`, the commit index at its start."""
+    """One ReadIndex round. Its reads must see all entries up to `index`, the commit index at the start of the round."""
 
     round: int
     index: int
 
 
 class ReadRounds:
-    """The rounds of one core. Their numbers are never reused in a process."""
+    """The ReadIndex rounds of one leader: the open round and the next one. Round numbers are never reused in a
+    process."""
 
     def __init__(self) -> None:
         self.waiting: int | None = None
-        """The next round, if there are reads for it."""
+        """The number of the next round, or None if no reads are waiting for it."""
         self.open: ReadRound | None = None
-        """The round that is not confirmed yet."""
+        """The round that has started and awaits responses from a majority."""
         self.after = 0
-        """Appends with a higher number confirm the open round."""
+        """The last append sequence number before the open round started. Responses to later appends confirm the
+        round."""
         self._last = 0
 
     def join(self) -> int:
-        """The round for reads that arrive now."""
+        """Return the number of the round that will confirm the reads which arrive now."""
         if self.waiting is None:
             self.waiting = self._last = self._last + 1
         return self.waiting
 
     def begin(self, index: int, sequence: int) -> None:
-        """Start the next round; `sequence` is the highest append number used so far."""
+        """Start the waiting round at commit index `index`. `sequence` is the highest append sequence number used so
+        far."""
         assert self.waiting is not None
         assert self.open is None
         self.open = ReadRound(self.waiting, index)
@@ -46,11 +49,11 @@ class ReadRounds:
         self.after = sequence
 
     def confirm(self) -> ReadRound:
-        """A majority has responded to the open round."""
+        """Close the open round and return it. Call this once a majority has responded."""
         assert self.open is not None
         confirmed, self.open = self.open, None
         return confirmed
 
     def abort(self) -> None:
-        """Leadership ended: unconfirmed rounds never will be confirmed."""
+        """Drop all unconfirmed rounds, because this member has stopped being the leader."""
         self.open = self.waiting = None

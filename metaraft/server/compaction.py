@@ -1,12 +1,12 @@
-"""Replaces the database of a running member by a compact copy. LMDB reuses free pages, but never gives them back.
+"""Replaces the database of a running member with a compact copy, because LMDB reuses free pages but never shrinks.
 
-* The copy is made, verified and brought up to date from the log while the member serves. Applying pauses only for the
-  last few entries and the rename.
-* At the rename, both files have equal rows, and the copy is synced. So a crash may leave either file. The log is not
-  cut until the rename is durable.
-* Direct readers are disconnected before the copy gets a write of its own, because they have the previous file open.
-* The rename would end other copies of the database, so it waits for them.
-* A failure before the rename only costs the copy.
+* The copy is made, verified and brought up to date from the log while the member serves requests. Applying pauses only
+  for the last few entries and the rename.
+* At the rename, both files have the same rows, and the copy is synced. So it is safe for a crash to leave either file.
+  The log is not compacted until the rename is durable.
+* Direct readers are disconnected before the first new write to the copy, because they have the old file open.
+* The rename would abort other copies of the database that are in progress, so it waits for them.
+* A failure before the rename only wastes the copy.
 """
 
 import shutil
@@ -34,15 +34,15 @@ from metaraft.storage.stamp import database_of, inode_of, read_stamp, write_stam
 FOLDER = "compact"
 
 SETTLE_S = 30.0
-"""How long a database is mostly free pages before it is compacted, because more deletes often follow."""
+"""How long to wait before compacting a database that is mostly free pages. More deletes often follow the first ones."""
 
 RETRY_S = 600.0
 
 _LAST_ENTRIES_MAX = 64
-"""Applying pauses once the copy lacks no more entries than these."""
+"""The number of entries by which the copy may lag when applying pauses for the switch to the copy."""
 
 _MAP_FACTOR = 4
-"""A copy that got less address space must still have room for this multiple of the previous file."""
+"""The minimum size of the copy's memory map, as a multiple of the old file's size, if the copy got a smaller map."""
 
 _ROUNDS_MAX = 20
 _SCANS_POLL_S = 0.1
@@ -51,11 +51,14 @@ _log = get_logger("metaraft")
 
 
 class Compaction:
-    """The compactions of the member in `folder`. The log must keep the entries from `needed_index` on. Whoever syncs or
-    extends the database in a thread holds `lock`."""
+    """Compacts the database of the member in `folder` when that is due.
+
+    The log must keep the entries from `needed_index` on. Any code that syncs or extends the database in a thread must
+    hold `lock`.
+    """
 
     def __init__(self, config: Config, folder: Path, copier: Copier, journal: Journal, direct: DirectReads) -> None:
-        """Removes what an interrupted compaction has left. Blocking. Raises OSError."""
+        """Delete the files that an interrupted compaction has left. Blocks. Raises OSError if the drive fails."""
         self._config = config
         self._folder = folder
         self._copier = copier
@@ -79,7 +82,7 @@ class Compaction:
             self._due.unpark()
 
     async def run(self, applier: Applier) -> None:
-        """Compact when that is due, until cancelled. Raises DiskFailed."""
+        """Compact the database whenever that is due, until cancelled. Raises DiskFailed if the drive fails."""
         while True:
             await self._due.park()
             await trio.sleep(SETTLE_S)
@@ -87,7 +90,7 @@ class Compaction:
                 await trio.sleep(RETRY_S)
 
     async def compact(self, applier: Applier) -> bool:
-        """Compact once, and return whether that has worked. Raises DiskFailed."""
+        """Compact the database once, and return whether that succeeded. Raises DiskFailed if the drive fails."""
         store, before = self._store, self._store.used_bytes
         try:
             with self._copier.begin("a compaction") as progress:
@@ -106,14 +109,15 @@ class Compaction:
         else:
             _log.info("database_compacted", bytes_before=before, bytes=store.used_bytes)
             is_done = True
-        while is_done and store.has_scans:  # noqa: ASYNC110 - they may read the previous file, also in threads
+        # Running scans, also in threads, may still read the old file.
+        while is_done and store.has_scans:  # noqa: ASYNC110
             await trio.sleep(_SCANS_POLL_S)
         with failing_disk():
             await in_thread(self._clean_up)
         return is_done
 
     def close(self) -> None:
-        """Close the copy, or after the rename the previous file. Blocking."""
+        """Close the second database: the copy before the rename, or the old file after it. Blocks."""
         if self._copy is not None:
             self._copy.close()
             self._copy = None
@@ -133,7 +137,10 @@ class Compaction:
         return Store.open(self._work, cluster_id=config.cluster_id, limits=config.limits, initial_membership=first)
 
     async def _follow(self, copy: Store) -> None:
-        """Apply the log until the copy lacks only a few entries. Raises Unavailable (Overloaded)."""
+        """Apply the log to the copy until it lags by only a few entries.
+
+        Raises Unavailable (Overloaded) if the copy cannot catch up.
+        """
         while self._store.spools.open:
             await self._catch_up(copy)
             await trio.sleep(_SCANS_POLL_S)
@@ -141,7 +148,7 @@ class Compaction:
             await self._catch_up(copy)
             if self._store.applied - copy.applied <= _LAST_ENTRIES_MAX:
                 return
-        raise Unavailable("Overloaded", "the database changes faster than its copy")
+        raise Unavailable("Overloaded", "the compacted copy cannot catch up, because the database changes too fast")
 
     async def _catch_up(self, copy: Store) -> None:
         end = self._store.applied + 1
@@ -151,13 +158,18 @@ class Compaction:
 
     def _switch_to(self, copy: Store) -> None:
         if (found := copy.facts().set_hash) != (wanted := self._store.facts().set_hash):
-            raise Corrupt("CopyDamaged", f"the compact copy has the set hash {found}, not {wanted}")
+            raise Corrupt(
+                "CopyDamaged", f"the compacted copy differs from the database: its checksum is {found}, not {wanted}"
+            )
         if copy.map_bytes < min(self._store.map_bytes, _MAP_FACTOR * self._store.used_bytes):
-            raise Refused("NoAddressSpace", "this process lacks the address space for a second database")
+            raise Refused(
+                "NoAddressSpace", "this process has too little virtual address space to map a second database"
+            )
         copy.preallocate()
         copy.sync()
         stamp = read_stamp(self._folder)
-        write_stamp(self._folder, replace(stamp, inode=""))  # another inode would mean that the folder was copied
+        # Cleared, because a changed inode would make the folder look like a copy.
+        write_stamp(self._folder, replace(stamp, inode=""))
         with failing_disk():
             (self._work / DATA_FILE).replace(self._file)
             sync_directory(self._file.parent)
@@ -168,5 +180,5 @@ class Compaction:
     def _clean_up(self) -> None:
         self.close()
         if self._work.exists():
-            sync_directory(self._file.parent)  # the last process may have ended just after the rename
+            sync_directory(self._file.parent)  # the previous process may have stopped between the rename and its sync
             shutil.rmtree(self._work, ignore_errors=True)

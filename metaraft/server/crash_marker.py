@@ -1,15 +1,16 @@
-"""Handles crashes of a member's own process (SIGSEGV, SIGBUS, SIGABRT): what its next start does about the last one.
+"""Handles crashes of a member's process (SIGSEGV, SIGBUS, SIGABRT), by checking the database at the next start.
 
-A corrupt database can cause them, because LMDB follows any offset in a page; so can a single flipped bit in memory.
+A corrupt database can cause such a crash, because LMDB follows any offset in a page. A single flipped bit in memory can
+cause one too.
 
-* The dying process itself writes a marker into its folder (`faulthandler`), whatever started it and will restart it.
-* A start that finds a marker first has another process open the database and read all rows. If that finds corruption,
-  or crashes too, the database is quarantined. So no member votes or serves with what killed it.
-* If all rows are valid the member starts: a single crash costs no member.
-* If it crashed before, less than `SOON_S` ago, it does not start, and the supervisor gets the reason. The database is
-  not quarantined for that: a bug in the program would end all members so.
-* On a copy-on-write file system (`metaraft.storage.filesystem`) a full disk causes SIGBUS: the member waits, and the
-  crash does not count.
+* The crashing process itself writes a marker file into its folder (`faulthandler`), so this works with any supervisor.
+* If a member finds a marker at startup, a child process first opens the database and reads all rows. If the child finds
+  corruption, or crashes too, the database is quarantined. So no member votes or serves with the data that crashed it.
+* If all rows are valid, the member starts. A single crash does not cost the cluster a member.
+* If the member also crashed less than `SOON_S` earlier, it does not start, and the supervisor gets the reason. The
+  database is not quarantined in this case, because a bug in Trilith would then disable all members.
+* On a copy-on-write file system (`metaraft.storage.filesystem`), a full disk causes SIGBUS. The member then waits for
+  free space, and the crash does not count.
 """
 
 import contextlib
@@ -32,7 +33,7 @@ FILE = "crashed"
 BEFORE = "crashed.before"
 
 SOON_S = 3600.0
-"""Two crashes within this time are no coincidence."""
+"""The time window for repeated crashes. A member that crashes twice within it does not start again."""
 
 
 _NAMES = {(signal.strsignal(number) or number.name).lower(): number.name for number in FAULTS}
@@ -40,54 +41,69 @@ _FATAL = "Fatal Python error:"
 _BYTES_MAX = 16 * 1024
 
 _FREE_BYTES_MIN = 64 * MIB
-"""Twice what a member preallocates at its start."""
+"""The free space that a member needs to restart after a full disk crashed it. This is twice what it preallocates at
+startup."""
 
 _log = get_logger("metaraft")
 
 
 def note_crash(folder: Path) -> None:
-    """From now on a crash of this process leaves a marker in this folder, if the disk takes a file."""
+    """Make any later crash of this process write a marker file into `folder`. Do nothing if the file cannot be
+    created."""
     with contextlib.suppress(OSError):
         note = (folder / FILE).open("wb", buffering=0)
         faulthandler.enable(note)
-        allocate(note.fileno(), 0, _BYTES_MAX)  # the disk may be full at the crash
+        # Reserves the space now, because the disk may be full at the time of the crash.
+        allocate(note.fileno(), 0, _BYTES_MAX)
 
 
 def check_last_crash(folder: Path, store: Path, check: Sequence[str], advice: str) -> int:
-    """Decide by the marker in a folder whether its member may start: 0, or an exit code, with the reason logged.
-    `check` is a command that reads all rows and logs its findings. For the main thread; blocking. Raises Unavailable
-    (NoSpace), OSError."""
+    """Check the database if the member crashed last time. Return 0 if the member may start, otherwise an exit code.
+
+    The reason for an exit code is logged. `check` is a command that reads all rows and logs its findings. Blocks, and
+    must run in the main thread. Raises Unavailable (NoSpace) if the disk that caused the crash is still full, and
+    OSError if the drive fails or is read-only.
+    """
     note, before = folder / FILE, folder / BEFORE
     text = _text(note)
-    if not text.startswith(_FATAL):  # empty, or damaged
+    if not text.startswith(_FATAL):  # no crash was recorded: the marker is empty or damaged
         return RoleExit.DONE
-    note.open("r+b").close()  # on a read-only drive nothing can be decided, and the member only serves reads
+    note.open("r+b").close()  # raises on a read-only drive, where the member skips this check and only serves reads
     name = _signal_name(text)
     no_room = name == signal.SIGBUS.name and unsafe_when_full(folder)
     if no_room and free_bytes(folder) < _FREE_BYTES_MIN:
-        message = f"the disk of {folder} was full and killed this member ({no_room}); it starts once there is space"
+        message = (
+            f"this member crashed because the disk of {folder} was full ({no_room}); it starts once there is free space"
+        )
         raise Unavailable("NoSpace", message)
-    _log.error("crashed", reason=f"this member was killed by {name}; all rows are read before it starts", stack=text)
-    code = subprocess.run(check, check=False, preexec_fn=end_with_parent()).returncode  # noqa: S603 - ourselves
+    _log.error(
+        "crashed",
+        reason=f"this member was killed by {name}; its database is checked before it starts again",
+        stack=text,
+    )
+    # Runs Trilith's own command.
+    code = subprocess.run(check, check=False, preexec_fn=end_with_parent()).returncode  # noqa: S603
     if code == RoleExit.CONFIG:
-        return RoleExit.DONE  # there is no database: the start itself reports that, or installs a snapshot
+        return RoleExit.DONE  # no database exists; the normal startup reports that, or installs a snapshot
     if code > 0:
         return code
     if -code in FAULTS:
         died = signal.Signals(-code).name
-        why = f"the member was killed by {name}, and then the process that read all its rows by {died}"
+        why = f"the member was killed by {name}, and the process that then checked its database was killed by {died}"
         quarantine(store, why)
         if is_quarantined(store):
-            return RoleExit.DONE  # the start itself reports the quarantine
+            return RoleExit.DONE  # the normal startup reports the quarantine
         _log.critical("quarantine_failed", reason=f"{why}; the database could not be quarantined. {advice}")
         return RoleExit.DISK
     if code < 0:
-        _log.error("check_failed", reason=f"the check of all rows was killed by signal {-code}")
+        _log.error("check_failed", reason=f"the database check was killed by signal {-code}")
         return RoleExit.INTERNAL
     again = not no_room and before.exists() and abs(note.stat().st_mtime - before.stat().st_mtime) < SOON_S
     note.replace(before)
     if again:
-        reason = f"this member was killed by {name}, the second time within {SOON_S:.0f} s, though all rows are valid"
+        reason = (
+            f"this member was killed by {name}, the second time within {SOON_S:.0f} s, although its database is intact"
+        )
         _log.critical("crashed_again", reason=f"{reason}. {advice}")
         return RoleExit.DISK
     return RoleExit.DONE
@@ -102,6 +118,6 @@ def _text(note: Path) -> str:
 
 
 def _signal_name(text: str) -> str:
-    """The signal that the first line of a marker describes."""
+    """Return the name of the signal that the first line of a crash marker describes."""
     words = text.partition("\n")[0].removeprefix(_FATAL).strip()
     return _NAMES.get(words.lower(), words)

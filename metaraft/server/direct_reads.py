@@ -1,11 +1,13 @@
-"""A member's side of direct reads (`metaraft.direct`): its notice, and the methods that need no step of Raft.
+"""A member's side of direct reads (`metaraft.direct`), in which an API process reads the member's database itself.
 
-Its database is not offered:
-* before the member has had a leader, because it may be of a fork (`metaraft.server.peer_histories`);
-* while it is larger than `limits.direct_read_bytes_max`;
-* on a file system with a server: a reader would hang with that server, and with it all its other requests;
-* for `SUSPENDED_S` after a reader has died during a read. A corrupt page can do that, and must then meet this member,
-  which knows what to do (`metaraft.server.crash_marker`).
+The member publishes a **notice** with its Raft state in shared memory, and serves the RPC methods that need no Raft
+step. It does not offer its database for direct reads:
+* before it has had a leader, because the database may belong to a fork (`metaraft.server.peer_histories`);
+* while the database is larger than `limits.direct_read_bytes_max`;
+* on a network or FUSE file system, because a reader would hang with that file system's server, and so would all the
+  reader's other requests;
+* for `SUSPENDED_S` after a reader has died during a read. A corrupt page can cause that. The next read of that page
+  must then happen in this member, which can handle the crash (`metaraft.server.crash_marker`).
 """
 
 import os
@@ -37,10 +39,10 @@ from metaraft.storage.database import Store
 from metaraft.storage.filesystem import has_server
 
 SUSPENDED_S = 600.0
-"""Far longer than clients retry."""
+"""How long direct reads stay off after a reader has died during a read. This is far longer than clients retry."""
 
 CATCH_UP_S = 0.25
-"""How long a read waits for a database that lags, before it goes to the leader."""
+"""How long a read waits for a lagging local database to catch up, before the read is sent to the leader."""
 
 _log = get_logger("direct")
 _decode_index = msgspec.msgpack.Decoder(Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]).decode
@@ -51,7 +53,8 @@ _decode_queries = msgspec.msgpack.Decoder(
 
 
 class DirectReads:
-    """The notice of the incarnation in a slot, and the readers of its database."""
+    """Lets API processes on this host read the member's database directly, and publishes the Raft state that they
+    need."""
 
     def __init__(
         self, store: Store, directory: Path, slot: int, incarnation: str, limits: Limits, callers: PeerAuthorizer
@@ -68,11 +71,14 @@ class DirectReads:
         self._suspended_until = -inf
         self._had_leader = False
         self._notice: SharedMemory | None = None
-        with suppress(OSError):  # a sandbox may not allow it, nor an old C library have it
+        with suppress(OSError):  # a sandbox may forbid shared memory, and an old C library may lack it
             self._notice = SharedMemory(NOTICE_BYTES)
 
     def publish(self, status: CoreStatus, applied: int, unapplied_keys: int) -> None:
-        """Renew the notice: before anything is sent, and when more is applied."""
+        """Write the member's current Raft state to the notice in shared memory.
+
+        Call this before any Raft message is sent, and whenever more entries have been applied.
+        """
         self._had_leader = self._had_leader or status.leader is not None
         if self._notice is None:
             return
@@ -83,14 +89,20 @@ class DirectReads:
         )
 
     def send_notice(self, ready_loop: ReadyLoop, request: Request, reply: Reply) -> None:
-        """Respond with a notice about the database on the caller's host. Raises Refused (NotAClient, BadRequest)."""
+        """Respond with this member's Raft state, which lets the caller check that the database on its own host is
+        current.
+
+        Raises Refused if the caller is a chunk daemon (NotAClient) or the request is malformed (BadRequest).
+        """
         self._callers.refuse_chunk_daemons(request)
         reply.ok(self._notice_about(ready_loop, request.decoded(_decode_index)))
 
     def find(self, ready_loop: ReadyLoop, request: Request, reply: Reply) -> None:
-        """Respond with a notice about this database, and with answers from it. Raises Refused (NotAClient, BadRequest).
+        """Respond with this member's Raft state and, if it is the leader, with the results of the queries that finish
+        quickly.
 
-        The caller sends unanswered queries again as a READ, which also deals with cold pages and with errors.
+        The caller resends unanswered queries as a READ, which also handles uncached pages and errors. Raises Refused if
+        the caller is a chunk daemon (NotAClient) or the request is malformed (BadRequest).
         """
         self._callers.refuse_chunk_daemons(request)
         queries = request.decoded(_decode_queries)
@@ -108,7 +120,10 @@ class DirectReads:
         reply.ok(encode(Answers(notice, answers)))
 
     async def read_at(self, request: Request) -> bytes:
-        """Answer a query if this database is recent enough (`metaraft.protocol.shared_reads`). Raises as `find`."""
+        """Answer a query if this database has applied the requested index, otherwise return empty bytes.
+
+        See `metaraft.protocol.shared_reads`. Raises the same errors as `find`.
+        """
         self._callers.refuse_chunk_daemons(request)
         index, query = request.decoded(_decode_read_at)
         with suppress(TrilithError, OSError):
@@ -117,8 +132,11 @@ class DirectReads:
         return b""
 
     async def read_after(self, ready_loop: ReadyLoop, ask_commit: Callable[[], None], request: Request) -> bytes:
-        """Apply the entries up to an index without delay, and then answer the query, if there is one. `ask_commit` asks
-        the leader for its commit index. Raises as `find`, and Unavailable (NotDirect)."""
+        """Apply the entries up to the requested index without delay, and then answer the query, if there is one.
+
+        `ask_commit` requests the commit index from the leader. Raises Unavailable (NotDirect) if the member does not
+        catch up in time, and the same errors as `find`.
+        """
         self._callers.refuse_chunk_daemons(request)
         index, query = request.decoded(_decode_read_at)
         if ready_loop.status.commit < index:
@@ -128,13 +146,17 @@ class DirectReads:
         with suppress(TrilithError, OSError):
             if self._had_leader and ready_loop.applier.applied >= index:
                 return query and encode((await self._store.read(self._store.answer, query))[:3])
-        raise Unavailable("NotDirect", f"this member cannot read the rows of index {index} now")
+        raise Unavailable("NotDirect", f"this member cannot serve a read at log index {index} right now")
 
     def _notice_about(self, ready_loop: ReadyLoop, applied: int) -> bytes:
         return self._writer.encode(ready_loop.status, applied, ready_loop.unapplied.after(applied), inf, offered=True)
 
     async def serve(self, request: Request, stream: TransferStream) -> None:
-        """Pass the notice, and keep the connection until one end has ended. Raises Refused (NotAClient, NotDirect)."""
+        """Send a reader the database's location and the shared notice, and keep the connection open until either side
+        exits.
+
+        Raises Refused if the caller is a chunk daemon (NotAClient) or direct reads are not possible here (NotDirect).
+        """
         self._callers.refuse_chunk_daemons(request)
         async with self._offering:
             self._readers.append(stream)
@@ -153,14 +175,20 @@ class DirectReads:
 
     @asynccontextmanager
     async def withdrawn(self) -> AsyncIterator[None]:
-        """Disconnect all readers. They get the database again after this context, in which its file may be replaced."""
+        """Disconnect all direct readers, and keep them out until the context exits, so that the database file can be
+        replaced."""
         async with self._offering:
             for stream in self._readers:
                 stream.close()
             yield
 
     def check_readers(self) -> None:
-        """Release what readers have held that died; until then the database could reuse no page."""
+        """Release the read transactions of reader processes that have died, and suspend direct reads if there were any.
+
+        Until such a transaction is released, the database cannot reuse any page.
+        """
         if self._store.release_dead_readers():
             self._suspended_until = time.monotonic() + SUSPENDED_S
-            _log.warning("direct_reads_suspended", reason="a process ended while it read", seconds=SUSPENDED_S)
+            _log.warning(
+                "direct_reads_suspended", reason="a process died while it was reading the database", seconds=SUSPENDED_S
+            )

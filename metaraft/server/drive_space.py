@@ -1,4 +1,4 @@
-"""The free space on a member's drive, and what the operator reads when it is short."""
+"""The free space on a member's drive, and the message that the operator gets when it is low."""
 
 import shutil
 from pathlib import Path
@@ -10,7 +10,8 @@ from cluster.text import human_bytes
 
 
 class DriveSpace(NamedTuple):
-    """Bytes on the drive of a folder. `inodes` describes a lack of inodes."""
+    """The free and total bytes of the drive that stores `folder`. `inodes` describes a shortage of inodes, or is
+    empty."""
 
     folder: Path
     free: int
@@ -19,7 +20,10 @@ class DriveSpace(NamedTuple):
 
     @classmethod
     def of(cls, folder: Path) -> Self:
-        """Blocking: run it in a thread, because the drive may hang. Raises OSError."""
+        """Measure the space on the drive that stores `folder`.
+
+        Blocks; call it in a thread, because the drive may hang. Raises OSError if the drive fails.
+        """
         found = shutil.disk_usage(folder)
         return cls(folder, found.free, found.total, inode_shortage(folder))
 
@@ -27,11 +31,14 @@ class DriveSpace(NamedTuple):
         return bool(self.inodes) or limits.is_low(self.total, self.free)
 
     def describe(self, limits: Limits, snapshot_bytes: int) -> str:
-        """What a member without room lacks, and the remedy. It may need `snapshot_bytes` to fetch a snapshot."""
+        """Return a message that says how much free space the member lacks, and what to do about it.
+
+        `snapshot_bytes` is the space that the member needs to fetch a snapshot, if any.
+        """
         needed, why = max(
             (limits.free_bytes_min, "limits.free_bytes_min"),
             (int(self.total * limits.free_percent_min / 100), "limits.free_percent_min"),
-            (snapshot_bytes, "to catch up"),
+            (snapshot_bytes, "to download a snapshot"),
         )
         has = f"the drive of {self.folder} has {human_bytes(self.free)} free"
         if self.free <= needed:

@@ -1,12 +1,15 @@
-"""Evaluates the members' reports: may the metadata grow, how far may the level rise, whose clock differs. No I/O.
+"""Evaluates the members' health reports, to decide whether the metadata may grow, how far the feature level may rise,
+and whose clock differs. Does no I/O.
 
-* The newest report of each incarnation counts for `AGE_S_MAX`; after that its member is taken for down.
-* Only reports of the incarnations that have the slots count. An old disk that returned blocks nothing.
-* Commands that grow the metadata are refused while members are needed for a majority that are short of disk space or
-  of their map, or cannot cut a log that is too large. All commands are refused while full members are needed.
-* Otherwise such a member hands its leadership over. Once it is full, it gets no entries and holds no log back.
-* A leader that has a long backlog to apply hands its leadership over too, because it answers no client meanwhile.
-* The level may be raised to the highest that all members know, and only while all report.
+* The newest report of each incarnation is valid for `AGE_S_MAX`. After that, its member is considered down.
+* Only reports from the incarnations that are assigned to the slots count. So an old disk that returns blocks nothing.
+* Commands that grow the metadata are refused while every majority includes a member that is low on disk space or map
+  space, or cannot compact a log that is too large. All commands are refused while every majority includes a full
+  member.
+* If a majority exists without such a member, the member transfers its leadership. Once it is full, it gets no entries,
+  and the other members do not retain their logs for it.
+* A leader that has a long backlog to apply also transfers its leadership, because it answers no client meanwhile.
+* The feature level may be raised to the highest level that all members support, and only while all of them report.
 """
 
 import math
@@ -21,53 +24,54 @@ from metaraft.server.proposals import not_leader
 AGE_S_MAX = 5.0
 
 FIRST_REPORT_S = 3.0
-"""How long a new leader waits for a member's report before it takes that member for down (two may be late)."""
+"""How long a new leader waits for a member's first report before it considers the member down. This allows two reports
+to be late."""
 
 HAND_OVER_S = 10.0
-"""Pause between two attempts to hand the leadership over. Commands wait during each attempt."""
+"""The pause between two attempts to transfer leadership. Commands have to wait during each attempt."""
 
-_SENDING_LEVEL = 4  # a program of a lower level sends snapshots only as the leader
+_SENDING_LEVEL = 4  # below this feature level, only the leader can send snapshots
 
 
 class HealthReports:
-    """The reports that one member received, and their result. `weigh` evaluates them."""
+    """The health reports that a member has received, and the decisions that `weigh` derives from them."""
 
     def __init__(self, slot: int, limits: Limits) -> None:
         self._slot = slot
         self._limits = limits
         self._reports: dict[tuple[int, str], tuple[float, MemberReport, int]] = {}
-        self._skews_ms: dict[int, int] = {}  # by slot, in its last report
+        self._skews_ms: dict[int, int] = {}  # clock offset in each member's last report, by slot
         self.refusal: Unavailable | None = None
-        """Why growing commands are refused, or None."""
+        """The error for commands that add metadata, or None if they are allowed."""
         self.refusal_of_all: Unavailable | None = None
-        """Why all commands are refused, deletes too, or None."""
+        """The error for all commands, including deletes, or None if some commands are allowed."""
         self.paused: frozenset[int] = frozenset()
-        """The slots that are full, and that no majority needs."""
+        """The slots of the members that are full and not needed for a majority. Replication to them is paused."""
         self.is_dispensable = False
-        """Whether the other members may be a majority that is not full."""
+        """Whether the other members can probably form a majority without this member and without any full member."""
         self._successors: set[int] = set()
-        self._current: dict[int, MemberReport] = {}  # of the other voters that have room and no backlog
+        self._current: dict[int, MemberReport] = {}  # reports of the other voters that have free space and no backlog
         self._followed_at = self._hand_over_at = -math.inf
         self.level_max = 0
-        """The highest level that all members know; 0: unknown."""
+        """The highest feature level that all members support, or 0 if that is not known."""
         self.skew_ms = 0
-        """The clock offset of the member whose clock differs most."""
+        """The largest offset between another member's clock and this member's clock."""
 
     @property
     def is_any_copying(self) -> bool:
-        """Whether another member makes a copy of its database."""
+        """Whether another member is currently copying its database."""
         return any(report.is_copying for _, report, _ in self._reports.values())
 
     def add(self, slot: int, report: MemberReport, now: float, wall_ms: int) -> None:
-        """A report from a slot arrived, at `wall_ms` by the local clock."""
+        """Record a health report from the member in `slot`. `wall_ms` is the local wall-clock time of its arrival."""
         key, skew_ms = (slot, report.incarnation), report.wall_ms - wall_ms
-        # A report that has waited during a pause of this host looks like a late clock. So a late clock counts only
-        # from its second report on.
+        # A report that was delayed by a pause of this host looks as if its sender's clock were behind. So a clock
+        # counts as behind only if two consecutive reports show that.
         before_ms, self._skews_ms[slot] = self._skews_ms.get(slot, skew_ms), skew_ms
         self._reports[key] = now, report, max(skew_ms, min(before_ms, 0))
 
     def weigh(self, own: MemberReport, membership: Membership, now: float, *, leads: bool = True) -> None:
-        """Evaluate again, with this member's own report and the slot assignments in force."""
+        """Recompute all decisions from the received reports, this member's own report and the current membership."""
         self._reports = {
             (slot, incarnation): kept
             for (slot, incarnation), kept in self._reports.items()
@@ -94,7 +98,7 @@ class HealthReports:
                 return next(filter(None, lacks.values()), None)
             if self._slot not in able:
                 if len(able) < membership.majority:
-                    return not_leader(None)  # the client retries until the awaited reports decide
+                    return not_leader(None)  # makes the client retry until the missing reports have arrived
                 self._successors = self._successors or able
             return None
 
@@ -106,7 +110,10 @@ class HealthReports:
         self.paused = frozenset() if self.refusal_of_all else full
 
     def take_successor(self, lags: Mapping[int, int], now: float) -> int | None:
-        """The slot to hand the leadership over to at once, if any. `lags` has the entries that each slot lacks."""
+        """Return the slot that leadership should be transferred to now, or None. Returns at most one per `HAND_OVER_S`.
+
+        `lags` has the replication lag of each slot, in entries.
+        """
         ready = sorted((lag, slot) for slot, lag in lags.items() if slot in self._successors and lag <= LAG_MAX)
         if not ready or now < self._hand_over_at:
             return None
@@ -114,17 +121,18 @@ class HealthReports:
         return ready[0][1]
 
     def snapshot_sources(self, lags: Mapping[int, int]) -> tuple[int, ...]:
-        """The followers that are current, and can send a snapshot."""
+        """Return the slots of the followers that are up to date and able to send a snapshot."""
         able = (slot for slot, report in self._current.items() if report.level >= _SENDING_LEVEL)
         return tuple(sorted(slot for slot in able if lags.get(slot, math.inf) <= LAG_MAX))
 
     def lack_of(self, slot: int, report: MemberReport) -> Unavailable | None:
-        """Why a member has no room for growing commands, or None."""
+        """Return the error that explains why a member has no space for more metadata, or None if it has space."""
         limits = self._limits
         if limits.log_bytes_max is not None and report.log_bytes > limits.log_bytes_max:
             return Unavailable(
                 "LogFull",
-                f"the log of slot {slot} has {report.log_bytes} bytes that cannot be cut; raise limits.log_bytes_max",
+                f"the Raft log of metadata member {slot} has {report.log_bytes} bytes that cannot be compacted; "
+                "raise limits.log_bytes_max",
                 limit={"log_bytes_max": limits.log_bytes_max},
             )
         if report.short_of_map:
@@ -132,34 +140,38 @@ class HealthReports:
         if report.short_of_space or report.room_used_up:
             return Unavailable(
                 "NoSpace",
-                f"the disk of the metadata member in slot {slot} is nearly full, and no majority of the members has "
-                "room; `trilith status` names the folders",
+                f"the disk of metadata member {slot} is nearly full, and too few other members have free space; "
+                "`trilith status` lists the affected folders",
                 limit={"free_bytes_min": limits.free_bytes_min, "free_percent_min": limits.free_percent_min},
             )
         return None
 
 
 def _map_is_full(slot: int) -> Unavailable:
-    message = f"the database of the metadata member in slot {slot} is at its limit, limits.map_bytes"
-    return Unavailable("NoSpace", f"{message}; `trilith status` says what to do")
+    message = f"the database of metadata member {slot} has reached its size limit, limits.map_bytes"
+    return Unavailable("NoSpace", f"{message}; run `trilith status` to see what to do")
 
 
 def _used_up(slot: int, report: MemberReport) -> Unavailable | None:
     if report.room_used_up and report.short_of_map:
         return _map_is_full(slot)
-    return no_room(f"the metadata member in slot {slot}") if report.room_used_up else None
+    return no_room(f"metadata member {slot}") if report.room_used_up else None
 
 
 def no_room(who: str) -> Unavailable:
-    """The refusal of every command, because there is no space left to write it."""
+    """Build the error that refuses all commands because the disk of the member `who` has no space left to write
+    them."""
     return Unavailable(
         "NoSpace",
         f"the disk of {who} is full, and its preallocated space is used up: even deletes are refused until there is "
-        "free space on that disk. Deleting objects does not free any: remove other files from it, or enlarge it",
+        "free space on that disk. Deleting objects does not free space there: remove other files from the disk, "
+        "or enlarge it",
     )
 
 
 def is_from_assigned(membership: Membership, slot: int, report: MemberReport) -> bool:
-    """Whether a report is from the slot's incarnation. Reports of older versions have no incarnation, and are
-    accepted."""
+    """Return whether a report comes from the incarnation that is assigned to the slot.
+
+    Reports from older versions have no incarnation, and are accepted.
+    """
     return report.incarnation == "" or membership.is_assigned(slot, report.incarnation)

@@ -1,8 +1,8 @@
-"""Keeps the journal's preallocated space for deletes while the drive is full. No I/O.
+"""Reserves the journal's preallocated space for deletes while the drive is full. Does no I/O.
 
-A steward renews its lease and looks for garbage every few seconds, which would use that space up within a day. So
-these commands are refused once nothing has changed for long enough to free all garbage. The next change, such as a
-delete, lets them pass again.
+A steward renews its lease and checks for garbage every few seconds, which would use up that space within a day. So
+these commands are refused once the metadata has been unchanged for long enough to free all garbage. The next change,
+such as a delete, allows them again.
 """
 
 import msgspec
@@ -24,13 +24,16 @@ class JournalReserve:
         self._is_kept = False
 
     def note(self, changes: int, now: float, *, is_full: bool) -> None:
-        """`changes` is the count of the state machine; `is_full` says that the journal can get no more space."""
+        """Update whether the reserve is in force.
+
+        `changes` is the state machine's change counter. `is_full` means that the journal cannot allocate more space.
+        """
         if changes != self._changes or not is_full:
             self._changes, self._changed_at = changes, now
         self._is_kept = now > self._changed_at + self._quiet_s
 
     def refusal(self, envelope: bytes) -> Unavailable | None:
-        """Why this command must wait, or None."""
+        """Return an error if this is a background command that must wait to save journal space, otherwise None."""
         if not self._is_kept:
             return None
         try:
@@ -38,5 +41,7 @@ class JournalReserve:
         except UNDECODABLE:
             return None
         if isinstance(command, Dereference | MarkGarbage) or (isinstance(command, RenewShare) and command.is_working):
-            return Unavailable("NoSpace", "the drive of the metadata is full, so this work waits for the next delete")
+            return Unavailable(
+                "NoSpace", "the metadata drive is full, so garbage collection is paused until the next delete"
+            )
         return None

@@ -1,11 +1,12 @@
-"""One running member: its journal, database, Raft core and Ready loop behind the RPC service "metaraft".
+"""A running member: its journal, database, Raft core and Ready loop, behind the RPC service "metaraft".
 
-* Commands and reads are handled in the connection's read loop, without a task each; only the leader accepts them.
-* Commands are refused while no majority has room for them (`metaraft.server.health_reports`). Changes of members are
-  not: a member whose disk cannot be extended must be replaceable.
-* Each second the leader sends its followers the state time and how far to cut the log, and gets their reports.
-* A member whose rows differ from the others' ends (`StateDiverged`).
-* Only members of the same history exchange messages of Raft (`metaraft.server.peer_histories`).
+* Commands and reads are handled in the connection's read loop, without a task for each. Only the leader accepts them.
+* Commands are refused while no majority has free space for them (`metaraft.server.health_reports`). Membership changes
+  are still accepted, so that a member whose disk cannot be enlarged can be replaced.
+* Every second, the leader sends its followers a `LeaderNote` with the state time and how far they may compact the log.
+  Each follower sends the leader a health report.
+* A member whose rows differ from those of the other members exits (`StateDiverged`).
+* Only members with the same history exchange Raft messages (`metaraft.server.peer_histories`).
 """
 
 import os
@@ -89,16 +90,16 @@ from metaraft.storage.scrub import scrub_forever
 from trilith import __version__
 
 NOTE_S = 1.0
-"""Interval of the members' notes and reports, which carry what Raft does not."""
+"""How often the leader and the followers exchange the status information that Raft messages do not carry."""
 
 SKEW_MS_MAX = 2000
-"""A larger difference between the members' wall clocks is logged as a warning."""
+"""The largest difference between the members' wall clocks that is tolerated without a warning in the log."""
 
 CUT_EVERY_S = 2.0
-"""Minimum interval between cuts of the log: each costs a sync of the database."""
+"""The minimum interval between log compactions, each of which costs a sync of the database."""
 
 BEHIND_BYTES, BEHIND_ENTRIES = 8 * MIB, 10_000
-"""A member that has more to apply is catching up: that takes seconds."""
+"""The backlog of unapplied entries above which a member counts as catching up. Applying that much takes seconds."""
 
 _log = get_logger("metaraft")
 
@@ -108,12 +109,13 @@ def wall_ms() -> int:
 
 
 def _lasting(refusal: Unavailable | None) -> Unavailable | None:
-    """A refusal, unless it only makes the client retry."""
+    """Return the refusal, or None if it is only a NotLeader error, after which the client simply retries."""
     return None if refusal is None or refusal.code == "NotLeader" else refusal
 
 
 class _Admission(msgspec.Struct, frozen=True):
-    """The checks that one command has passed. They also hold for the commands that arrived together with it."""
+    """The cached result of the checks that one command has passed, reused for commands that arrived together with
+    it."""
 
     peer: Peer
     state_time_ms: int
@@ -122,7 +124,8 @@ class _Admission(msgspec.Struct, frozen=True):
 
 
 class Member:
-    """One member in this process. The constructor blocks; `run` serves; `close` releases the files."""
+    """A metadata member in this process. The constructor blocks, `run` serves requests, and `close` releases the
+    files."""
 
     def __init__(
         self,
@@ -133,7 +136,11 @@ class Member:
         open_journal: Callable[..., Journal] = Journal.open,
         random: random.Random | None = None,
     ) -> None:
-        """Open journal and database, blocking. Raises Refused (no member here), Corrupt, OSError."""
+        """Open the member's journal and database. Blocks; call it in a thread.
+
+        Raises Refused if the folder does not hold this member's files, Corrupt if they are damaged, and OSError if the
+        drive fails.
+        """
         self._config = config
         self._node = node
         self._me = me
@@ -177,8 +184,8 @@ class Member:
             opened.pop_all()
         self._volume = volume_of(self._directory)
         self._space = DriveSpace.of(self._directory)
-        self._snapshot_bytes = 0  # the free space that it waits for, to fetch a snapshot
-        self._is_stuck = False  # entries or a snapshot did not fit
+        self._snapshot_bytes = 0  # free space that the member needs before it can fetch a snapshot
+        self._is_stuck = False  # True if entries or a snapshot did not fit on the drive
         self._refusals: dict[str, bool] = {}
         self._preallocate()
         self.copier = Copier(self.store, config.limits, lambda: self._slowdown.factor)
@@ -215,16 +222,21 @@ class Member:
         )
 
     def close(self) -> None:
-        """Close journal and database, once `run` has ended."""
+        """Close the journal and the database. Call this after `run` has returned."""
         self.compaction.close()
         self.store.close()
         self.journal.close()
 
     async def run(self, *, task_status: trio.TaskStatus[Address] = trio.TASK_STATUS_IGNORED) -> None:
-        """Serve until cancelled; started with its address. Raises (in groups) DiskFailed, BrokenInvariant, LostEntries,
-        StateDiverged, IsFork, SlotLost; RestartToInstall: a snapshot of the database is to be installed."""
+        """Serve until cancelled, and report the listening address through `task_status`.
+
+        Raises, in exception groups: DiskFailed if the drive fails; BrokenInvariant or LostEntries if Raft's guarantees
+        are violated; StateDiverged if the rows differ from the other members' rows; IsFork if a majority has another
+        history; SlotLost if the member was replaced or removed; and RestartToInstall if a restart must install a
+        snapshot.
+        """
         config, node = self._config, self._node
-        with failing_disk():  # a journal and a database that do not match count as a bad disk
+        with failing_disk():  # a mismatch between journal and database is reported as a disk failure
             core = Core(
                 slot=node.slot,
                 incarnation=self.journal.incarnation,
@@ -232,7 +244,8 @@ class Member:
                 journal=self.journal,
                 applied=self.store.applied,
                 now=trio.current_time(),
-                random=self._random or random.Random(secrets.randbits(64)),  # noqa: S311 - election timers, no secret
+                # Only for election timeouts, which are not secret.
+                random=self._random or random.Random(secrets.randbits(64)),  # noqa: S311
                 timings=config.timings,
                 limits=config.limits,
             )
@@ -304,7 +317,7 @@ class Member:
                 nursery.start_soon(self._fetcher.run)
                 nursery.start_soon(self._membership_sync.run)
                 task_status.started(listening)
-        except* DiskFailed as failures:  # found by a read, an apply, the scrub or a snapshot
+        except* DiskFailed as failures:  # a read, an apply, the scrub or a snapshot can detect the failure
             quarantine_if_corrupt(store_directory(config, node), failures)
             raise
 
@@ -312,7 +325,10 @@ class Member:
         try:
             await self.ready_loop.run(task_status=task_status)
         except* LostEntries:
-            quarantine(store_directory(self._config, self._node), "its log lacks entries that it had acknowledged")
+            quarantine(
+                store_directory(self._config, self._node),
+                "the member's Raft log lacks entries that the member had acknowledged",
+            )
             raise
 
     def _has_quorum(self) -> bool:
@@ -323,13 +339,13 @@ class Member:
         self.store.verified_ms = wall_ms()
 
     async def drain(self, seconds: float) -> None:
-        """Accept no more commands, wait `seconds` at most for the pending ones, and complete the mirror."""
+        """Stop accepting commands, wait up to `seconds` for the pending ones, and bring the mirror up to date."""
         self._draining = True
         with move_on_after_running(seconds):
             await self.ready_loop.wait_answered()
         await self.mirror.complete()
 
-    # ---- between members
+    # ---- communication between members
 
     def _on_connection(self, slot: int, is_up: bool) -> None:
         if not is_up:
@@ -356,16 +372,22 @@ class Member:
 
     async def _call(self, slot: int, method: Method, body: bytes, deadline: float) -> bytes:
         if slot not in self._channels:
-            raise Unavailable("NotConnected", f"the address of slot {slot} is not known")
+            raise Unavailable("NotConnected", f"the address of metadata member {slot} is not known")
         return await self._channels[slot].call(method, body, deadline=deadline)
 
     def _of_members(self, take: Callable[[int, bytes], None]) -> Callable[[Request], None]:
-        """A handler of messages from members. It closes the connection after any other message."""
+        """Wrap `take` in a handler that accepts messages only from other members.
+
+        A message from any other peer, or an invalid message, closes the connection.
+        """
 
         def handle(request: Request) -> None:
             slot = self._callers.member(request.peer)
             if slot is None:
-                raise FrameError(f"{request.peer.name} is not a member, and may not send members' messages")
+                raise FrameError(
+                    f"{request.peer.name} is not a metadata member, so it may not send messages that are reserved for "
+                    "members"
+                )
             try:
                 take(slot, request.body)
             except (Refused, *UNDECODABLE) as error:
@@ -391,13 +413,17 @@ class Member:
     def _report(self, slot: int, body: bytes) -> None:
         report, membership = decode_report(body), self.ready_loop.status.membership
         self._reports.add(slot, report, trio.current_time(), wall_ms())
-        self._weigh(self._own_report())  # at once: each accepted command may use up the last space
-        # A learner's rows are a snapshot of ours, and prove nothing.
+        self._weigh(self._own_report())  # without delay, because any accepted command may use up the last free space
+        # Only voters' checksums are compared. A learner's rows come from a snapshot of ours, so they prove nothing.
         if slot in membership.voters and is_from_assigned(membership, slot, report):
             self._divergence.add_points(slot, report.points, trio.current_time())
 
     async def _tend(self) -> None:
-        """Each second: preallocate, check the free space, exchange notes and reports, compare rows, and cut the log."""
+        """Run the member's maintenance every second.
+
+        Each round preallocates space, checks the free space, exchanges status with the other members, compares row
+        checksums, and compacts the log.
+        """
         while True:
             async with self.compaction.lock:
                 await in_thread(self._tend_files)
@@ -424,7 +450,7 @@ class Member:
             is_full = not can_preallocate(self._space.free, self.journal.preallocated.piece)
             self._reserve.note(self.store.changes, trio.current_time(), is_full=is_full)
             await self._maybe_cut()
-            await tick(NOTE_S, ticks=2)  # a report counts for longer
+            await tick(NOTE_S, ticks=2)  # may skip a tick when idle, because a report stays valid for longer
 
     def _decide_note(self) -> LeaderNote:
         ready_loop, status, now = self.ready_loop, self.ready_loop.status, trio.current_time()
@@ -441,7 +467,8 @@ class Member:
             status.needs_snapshot,
             self._retention.starts,
             self._retention.needed_from,
-            () if dispute else self._reports.snapshot_sources(lags),  # wrong rows must not get a second member
+            # No sources in a dispute: wrong rows must not spread to a second member.
+            () if dispute else self._reports.snapshot_sources(lags),
             self._slowdown.factor,
             status.commit,
         )
@@ -449,7 +476,7 @@ class Member:
     def _own_report(self) -> MemberReport:
         journal, free = self.journal, self._space.free
         with failing_disk():
-            room = journal.preallocated  # briefly used up also when a new segment begins
+            room = journal.preallocated  # also appears used up for a moment when a new segment starts
             used_up = self.store.preallocated.used_up or (room.used_up and not can_preallocate(free, room.piece))
         store = self.store
         short_of_map = store.is_map_full or 100 * store.tree_bytes >= MAP_PERCENT_MAX * store.map_bytes
@@ -469,7 +496,7 @@ class Member:
 
     @property
     def _backlog(self) -> int:
-        """The entries that this member has yet to get or to apply."""
+        """The number of log entries that this member has yet to receive or apply."""
         return max(self._leader_commit, self.journal.last_index) - self.store.applied
 
     def _weigh(self, own: MemberReport) -> None:
@@ -493,7 +520,8 @@ class Member:
             _log.warning("clocks_differ" if skewed else "clocks_agree", skew_ms=reports.skew_ms)
 
     def _shortage(self, own: MemberReport) -> str:
-        """Why this member has no room, for the operator; empty if it has."""
+        """Return a message for the operator that explains this member's lack of space, or the empty string if it has
+        enough."""
         if own.short_of_map:
             store = self.store
             return describe_map(
@@ -507,11 +535,14 @@ class Member:
     def _stall(self, waited_s_min: float) -> Unavailable | None:
         if (waited_s := self.ready_loop.stalled_s) <= waited_s_min:
             return None
-        message = f"the drive of {self._directory} is frozen or hangs: a write has waited for {waited_s:.0f} s"
+        message = f"the drive of {self._directory} is frozen or hung: a write has been waiting for {waited_s:.0f} s"
         return Unavailable("DriveHangs", message)
 
     def _tend_files(self) -> None:
-        """Blocking: run it in a thread, because the disk may hang."""
+        """Preallocate space, measure the free space, and release dead direct readers.
+
+        Blocks; call it in a thread, because the disk may hang.
+        """
         self._preallocate()
         with failing_disk():
             self._space, self._snapshot_bytes = DriveSpace.of(self._directory), self._fetcher.awaited_bytes()
@@ -519,13 +550,16 @@ class Member:
             self._direct.check_readers()
 
     def _preallocate(self) -> None:
-        """Space for the commands in progress, until growing ones are refused at all members (blocking)."""
+        """Preallocate journal and database space. Blocks.
+
+        If the drive fills up, this space holds the commands that are accepted until all members refuse to add metadata.
+        """
         with failing_disk():
             self.journal.preallocate()
             self.store.preallocate()
 
     async def _maybe_cut(self) -> None:
-        """Delete log that is durable in this member's database, and that is not kept for others."""
+        """Compact the log by deleting the entries that are durable in the database and that nobody else still needs."""
         now, journal, space, applied = trio.current_time(), self.journal, self._space, self.ready_loop.applier.applied
         allowance = Allowance.of(
             self._limits,
@@ -544,9 +578,10 @@ class Member:
         with failing_disk():
             async with self.compaction.lock:
                 durable = await trio.to_thread.run_sync(self.store.sync)
-        self.ready_loop.cut(min(needed_from(), highest, durable))  # a hold may have begun meanwhile
+        # Recomputed, because someone may have started to need entries during the sync.
+        self.ready_loop.cut(min(needed_from(), highest, durable))
 
-    # ---- requests of clients
+    # ---- client requests
 
     def _commit(self, request: Request, reply: Reply) -> None:
         admission = self._admission if self._admission and self._admission.peer is request.peer else None
@@ -567,10 +602,15 @@ class Member:
         self._prefetching -= 1
         try:
             self._accept(request, reply)
-        except Exception as error:  # noqa: BLE001 - raises what must pass
+        except Exception as error:  # noqa: BLE001 - `contain` re-raises the errors that must propagate
             contain(error, "handler_failed", service=SERVICE, method=request.method)
             if reply.wanted:
-                reply.error(OutcomeUnknown("InternalError", f"{self._node.name} has failed at a command; see its log"))
+                reply.error(
+                    OutcomeUnknown(
+                        "InternalError",
+                        f"{self._node.name} had an internal error while handling a command; see its log",
+                    )
+                )
         self._step()
 
     def _step(self) -> None:

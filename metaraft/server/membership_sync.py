@@ -1,16 +1,16 @@
-"""Keeps one member's process in line with the slot assignments: connects to the other members at their current
-addresses, and ends the process if its own slot was given to a successor or removed.
+"""Keeps a member's process in line with the membership. It connects to the other members at their current addresses,
+and stops the process if this member was replaced or removed.
 
-* The address in a slot assignment, if any, takes precedence over the configuration's. Even uncommitted ones count.
-* A member stays connected until its removal is applied: a removal that is undone may leave that member as the leader.
-* Once a second each member requests the assignments of another one. If its own incarnation was replaced there, by
-  entries that are applied, it ends (`SlotLost`): its disk is an old one, and its data no longer counts.
-* Once a second each member sends its own address to the others. A member that has missed the addition or the move of
-  the leader could otherwise never respond to it, and so never receive the entry with that address. So does a member
-  whose host has a new address, because the majority that commits the address may need that member.
-* A slot is identified by its member's name, which is from the peer's certificate.
-* Only operators request a change of members or of the leader (`metaraft.protocol.authorization`), and the log names
-  the operator.
+* The address in a slot assignment, if any, takes precedence over the configured one, even before it is committed.
+* A member stays connected until its removal is applied, because that member may be the leader if the removal is undone.
+* Once a second, each member requests the membership from another member. If applied entries there have replaced its own
+  incarnation, it exits (`SlotLost`), because its disk is an old one whose data must not count.
+* Once a second, each member sends its own address to the others. Otherwise a member that has missed the addition or the
+  move of the leader could never respond to the leader, and so would never receive the entry with that address. A member
+  whose host has a new address sends that address too, because the majority that commits it may need this member.
+* A slot is identified by its member's name, which comes from the peer's certificate.
+* Only operators may request a membership change or a leadership transfer (`metaraft.protocol.authorization`), and the
+  operator's name is logged.
 """
 
 from collections.abc import Callable
@@ -55,7 +55,7 @@ from metaraft.server.ready_loop import ReadyLoop
 from metaraft.storage.database import Store
 
 ASK_S = 1.0
-"""Interval of the requests to other members, and the timeout of each."""
+"""How often a member requests the membership from another member. This is also the timeout of each request."""
 
 _UNLOGGED = 1 << 62
 
@@ -63,15 +63,15 @@ _log = get_logger("membership")
 
 
 class SlotLost(Exception):
-    """This member's incarnation was replaced, or its slot removed: end the process and do not restart it."""
+    """Raised when this member was replaced or removed. The process must exit and must not be restarted."""
 
 
 class SlotRemoved(SlotLost):
-    """This member was removed, and has no successor."""
+    """Raised when this member was removed from the cluster without a replacement."""
 
 
 class MembershipSync:
-    """The slot assignments, as one member's process follows and reports them."""
+    """Connects a member to its peers as the membership changes, and serves the RPC methods for membership."""
 
     def __init__(
         self,
@@ -92,24 +92,24 @@ class MembershipSync:
         self._store = store
         self._channels = channels
         self._in_force = NO_MEMBERS
-        self._removed: tuple[int, ...] = ()  # by applied entries
+        self._removed: tuple[int, ...] = ()  # slots whose removal has been applied
         self._introduced: dict[int, Introduction] = {}
         self._calls = 0
         self._new_address = (moved_to(config, node) or node.dial or node.listen) if pending_change(config) else ""
 
     def retired(self, membership: Membership) -> SlotLost | None:
-        """The error to end with if this member's incarnation had the slot and has lost it."""
+        """Return the error to exit with if `membership` has replaced or removed this member, otherwise None."""
         if not membership.excludes(self._node.slot, self._incarnation):
             return None
         if (assigned := membership.assignments.get(self._node.slot)) is None:
             return SlotRemoved(f"{self._node.name} was removed from the cluster")
         return SlotLost(
-            f"{self._node.name} has moved or was replaced, so this folder is no longer a member (slot "
-            f"{self._node.slot} has passed from incarnation {self._incarnation} to {assigned.incarnation})"
+            f"{self._node.name} has moved or was replaced, so this folder is no longer a member (member "
+            f"{self._node.slot} had the id {self._incarnation}, and its replacement has the id {assigned.incarnation})"
         )
 
     def redial(self, membership: Membership) -> None:
-        """The assignments changed: connect to the other members at their current addresses."""
+        """Connect to the other members at their current addresses, after the membership has changed."""
         self._in_force = membership
         config = with_members(self._config, replace(membership, removed=self._removed))
         members = {member.slot: member for member in config.member}
@@ -125,7 +125,10 @@ class MembershipSync:
                 self._channels.connect(slot, member.name, places[slot])
 
     def introduced(self, slot: int, body: bytes) -> None:
-        """Take the body of an INTRODUCE. Raises Refused (BadAddress), and the errors of decoding."""
+        """Handle an INTRODUCE message, in which another member announces its address.
+
+        Raises Refused (BadAddress) if the address is invalid, and a decoding error if the body is malformed.
+        """
         introduction = decode_introduction(body)
         address(introduction.address, self._config.base)
         if self._introduced.get(slot) != introduction:
@@ -143,13 +146,17 @@ class MembershipSync:
                 channel.post_nowait(Method.INTRODUCE, body)
 
     async def run(self) -> None:
-        """Check the assignments, each time at another member, until cancelled. Raises SlotLost."""
+        """Keep checking, with a different member each time, that this member is still in the cluster. Runs until
+        cancelled.
+
+        Raises SlotLost if this member was replaced or removed.
+        """
         while True:
             applied = self._store.membership
             self._removed = applied.removed
             for slot in self._removed:
                 self._channels.close(slot)
-            if self._store.level >= RESIZE_LEVEL:  # earlier releases do not know the message
+            if self._store.level >= RESIZE_LEVEL:  # earlier releases do not understand the INTRODUCE message
                 self._introduce()
             found = self.retired(applied)
             if found is None:
@@ -167,13 +174,13 @@ class MembershipSync:
         try:
             body = await channel.call(Method.MEMBERS, b"", deadline=trio.current_time() + ASK_S)
             return self.retired(decode_members(body).applied)
-        except (TrilithError, *UNDECODABLE):  # the next one is tried later
+        except (TrilithError, *UNDECODABLE):  # the next round tries another member
             return None
 
     # ---- requests
 
     def handlers(self, ready_loop: ReadyLoop) -> dict[int, Callable[[Request, Reply], None]]:
-        """The handlers of this service, by method."""
+        """Return the RPC handlers for reading the membership, changing it and transferring leadership, by method."""
 
         def members(_request: Request, reply: Reply) -> None:
             status = ready_loop.status
@@ -209,13 +216,15 @@ class MembershipSync:
         return {Method.MEMBERS: members, Method.CHANGE: change, Method.MOVE_LEADER: move}
 
     def _check(self, requested: Change) -> None:
-        """Raises Refused for a change that the feature level lacks, for an incarnation that no folder can have, and for
-        an invalid address."""
+        """Check that a requested membership change is valid.
+
+        Raises Refused if the feature level is too low for the change, or if its incarnation or address is malformed.
+        """
         if isinstance(requested, AddLearner | RemoveSlot | ChangeAddress) and self._store.level < RESIZE_LEVEL:
-            raise level_too_low(RESIZE_LEVEL, "Adding, removing or readdressing a member")
+            raise level_too_low(RESIZE_LEVEL, "Adding or removing a member, or changing its address,")
         match requested:
             case ReplaceVoter(_, incarnation, _) | AddLearner(_, incarnation, _) if not is_incarnation(incarnation):
-                raise Refused("BadIncarnation", f"{incarnation!r} is not an incarnation: 32 hex digits")
+                raise Refused("BadIncarnation", f"{incarnation!r} is not a valid member id; it must have 32 hex digits")
             case ReplaceVoter(address=""):
                 pass
             case ReplaceVoter() | AddLearner() | ChangeAddress():

@@ -1,12 +1,15 @@
-"""A member compares its history with each other member's history, before it sends that member a message of Raft.
+"""Compares a member's log history with each other member's history before they exchange Raft messages.
 
-* A member of another history (`metaraft.raft.history`) gets no message. So neither side can elect or lead the other.
-* A member that a majority contradicts is the fork. It ends, and its files stay as they are.
-* If two members contradict each other, a third one that is too old to take a side elects neither of them.
-* A member that lacks entries which it had acknowledged was **set back**, as by a snapshot of its machine. Its vote
-  could elect a leader without those entries. So it votes only if all voters are there, and only for the newest log.
-* A member does not campaign while it lacks an entry that another member has shown as committed.
-* A candidate whose history begins after the logs of a majority gets no vote. A true history cannot be so far ahead.
+* A member with a conflicting history (`metaraft.raft.history`) gets no messages. So neither side can elect or lead the
+  other.
+* A member whose history conflicts with a majority is the fork. It exits, and its files are left unchanged.
+* If two members conflict, a third member whose state is too old to match only one of them votes for neither.
+* A member that lacks entries which it had acknowledged was **set back**, for example by a snapshot of its machine. Its
+  vote could elect a leader without those entries. So it votes only if all voters are reachable, and only for the newest
+  log.
+* A member does not campaign while it lacks an entry that another member has reported as committed.
+* A candidate whose history begins after the end of a majority's logs gets no vote. A true history cannot be so far
+  ahead.
 
 A member of an earlier release cannot be compared, and is trusted.
 """
@@ -31,24 +34,27 @@ from metaraft.storage.applier import failing_disk
 from metaraft.storage.database import Store
 
 COMPARE_S = 1.0
-"""Interval of the comparisons while a fork or a lost entry may affect an election. Otherwise each
-connection has one comparison."""
+"""How often histories are compared while a fork or a lost entry may affect an election. Otherwise they are compared
+once per connection."""
 
 PATIENCE_S = 5.0
-"""The timeout of a comparison, and how long a contradiction counts after its member was last heard."""
+"""The timeout of a history comparison. A conflict with a member also counts for this long after its last response."""
 
-_EMPTY_ENTRIES_MAX = 8  # each election adds one
+_EMPTY_ENTRIES_MAX = 8  # how far back to search for an entry with data; each election adds an empty entry
 
 _log = get_logger("metaraft")
 
 
 class IsFork(Exception):
-    """A majority of the members has another history: end the process and do not restart it."""
+    """Raised when a majority of the members has a conflicting history. The process must exit and must not be
+    restarted."""
 
 
 class PeerHistories:
-    """What one member knows about the histories of the others. `on_change` gets a slot, and whether that member may get
-    messages from now on."""
+    """Tracks which of the other members share this member's log history, and may therefore get Raft messages.
+
+    `on_change` is called with a slot and with whether that member may get messages from now on.
+    """
 
     def __init__(
         self,
@@ -63,21 +69,24 @@ class PeerHistories:
         self._store = store
         self._status = status
         self._on_change = on_change
-        self._admitted: dict[int, History | None] = {}  # None: of an earlier release
+        self._admitted: dict[int, History | None] = {}  # the value is None for a member of an earlier release
         self._contradicted_at: dict[int, float] = {}
         self._connections: dict[int, trio.CancelScope] = {}
         self._started_at = math.inf
-        self._committed_entry = 0  # the highest that another member has shown
-        self._lost_entry = 0  # acknowledged, and missing at a comparison
+        self._committed_entry = 0  # highest committed index that another member has reported
+        self._lost_entry = 0  # highest index that this member had acknowledged but was found to lack
 
     @property
     def forks(self) -> tuple[int, ...]:
-        """The slots that had another history when they were last heard."""
+        """The slots of the members whose history conflicted with this member's at the last comparison."""
         return tuple(sorted(self._contradicted_at))
 
     @property
     def is_set_back(self) -> bool:
-        """True until this member has committed an entry of a present leader, beyond what it had lost."""
+        """Whether this member has lost entries that it had acknowledged, and has not caught up yet.
+
+        It has caught up once it has committed an entry of the current term at or beyond the lost entries.
+        """
         status = self._status()
         if 0 < self._lost_entry <= status.commit and self._journal.term_at(status.commit) == status.term:
             self._lost_entry = 0
@@ -85,8 +94,11 @@ class PeerHistories:
 
     @property
     def may_be_fork(self) -> bool:
-        """Whether others should not rely on this member's membership: without a leader, it either has a rival, or has
-        started so recently that the others may not have compared it."""
+        """Whether this member might be a fork, so that others should not rely on its membership.
+
+        That is the case if it has no leader, and either conflicts with another member or started too recently for a
+        comparison.
+        """
         is_new = trio.current_time() < self._started_at + PATIENCE_S and not self._admitted
         return self._status().leader is None and (is_new or bool(self._rivals()))
 
@@ -105,25 +117,34 @@ class PeerHistories:
                 return True
 
     async def require_majority(self, channels: Mapping[int, Channel]) -> None:
-        """Raises IsFork if a majority contradicts this member. It first tells those members, so that the status can
-        name the fork: they may not have seen the contradiction from their side."""
+        """Check that this member's history does not conflict with a majority, and raise IsFork if it does.
+
+        Before raising, it notifies the members of that majority, so that the status can report the fork. They may not
+        have detected the conflict themselves.
+        """
         membership = self._status().membership
         if len(others := sorted(self._rivals() & membership.counted)) >= membership.majority:
             verdict = encode(replace(self._own(), is_outvoted=True))
             for channel in [channels[slot] for slot in others if slot in channels]:
                 with suppress(TrilithError):
                     await channel.call(Method.HISTORY, verdict, deadline=trio.current_time() + PATIENCE_S)
-            cause = f"the members in the slots {' and '.join(map(str, others))} have committed other changes"
-            raise IsFork(f"this member is from a copy of the cluster that has run on its own: {cause}")
+            cause = f"members {' and '.join(map(str, others))} have committed different changes"
+            raise IsFork(f"this member belongs to a copy of the cluster that has run on its own: {cause}")
 
     def disconnected(self, slot: int) -> None:
-        """The next connection may lead to another folder."""
+        """Stop sending Raft messages to a disconnected member until its history has been compared again.
+
+        The next connection may reach a member with different data.
+        """
         self._admit(slot, is_same=False)
         if (connection := self._connections.pop(slot, None)) is not None:
             connection.cancel()
 
     async def follow(self, slot: int, channel: Channel) -> None:
-        """Compare the member behind each connection of a channel, until cancelled. Raises DiskFailed."""
+        """Compare histories with the member in `slot` on each new connection, until cancelled.
+
+        Raises DiskFailed if the journal cannot be read.
+        """
         self._started_at = min(self._started_at, trio.current_time())
         while True:
             await channel.wait_connected()
@@ -135,7 +156,10 @@ class PeerHistories:
                         await doze(COMPARE_S)
 
     def respond(self, slot: int, theirs: History) -> bytes:
-        """The response to HISTORY. Raises DiskFailed."""
+        """Check the history in a peer's HISTORY request, and return this member's encoded history as the response.
+
+        Raises DiskFailed if the journal cannot be read.
+        """
         if theirs.is_outvoted or self._contradicts(theirs):
             self._note(slot, is_same=False)
             return encode(self._own())
@@ -151,16 +175,21 @@ class PeerHistories:
             if isinstance(error, TrilithError) and error.code == "NoSuchMethod":
                 self._admit(slot, is_same=True)
             return
-        await trio.lowlevel.checkpoint_if_cancelled()  # the connection has ended since the response
+        # Discards the response if the connection has closed since it arrived.
+        await trio.lowlevel.checkpoint_if_cancelled()
         self._note(slot, is_same=(is_same := self._slot not in theirs.forks and not self._contradicts(theirs)))
         self._admit(slot, is_same=is_same, history=theirs)
-        if not is_same or self._journal.last_index < theirs.first_entry:  # then it may be a fork all the same
+        # A history that starts after our log ends may still be a fork.
+        if not is_same or self._journal.last_index < theirs.first_entry:
             return
         self._committed_entry = max([self._committed_entry, *(one.entry for one in theirs.committed[-1:])])
         is_voter = self._status().membership.votes(self._slot, self._journal.incarnation)
         if is_voter and self._journal.last_index < theirs.acknowledged:
             if not self._lost_entry:
-                _log.warning("set_back", reason=f"this member had entry {theirs.acknowledged}, and has lost it")
+                _log.warning(
+                    "set_back",
+                    reason=f"this member has lost log entry {theirs.acknowledged}, which it had acknowledged",
+                )
             self._lost_entry = max(self._lost_entry, theirs.acknowledged)
 
     def _note(self, slot: int, *, is_same: bool) -> None:
@@ -168,7 +197,7 @@ class PeerHistories:
             self._contradicted_at.pop(slot, None)
             return
         if slot not in self._contradicted_at:
-            _log.error("other_history", reason=f"the member in slot {slot} has committed other changes than this one")
+            _log.error("other_history", reason=f"member {slot} has committed different changes than this member")
         self._contradicted_at[slot] = trio.current_time()
 
     def _admit(self, slot: int, *, is_same: bool, history: History | None = None) -> None:
@@ -189,7 +218,8 @@ class PeerHistories:
         return History(journal.incarnation, committed, end, self._store.acknowledged, self.forks)
 
     def _landmark(self, index: int) -> Landmark:
-        with failing_disk(), suppress(Corrupt, IndexError):  # an applied entry may be damaged, or just being cut
+        # An applied entry may be damaged, or may be compacted at this moment.
+        with failing_disk(), suppress(Corrupt, IndexError):
             return landmark_of(self._journal.entry(index))
         return Landmark(index, self._journal.term_at(index) or 0)
 
@@ -206,7 +236,7 @@ class PeerHistories:
         return {slot for slot, at in self._contradicted_at.items() if trio.current_time() < at + PATIENCE_S}
 
     def _needs_news(self) -> bool:
-        """Whether `_may_elect` needs the present state of the others."""
+        """Return whether the histories must be compared again, because `_may_elect` needs the peers' current state."""
         starts = (one.first_entry for one in self._admitted.values() if one is not None)
         return self.is_set_back or bool(self._rivals()) or max(starts, default=0) > self._journal.last_index
 

@@ -1,14 +1,16 @@
-"""The leader's commands on their way through the log: group commit, and which client waits for which entry. No I/O.
+"""The leader's queue of commands: group commit, and tracking which client waits for which log entry. Does no I/O.
 
-* All waiting commands become one log entry (a `Batch`), of at most `limits.entry_bytes_max`. Each envelope is decoded
-  once, to refuse what the state machine could not apply, and is logged in the bytes in which it came. A long one is
-  encoded again, without unknown fields: those could be nested as deep as decoding allows, too deep for an entry.
-* A command is answered when its entry was executed here: with its result, if the entry is the proposed one. If another
-  entry took its place in the log, it certainly did not happen. If leadership ends before that, its outcome is unknown.
-* While space is short an entry has few commands (`SHORT_COMMANDS_MAX`): its changes to the database then usually fit in
-  the preallocated space (`metaraft.journal.preallocation`). If not, it is applied later (`metaraft.storage.applier`).
-* At most `limits.proposals_pending_max` commands wait or are in the log unexecuted, and at most
-  `limits.proposals_pending_bytes_max` bytes of them wait; more are refused at once.
+* All waiting commands become one log entry (a `Batch`) of at most `limits.entry_bytes_max`. Each envelope is decoded
+  once, to refuse what the state machine could not apply, and is logged in its original bytes. A long envelope is
+  encoded again to drop unknown fields, which could be nested as deep as decoding allows, and so too deep for an entry.
+* A command is answered when its entry has been executed on this member. If the executed entry is the proposed one, the
+  client gets the result. If another entry has replaced it, the command certainly did not happen. If leadership ends
+  before that, the outcome is unknown.
+* While space is low, an entry has few commands (`SHORT_COMMANDS_MAX`), so that its changes to the database usually fit
+  in the preallocated space (`metaraft.journal.preallocation`). If they do not fit, the entry is applied later
+  (`metaraft.storage.applier`).
+* At most `limits.proposals_pending_max` commands are waiting or in the log unexecuted, and the waiting ones have at
+  most `limits.proposals_pending_bytes_max` bytes. Additional commands are refused immediately.
 """
 
 from collections import deque
@@ -31,14 +33,21 @@ from metaraft.protocol.model import Inline
 from metaraft.storage.applier import Executed
 
 SHORT_COMMANDS_MAX = 64
-"""Commands in one entry while space is short. If each changes ten pages of 4 KiB in the database, the two entries that
-may be in flight need 5 MiB, and the quarter of `limits.preallocate_bytes` left for them has 8 (calculated)."""
+"""The maximum number of commands in one log entry while disk space is low.
+
+If each command changes ten database pages of 4 KiB, the two entries that may be in flight need 5 MiB. The quarter of
+`limits.preallocate_bytes` that is left for them has 8 MiB (calculated).
+"""
 
 BATCH_BYTES_MIN = 64
-"""Size of an empty batch, and of the header of a long array of envelopes."""
+"""The bytes of a log entry that are reserved for the batch's own fields and for the header of its array of
+envelopes."""
 
 NESTED_BYTES_MIN = 4096
-"""A shorter command cannot be nested too deep: a level takes a byte, and decoding allows some ten thousand."""
+"""The size above which a command is encoded again, to drop unknown fields that may be nested too deep.
+
+A shorter command is safe, because each level of nesting takes a byte and decoding allows about ten thousand levels.
+"""
 
 _FOR_OPERATORS = frozenset({RaiseLevel, ConfirmClock, Resume, SetBackupSchedule})
 
@@ -46,13 +55,13 @@ _decode_envelope = msgspec.msgpack.Decoder(Envelope).decode
 
 
 class Reply(Protocol):
-    """Receives the response (see `cluster.rpc.server.Reply`)."""
+    """The object through which a request is answered (see `cluster.rpc.server.Reply`)."""
 
     def ok(self, body: bytes) -> None:
-        """Respond."""
+        """Send a successful response with this body."""
 
     def error(self, error: TrilithError) -> None:
-        """Refuse."""
+        """Send an error response."""
 
 
 class _InFlight(msgspec.Struct, frozen=True):
@@ -62,14 +71,14 @@ class _InFlight(msgspec.Struct, frozen=True):
 
 
 def not_leader(leader: int | None) -> Unavailable:
-    """The refusal of a member that does not lead; it names the leader, if known."""
+    """Build the NotLeader error of a member that is not the leader. The error includes the leader's slot, if known."""
     detail = {} if leader is None else {"leader": str(leader)}
-    known = "no leader is known" if leader is None else f"slot {leader} leads"
-    return Unavailable("NotLeader", f"this member does not lead; {known}", detail=detail)
+    known = "no leader is known" if leader is None else f"member {leader} is the leader"
+    return Unavailable("NotLeader", f"this member is not the leader; {known}", detail=detail)
 
 
 class ProposalQueue:
-    """The leader's commands until they are answered: first waiting, then in the log."""
+    """Tracks the leader's commands until they are answered: first in a queue, and then in the log."""
 
     def __init__(self, limits: Limits) -> None:
         self._limits = limits
@@ -77,24 +86,24 @@ class ProposalQueue:
         self._taken: list[tuple[DecodedBatch, list[Reply]]] = []
         self._in_flight: dict[int, _InFlight] = {}
         self.pending = 0
-        """Unanswered commands."""
+        """The number of commands that have not been answered yet."""
         self._waiting_bytes = 0
         self.short = False
-        """Whether space is short."""
+        """Whether disk space is low, in which case each entry gets fewer commands."""
 
     @property
     def waiting_bytes(self) -> int:
-        """Size of the commands that wait to be proposed."""
+        """The total size of the commands that are waiting to be proposed."""
         return self._waiting_bytes
 
     @property
     def waiting(self) -> int:
-        """How many commands wait to be proposed."""
+        """The number of commands that are waiting to be proposed."""
         return len(self._waiting)
 
     @property
     def entries_in_flight(self) -> int:
-        """Entries proposed here and not executed yet."""
+        """The number of entries that this member has proposed and not executed yet."""
         return len(self._in_flight)
 
     def add(
@@ -108,8 +117,11 @@ class ProposalQueue:
         level_max: int | None,
         refusal: Unavailable | None,
     ) -> bool:
-        """Accept a command, or refuse it at once (False). `level` is the replicated one. `level_max` is the highest
-        that all members know (None: this client may not raise it). `refusal`: why growing commands are refused."""
+        """Queue a command and return True, or refuse it immediately through `reply` and return False.
+
+        `level` is the cluster's feature level. `level_max` is the highest level that all members support, or None if
+        this client may not raise the level. `refusal`, if not None, is the error for commands that add metadata.
+        """
         envelope = self._checked(body, state_time_ms, level, level_max, refusal)
         if not isinstance(envelope, Envelope):
             reply.error(envelope)
@@ -124,9 +136,11 @@ class ProposalQueue:
         return True
 
     def take(self, state_time_ms: int, now: float, entries_max: int, reading: Reading | None = None) -> list[bytes]:
-        """The waiting commands as up to `entries_max` encoded batches, one log entry each, the first of them with the
-        `reading`. `proposed` must follow."""
-        assert not self._taken, "batches were taken and never noted as proposed"
+        """Remove the waiting commands from the queue, and return them as up to `entries_max` encoded batches.
+
+        Each batch becomes one log entry, and the first one carries the clock `reading`. Call `proposed` afterwards.
+        """
+        assert not self._taken, "the previous batches were taken from the queue but never recorded as proposed"
         batches: list[bytes] = []
         while (waiting := self._waiting) and len(batches) < entries_max:
             bodies: list[msgspec.Raw] = []
@@ -142,7 +156,11 @@ class ProposalQueue:
                 self._waiting_bytes -= size
                 if deadline <= now:
                     self.pending -= 1
-                    reply.error(Unavailable("DeadlineExceeded", "the deadline passed before it was proposed"))
+                    reply.error(
+                        Unavailable(
+                            "DeadlineExceeded", "the request timed out before the leader could add it to the log"
+                        )
+                    )
                     continue
                 left -= size
                 bodies.append(msgspec.Raw(body))
@@ -157,36 +175,41 @@ class ProposalQueue:
         return batches
 
     def proposed(self, places: Sequence[tuple[int, int] | None], leader: int | None) -> None:
-        """The place of each taken batch in the log as (index, term); None: not leader, it was not logged."""
-        assert len(places) == len(self._taken), "each batch is either in the log or refused"
+        """Record the (index, term) at which each batch from `take` was appended to the log.
+
+        None means that the batch was not appended because this member is not the leader, and its commands are refused.
+        """
+        assert len(places) == len(self._taken), "each batch needs exactly one log position or None"
         for place, (batch, replies) in zip(places, self._taken, strict=True):
             if place is None:
                 self._fail(replies, not_leader(leader))
             else:
                 index, term = place
-                assert index not in self._in_flight, "an index is proposed once while it leads"
+                assert index not in self._in_flight, "the leader proposed two batches at the same log index"
                 self._in_flight[index] = _InFlight(term, batch, replies)
         self._taken = []
 
     def batch_at(self, index: int, term: int) -> DecodedBatch | None:
-        """The batch at a place in the log, if it was proposed here and is not answered. Any thread may call this."""
+        """Return the batch at this index and term, if this member proposed it and has not answered it yet.
+        Thread-safe."""
         flight = self._in_flight.get(index)
         return flight.batch if flight is not None and flight.term == term else None
 
     def is_awaited(self, index: int) -> bool:
-        """Whether clients wait for an entry up to `index`."""
+        """Return whether any client is waiting for an entry at or below `index`."""
         return bool(self._in_flight) and min(self._in_flight) <= index
 
     def executed(self, done: Executed) -> None:
-        """A committed entry was executed: answer the clients whose commands had this place in the log."""
+        """Answer the clients whose commands were proposed at the index of a committed entry that has just been
+        executed."""
         flight = self._in_flight.pop(done.index, None)
         if flight is None:
             return
         if flight.term != done.term:
-            error = Unavailable("LeadershipLost", "another leader's entry took its place in the log: it did not happen")
+            error = Unavailable("LeadershipLost", "a new leader discarded the command, so it did not happen")
             self._fail(flight.replies, error)
             return
-        assert len(done.results) == len(flight.replies), "apply gives one result per envelope"
+        assert len(done.results) == len(flight.replies), "the state machine must return one result for each command"
         self.pending -= len(flight.replies)
         for reply, result in zip(flight.replies, done.results, strict=True):
             reply.ok(encode(CommitResponse(flight.batch.state_time_ms, msgspec.Raw(result))))
@@ -199,10 +222,16 @@ class ProposalQueue:
         self._fail(waiting, error)
 
     def lost(self, commit: int, leader: int | None) -> None:
-        """Leadership ended, with `commit` as the last index known to be committed. The outcome of others is unknown."""
+        """Answer the pending commands after this member has lost leadership.
+
+        Waiting commands are refused. Commands in entries above `commit`, the last index known to be committed, get an
+        unknown outcome.
+        """
         self.refuse_waiting(not_leader(leader))
         for index in [index for index in self._in_flight if index > commit]:
-            error = OutcomeUnknown("LeadershipLost", "leadership ended while the command was in the log")
+            error = OutcomeUnknown(
+                "LeadershipLost", "the leader changed before the command was committed, so its outcome is unknown"
+            )
             self._fail(self._in_flight.pop(index).replies, error)
 
     def _fail(self, replies: Sequence[Reply], error: TrilithError) -> None:
@@ -229,13 +258,23 @@ class ProposalQueue:
         except UNDECODABLE as error:
             return Refused("BadCommand", f"the command cannot be decoded: {error}")
         if not 0 < envelope.version <= level:
-            return Refused("UnknownVersion", f"command version is {envelope.version}; the cluster is at level {level}")
+            return Refused(
+                "UnknownVersion",
+                f"the command has version {envelope.version}, but the cluster is at feature level {level}",
+            )
         if (needed := version_needed(envelope.command)) > envelope.version:
-            return Refused("BadCommand", f"the command claims version {envelope.version} and needs {needed}")
+            return Refused(
+                "BadCommand",
+                f"the command is marked as version {envelope.version}, but its content needs version {needed}",
+            )
         if len(envelope.key) != 16:
-            return Refused("BadCommand", f"an idempotency key has 16 bytes, not {len(envelope.key)}")
+            return Refused("BadCommand", f"an idempotency key must have 16 bytes, but this one has {len(envelope.key)}")
         if envelope.not_after_ms > state_time_ms + NOT_AFTER_AHEAD_MS_MAX:
-            return Refused("BadCommand", f"not_after is more than {NOT_AFTER_AHEAD_MS_MAX} ms ahead of state time")
+            return Refused(
+                "BadCommand",
+                f"the command's expiry time (not_after) is more than {NOT_AFTER_AHEAD_MS_MAX} ms ahead of the "
+                "cluster's clock",
+            )
         command = envelope.command
         if type(command) in _FOR_OPERATORS and (refused := _operator_refusal(command, level, level_max)):
             return refused
@@ -244,15 +283,30 @@ class ProposalQueue:
 
 def _operator_refusal(command: AnyCommand, level: int, level_max: int | None) -> Refused | None:
     if level_max is None:
-        message = "only an operator may raise the level, confirm the clock, resume a cluster or schedule backups"
+        message = (
+            "only an operator may raise the feature level, confirm the clock, resume a cluster or schedule backups"
+        )
         return Refused("NotAnOperator", message)
     if isinstance(command, Resume) and max(level, level_max) < 4:
-        return Refused("UnknownLevel", "some member runs a release that cannot resume, or not all members report")
+        return Refused(
+            "UnknownLevel",
+            "the cluster cannot be resumed: a member runs a release that does not support it, "
+            "or a member is not responding",
+        )
     if isinstance(command, RaiseLevel) and command.level > max(level, level_max):
-        return Refused("UnknownLevel", f"level {command.level} is unknown to some member, or not all members report")
+        return Refused(
+            "UnknownLevel",
+            f"cannot raise the feature level to {command.level}: a member does not support it, "
+            "or a member is not responding",
+        )
     return None
 
 
 def overloaded(limit: str, value: int) -> Unavailable:
-    """The refusal by a full queue."""
-    return Unavailable("Overloaded", f"{limit} of {value} is reached", retry_after_s=0.1, limit={limit: value})
+    """Build the Overloaded error for a queue that has reached the limit named `limit`."""
+    return Unavailable(
+        "Overloaded",
+        f"the metadata member is overloaded: its limit {limit} ({value}) is reached; try again shortly",
+        retry_after_s=0.1,
+        limit={limit: value},
+    )

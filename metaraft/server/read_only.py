@@ -1,11 +1,14 @@
-"""A member whose drive takes no writes. It has no part in Raft, because it can store neither a vote nor an entry.
+"""A member whose drive rejects writes. It takes no part in Raft, because it can store neither a vote nor an entry.
 
 * While the other members can form a majority, it only reports its state.
-* If a majority of the voters is read-only, nothing can be committed. The most up-to-date log of that majority has every
-  committed entry, as in an election. Its member answers the reads, and refuses all commands with the cause.
-* Before it answers a read, that member asks the others again. So it misses no write after their drives have returned.
-* It executes in memory the entries that its database lacks, as far as a majority of the drives has them. Later entries
-  were never acknowledged, and may be lost. If a log that it does not know could move that end, it answers no read.
+* If a majority of the voters is read-only, nothing can be committed. As in an election, the most up-to-date log of that
+  majority has every committed entry. The member with that log answers the reads, and refuses all commands with an error
+  that states the cause.
+* Before each read, that member checks the other members' state again. So it misses no write after their drives have
+  become writable.
+* It executes in memory the entries that its database lacks, up to the last entry that a majority of the drives has.
+  Later entries were never acknowledged, and may be lost. If the log of an unreachable member could change which entry
+  that is, it answers no reads.
 """
 
 import math
@@ -52,13 +55,13 @@ from metaraft.storage.quarantine import refuse_quarantined
 from trilith import __version__
 
 ASK_S = 1.0
-"""Interval in which the other members are asked while no read arrives, and the timeout for each."""
+"""How often the other members' status is requested while no read arrives. This is also the timeout of each request."""
 
 
 def readable_index(
     own: MemberStatus, others: Iterable[MemberStatus], membership: Membership, term_at: Callable[[int], int | None]
 ) -> int | None:
-    """The entry up to which a read-only member answers reads, or None if it must answer none."""
+    """Return the log index at which this read-only member may answer reads, or None if it must not answer any."""
     ends = {
         one.slot: one.log_end
         for one in (*others, own)
@@ -71,21 +74,29 @@ def readable_index(
     possible = {slot: min(last, ends[slot].index) if slot in ends else last for slot in membership.counted}
     certain = [index if slot in ends and term_at(index) == ends[slot].term else 0 for slot, index in possible.items()]
     least, most = (sorted(indexes)[-membership.majority] for indexes in (certain, possible.values()))
-    return least if least == most >= membership.index else None  # earlier entries may have had another majority
+    # Entries before the last membership change may have had a different majority.
+    return least if least == most >= membership.index else None
 
 
 def refusal_for(folder: Path, cause: OSError) -> Unavailable:
-    """The refusal of all commands."""
+    """Build the error with which a member refuses all commands because the drive of `folder` rejects writes."""
     why = os.strerror(cause.errno) if cause.errno else cause
-    message = f"the drive of {folder} takes no writes ({why}); they return by themselves when it does"
+    message = f"the drive of {folder} is not writable ({why}); writes resume automatically once it is writable again"
     return Unavailable("NoSpace" if cause.errno in FULL else "DriveReadOnly", message)
 
 
 class ReadOnlyMember:
-    """The constructor blocks; `run` serves; `close` releases the files. Nothing is written."""
+    """A metadata member that serves only reads, and writes nothing, because its drive is not writable.
+
+    The constructor blocks, `run` serves requests, and `close` releases the files.
+    """
 
     def __init__(self, config: Config, node: MemberConfig, me: NodeIdentity, cause: OSError) -> None:
-        """Raises Refused, Corrupt, OSError."""
+        """Open the journal and the database for reading. `cause` is the write error that made the member read-only.
+
+        Raises Refused if the files are missing, in use or another member's; Corrupt if they are damaged; and OSError if
+        they cannot be read.
+        """
         self._config = config
         self._node = node
         self._me = me
@@ -116,10 +127,11 @@ class ReadOnlyMember:
                 check_cluster(self._rows.rows, store, config.cluster_id)
             applied, self._committed_membership = self._rows.applied, self._rows.membership
             self._is_whole = journal.first_index - 1 <= applied <= journal.last_index
-            if not self._is_whole and not (folder / MARKER_FILE).exists():  # else a snapshot is half installed
+            # With the marker, the mismatch only means that a snapshot is half installed.
+            if not self._is_whole and not (folder / MARKER_FILE).exists():
                 code = "JournalBehindState" if applied > journal.last_index else "StateBehindJournal"
                 has = f"entries {journal.first_index} to {journal.last_index}"
-                raise Corrupt(code, f"the state machine has applied {applied}, but the journal has {has}")
+                raise Corrupt(code, f"the database has applied log entry {applied}, but the journal has {has}")
             self.membership = MembershipHistory(self._committed_membership, journal, applied).current
             self._backups = Backups(self._rows, folder, node.name, config, self._callers)
             self._opened = opened.pop_all()
@@ -128,7 +140,11 @@ class ReadOnlyMember:
         self._opened.close()
 
     async def run(self, *, task_status: trio.TaskStatus[Address] = trio.TASK_STATUS_IGNORED) -> None:
-        """Serve until cancelled; started with its address. Raises (in groups) DiskFailed, UnknownMeaning."""
+        """Serve until cancelled, and report the listening address through `task_status`.
+
+        Raises, in exception groups, DiskFailed if the drive cannot be read, and UnknownMeaning if a later release wrote
+        the log.
+        """
         config = self._config
         service = Service(
             SERVICE,

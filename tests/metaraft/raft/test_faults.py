@@ -322,7 +322,7 @@ def test_message_size_is_checked_before_decoding() -> None:
 def test_a_second_leader_in_a_term_is_a_broken_invariant() -> None:
     cluster = cluster_with_leader()
     for slot in (0, 1):
-        with pytest.raises(BrokenInvariant, match="leads term 1"):
+        with pytest.raises(BrokenInvariant, match="term 1 has two leaders"):
             cluster.step(slot, inbox=((2, AppendEntries(1, 1, 1, 2, 1)),))
 
 

@@ -163,7 +163,7 @@ def test_guarded_single_member_commits_only_synced_entries() -> None:
     assert ready.status.state == "leader"
     assert ready.status.last_index == 2
     assert ready.status.commit == 0
-    with pytest.raises(BrokenInvariant, match="before all of the last one was synced"):
+    with pytest.raises(BrokenInvariant, match="before the changes of the previous step were synced"):
         core.step(inbox=(), proposals=(), reads=0, now=2.0)
     journal.sync()
     ready = core.step(inbox=(), proposals=(b"x",), reads=0, now=core.next_wakeup(2.0))

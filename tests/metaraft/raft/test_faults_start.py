@@ -206,7 +206,7 @@ def test_a_member_that_lost_acknowledged_entries_stops() -> None:
         cluster.propose(0, value)
     settle(cluster, 0, 1, 2)
     _reset_disk(cluster, 2, older)
-    with pytest.raises(LostEntries, match="had acknowledged entry 7, which its log up to 2 lacks"):
+    with pytest.raises(LostEntries, match="had acknowledged log entry 7, but its log, which ends at 2, lacks"):
         settle(cluster, 0, 1, 2)
 
 

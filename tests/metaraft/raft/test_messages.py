@@ -54,11 +54,11 @@ def test_any_bytes_decode_to_a_valid_message_or_are_refused(body: bytes) -> None
 @pytest.mark.parametrize(
     ("message", "reason"),
     [
-        (AppendEntries(5, 1, 1, 1, 6), "above its own"),
-        (AppendEntries(5, 1, 1, 1, 1, ((6, b""),)), "above its own"),
-        (AppendEntries(5, 1, 1, 1, 3, ((2, b""),)), "fall from 3 to 2"),
-        (AppendEntries(5, 1, 1, 1, 1, ((4, b""), (3, b""))), "fall from 4 to 3"),
-        (AppendEntries(5, 1, 1, 0, 1), "first index is 1"),
+        (AppendEntries(5, 1, 1, 1, 6), "higher than the message's term"),
+        (AppendEntries(5, 1, 1, 1, 1, ((6, b""),)), "higher than the message's term"),
+        (AppendEntries(5, 1, 1, 1, 3, ((2, b""),)), "decrease from 3 to 2"),
+        (AppendEntries(5, 1, 1, 1, 1, ((4, b""), (3, b""))), "decrease from 4 to 3"),
+        (AppendEntries(5, 1, 1, 0, 1), "indexes start at 1"),
         (AppendEntries(5, 1, -1, 1, 1), "out of range"),
         (AppendResponse(1, 1, True, -1), "out of range"),
         (RequestVote(2**63, 1, 1), "out of range"),

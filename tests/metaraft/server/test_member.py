@@ -457,7 +457,7 @@ async def test_a_journal_that_ends_before_its_database_ends_the_member() -> None
                 incarnation=node.incarnation,
             )
             member = Member(config, node, identity(config, node.name))
-            with closing(member), pytest.raises(DiskFailed, match="the state machine has applied"):
+            with closing(member), pytest.raises(DiskFailed, match="the database has applied"):
                 await member.run()
 
 
