@@ -1,1 +1,2 @@
-"""The `trilith` command. Each command parses options, calls a function, and prints. `commands.py` lists them."""
+"""The `trilith` command. Each subcommand parses its options, calls a function and prints the result. `commands.py`
+lists all subcommands."""

@@ -8,7 +8,7 @@ from cluster.text import human_bytes, plural
 
 
 def class_table(classes: Sequence[ClassFacts]) -> list[str]:
-    """A heading, and a line for each class."""
+    """Return the lines of the storage class table: a heading, then one line for each class."""
     rows = [("class", "scheme", "content", "used", "usable", "may be lost", "disks"), *map(_cells, classes)]
     return table(rows).splitlines()
 
@@ -23,5 +23,5 @@ def _cells(one: ClassFacts) -> tuple[str, ...]:
         human_bytes(one.used_bytes),
         "-" if one.usable_bytes is None else human_bytes(one.usable_bytes),
         lost if one.survives_disks else "nothing",
-        "those of STANDARD" if one.shares_disks else ",".join(one.disks),
+        "shared with STANDARD" if one.shares_disks else ",".join(one.disks),
     )

@@ -1,4 +1,5 @@
-"""The grammar of the command line: groups of verbs, and previous names that work without being listed."""
+"""Click extensions: command groups with lazily imported subcommands, and hidden aliases for renamed commands and
+options."""
 
 import importlib
 from collections.abc import Mapping
@@ -12,7 +13,8 @@ _SENTENCE_MAX = 200
 
 
 def load(source: str) -> click.Command:
-    """Import the command MODULE:NAME. A module that begins with a dot is in `api.cli`."""
+    """Import and return the click command that `source` specifies as MODULE:NAME. A MODULE with a leading dot is
+    relative to `api.cli`."""
     module, _, name = source.partition(":")
     found = getattr(importlib.import_module(module, "api.cli"), name)
     assert isinstance(found, click.Command)
@@ -20,11 +22,12 @@ def load(source: str) -> click.Command:
 
 
 class Verbs(click.Group):
-    """A group such as `trilith user`. It lists the common verbs first, and accepts `ls` and `rm` for `list` and
-    `remove`.
+    """A command group such as `trilith user`. The help lists the common subcommands (verbs) first, and the group
+    accepts `ls` and `rm` for `list` and `remove`.
 
-    `sources` has additional verbs, as arguments of `load`; each is imported only when it is needed. `former` maps
-    unlisted names of verbs to the listed ones. `unlisted` has commands that are listed elsewhere.
+    * `sources` maps additional verbs to arguments of `load`. Each is imported only when it is needed.
+    * `former` maps the hidden old names of verbs to their current names.
+    * `unlisted` has commands that work here, but that the help lists elsewhere.
     """
 
     def __init__(
@@ -41,23 +44,23 @@ class Verbs(click.Group):
         self._unlisted = unlisted
 
     def other_names(self) -> list[str]:
-        """The names that may work although they are not listed."""
+        """Return the aliases and hidden commands that the group may accept but does not list in its help."""
         return [*self._synonyms, *self._unlisted]
 
     def list_commands(self, _ctx: click.Context) -> list[str]:
-        """The verbs: the common ones, then the others in the order of their definition."""
+        """Return the names of the subcommands: the common ones first, then the others in definition order."""
         verbs = [*self.commands, *self._sources]
         return [verb for verb in _FIRST_VERBS if verb in verbs] + [verb for verb in verbs if verb not in _FIRST_VERBS]
 
     def get_command(self, _ctx: click.Context, cmd_name: str) -> click.Command | None:
-        """The command of a verb."""
+        """Return the subcommand with this name or alias, and import it if necessary. Return None if there is none."""
         verb = self._synonyms.get(cmd_name, cmd_name)
         if verb in self._sources:
             return load(self._sources[verb])
         return self.commands.get(verb) or self._unlisted.get(verb)
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """List the verbs, each with a whole sentence: click would cut it at the end of the line."""
+        """Write the list of subcommands with their complete summaries, which click would truncate to one line."""
         with formatter.section("Commands"):
             formatter.write_dl(
                 [(verb, command.get_short_help_str(_SENTENCE_MAX)) for verb, command in self._listed(ctx)]
@@ -70,7 +73,8 @@ class Verbs(click.Group):
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
-        """Find the command. Raises NoSuchCommand, which names the verbs."""
+        """Find the subcommand for `args`. For an unknown name, raise NoSuchCommand with a list of the valid
+        subcommands."""
         try:
             return super().resolve_command(ctx, args)
         except click.exceptions.NoSuchCommand as error:
@@ -80,10 +84,10 @@ class Verbs(click.Group):
 
 
 def variant(base: click.Command, text: str, *parameters: str | click.Parameter, **fixed: Any) -> click.Command:
-    """Another spelling of `base`, with the help `text`.
+    """Return a new command that invokes `base`, but has its own help `text` and its own `parameters`.
 
-    It has these `parameters`, of which a string names one of `base`, and the options of `base` that select the cluster
-    and JSON. The other parameters of `base` have the `fixed` values, or else their defaults.
+    A string in `parameters` selects the parameter of `base` with that name. The options --dir, --endpoint and --json
+    are always inherited. The other parameters of `base` get the `fixed` values, or else their defaults.
     """
     own = {parameter.name: parameter for parameter in base.params}
     chosen = [own[each] if isinstance(each, str) else each for each in parameters]
@@ -96,14 +100,15 @@ def variant(base: click.Command, text: str, *parameters: str | click.Parameter, 
 
 
 class Renamed(click.Option):
-    """An option that also accepts its previous name. Help, completion and errors show only the present name."""
+    """An option that also accepts its previous name as a hidden alias. Help, completion and errors show only the
+    current name."""
 
     def __init__(self, *args: Any, formerly: str, **others: Any) -> None:
         super().__init__(*args, **others)
         self.formerly = formerly
 
     def add_to_parser(self, parser: Any, ctx: click.Context) -> None:
-        """Enter both names."""
+        """Register both the current and the previous name with the parser."""
         listed, self.opts = self.opts, [*self.opts, self.formerly]
         try:
             super().add_to_parser(parser, ctx)

@@ -1,7 +1,7 @@
-"""Keeps the encryption of an object that a command copies, moves or stores again.
+"""Preserves the encryption of an object that a command copies, moves or rewrites.
 
-The cluster encrypts a new object as its request or its bucket says, as S3 does. So the command asks for the encryption
-of the previous object wherever that is stronger than the bucket's.
+As in S3, the cluster encrypts a new object according to the request or the bucket's default. So the command explicitly
+requests the source object's encryption whenever that is stronger than the bucket's default.
 """
 
 from collections.abc import Mapping
@@ -20,7 +20,8 @@ from metaraft.protocol.encryption import BucketEncryption
 
 
 class KeptEncryption:
-    """Chooses the encryption of new objects in a bucket, and says once where that may surprise."""
+    """Chooses the encryption for objects that are copied or rewritten into a bucket. Warns once about each result that
+    may surprise the user."""
 
     def __init__(self, client: Client, bucket: str) -> None:
         self._client = client
@@ -28,7 +29,8 @@ class KeptEncryption:
         self._said: set[str] = set()
 
     def headers(self, former: Name | None = None) -> dict[str, str]:
-        """The headers for a copy or a successor of the object `former`, unless the options have named a key."""
+        """Return the encryption headers to add for a copy or a new version of the object `former`. The result is empty
+        if the command's options already specify a key."""
         asked = {name: value for name, value in self._client.encryption.items() if "copy-source" not in name}
         if asked and asked != named_key_headers(None):
             return {}
@@ -40,37 +42,49 @@ class KeptEncryption:
         return {}
 
     def facts(self, name: Name) -> dict[str, Any]:
-        """The metadata of an object. Empty if there is none to read; the write that follows reports why."""
+        """Fetch an object's metadata. Return an empty dict if it cannot be read; the write that follows then reports
+        the reason."""
         with suppress_refused("NoSuchKey", "NoSuchVersion", "NoSuchBucket", "MethodNotAllowed", "AccessDenied"):
             return objects.stat(self._client, name)
         return {}
 
     def of(self, former: Name, facts: Mapping[str, Any]) -> dict[str, str] | None:
-        """The encryption in the metadata of `former` if the new object must ask for it, or None."""
+        """Return the encryption that the new object must request to match the object `former`, whose metadata is
+        `facts`. Return None if nothing should be requested."""
         stored: dict[str, str] | None = facts.get("encryption")
         if stored is None:
             return None
         if stored["mode"] == "SSE-C":
-            self._say("warning: an object had your own key (SSE-C), and its new version or copy does not")
+            self._say("warning: an object was encrypted with your own key (SSE-C), but its new version or copy is not")
             return None
         own, default = BucketEncryption("kms", stored.get("key", "")), self._default
         is_elsewhere = former.bucket != self._bucket
-        if default is None and own.strength == 1:  # asking for it could replace a named key of the bucket
+        # The bucket's default is unknown, and requesting the default key could override a named key.
+        if default is None and own.strength == 1:
             if is_elsewhere:
-                self._say(f"warning: if {self._bucket} does not encrypt, which you may not read, objects become plain")
+                self._say(
+                    f"warning: you may not read the encryption setting of {self._bucket}; "
+                    "if that bucket does not encrypt, the objects are stored unencrypted"
+                )
             return None
         if default is not None and default.strength >= own.strength:
             if own.strength == 1 or own.key_name == default.key_name:
                 return None
             if is_elsewhere:
-                self._say(f"note: objects under the key {own.key_name} get {default.key_name}, that of {self._bucket}")
+                self._say(
+                    f"note: objects encrypted with the key {own.key_name} are encrypted with {default.key_name} "
+                    f"instead, the default key of {self._bucket}"
+                )
                 return None
-        self._say(f"note: objects stay encrypted under the key {own.key_name}; `trilith cp --no-encrypt` drops it")
+        self._say(
+            f"note: objects stay encrypted under the key {own.key_name}; use `trilith cp --no-encrypt` to drop this "
+            "encryption"
+        )
         return stored
 
     @cached_property
     def _default(self) -> BucketEncryption | None:
-        """None if the caller may not read it."""
+        """The bucket's default encryption, or None if the caller may not read that setting."""
         with suppress_refused("AccessDenied"):
             found = decode(self._client.call("GET", f"{bucket_path(self._bucket)}/encryption"), dict[str, Any])
             return BucketEncryption(found["mode"] and "kms", found["key"] or "")

@@ -1,4 +1,4 @@
-"""`trilith login` and `trilith profile`: keep the URL and the key of a cluster on another machine."""
+"""`trilith login` and `trilith profile`: save the URL of a remote cluster and an access key in a profile."""
 
 import os
 import re
@@ -27,11 +27,15 @@ from cluster.typed_files import read_secret, read_text
 @click.command()
 @click.argument("url")
 @click.option("--name", help="The name of the profile (default: the host in URL).")
-@click.option("--access-key", type=TEXT, help="Your access key (default: AWS_ACCESS_KEY_ID, or it is asked for).")
-@click.option("--secret-key-file", help="File with its secret key, or - for standard input.")
-@click.option("--pin", help="Trust the cluster's own authority; `trilith certificate list` on a host prints the pin.")
-@click.option("--ca", metavar="FILE", help="Trust the authorities in this PEM file (or AWS_CA_BUNDLE).")
-@click.option("--operator-endpoint", metavar="URL", help="URL of the operator port, if a proxy gives it another.")
+@click.option("--access-key", type=TEXT, help="Your access key (default: AWS_ACCESS_KEY_ID, or a prompt).")
+@click.option("--secret-key-file", help="File with your secret key, or - for standard input.")
+@click.option(
+    "--pin", help="Trust the cluster's own CA if it has this pin. `trilith certificate list` on a host prints the pin."
+)
+@click.option("--ca", metavar="FILE", help="Trust the CA certificates in this PEM file (or AWS_CA_BUNDLE).")
+@click.option(
+    "--operator-endpoint", metavar="URL", help="URL of the operator port, if a proxy serves it at a different URL."
+)
 @yes_option
 def login(
     url: str,
@@ -43,9 +47,10 @@ def login(
     operator_endpoint: str | None,
     yes: bool,
 ) -> None:
-    """Keep the URL of a cluster and your key in a profile, which later commands use.
+    """Save the URL of a cluster and your access key in a profile, which later commands use.
 
-    URL is the address of the S3 API or of the console. Give several with commas, and commands use any that works.
+    URL is the address of the S3 API or of the console. If you give several URLs, separated by commas, commands use any
+    that works.
     """
     first, *others = require_endpoints(url)
     if pin is not None and (ca or not first.startswith("https:")):
@@ -57,10 +62,11 @@ def login(
     authority = _authority(access, pin, ca or os.environ.get("AWS_CA_BUNDLE"))
     with tempfile.NamedTemporaryFile(delete_on_close=False) as trusted:
         trusted.write(authority)
-        trusted.close()  # so that Windows lets OpenSSL open it
+        trusted.close()  # on Windows, OpenSSL cannot open a file that is still open here
         access = replace(access, ca_file=trusted.name if authority else None)
         objects = _with_keys(find_port(access, "object"), access_key, secret_key_file)
-        with Client(objects) as client, suppress_refused("AccessDenied"):  # a valid key need not have this right
+        # A valid key may lack the permission to list buckets.
+        with Client(objects) as client, suppress_refused("AccessDenied"):
             client.call("GET", "/buckets", query={"limit": "1"})
         operator = _operator_endpoints(access, operator_endpoint)
     found = profiles.Profile(objects.endpoints, objects.access_key, objects.secret_key, objects.session_token, operator)
@@ -72,7 +78,8 @@ def login(
 
 
 def _confirm_plain_http(urls: list[str], *, yes: bool) -> None:
-    """Ask before objects go to another machine without TLS. Raises Refused (NotConfirmed)."""
+    """Warn and ask for confirmation if a non-loopback URL uses plain HTTP. Raises Refused (NotConfirmed) if the user
+    declines."""
     if plain := [url for url in map(urlsplit, urls) if url.scheme == "http" and not is_loopback(url.hostname or "")]:
         places = shown(", ".join(url.geturl() for url in plain))
         say(f"warning: later commands connect unencrypted to {places}, so others can read and change the responses")
@@ -81,7 +88,11 @@ def _confirm_plain_http(urls: list[str], *, yes: bool) -> None:
 
 
 def _authority(access: Access, pin: str | None, ca: str | None) -> bytes:
-    """The authorities to trust as PEM; empty for the system's. Raises Refused (WrongCertificate, NotConfirmed)."""
+    """Return the CA certificates to trust, as PEM. An empty result selects the system's trust store.
+
+    Raises Refused if the cluster's CA does not match `pin` (WrongCertificate), or if the user does not accept the CA
+    (NotConfirmed).
+    """
     if not access.endpoint.startswith("https:"):
         return b""
     if pin is None and ca:
@@ -89,9 +100,12 @@ def _authority(access: Access, pin: str | None, ca: str | None) -> bytes:
     offer = fetch_authority(access.endpoints)
     if pin is not None:
         if offer is None:
-            raise Refused("WrongCertificate", f"{access.endpoint} has no authority of its own; leave out --pin")
+            raise Refused(
+                "WrongCertificate",
+                f"{access.endpoint} does not use a certificate from the cluster's own CA; leave out --pin",
+            )
         if pin != offer.pin:
-            raise Refused("WrongCertificate", f"{access.endpoint} has another key than the one in --pin")
+            raise Refused("WrongCertificate", f"the CA of {access.endpoint} does not match --pin")
     elif offer is None:
         return b""
     else:
@@ -102,10 +116,11 @@ def _authority(access: Access, pin: str | None, ca: str | None) -> bytes:
 
 
 def _with_keys(access: Access, access_key: str | None, secret_key_file: str | None) -> Access:
-    """The access with the keys from the options, the environment or the terminal. Raises Refused (NoKeys)."""
+    """Return `access` with the credentials from the options, the environment or a prompt. Raises Refused (NoKeys) if
+    none are available."""
     if not (access_key or secret_key_file) and any(map(os.environ.get, ("AWS_ACCESS_KEY_ID", "AWS_PROFILE"))):
         found = with_environment_keys(access.endpoint, "`trilith login` without --access-key")
-        say(f"using the access key {found.access_key} of the environment")
+        say(f"using the access key {found.access_key} from the environment")
         return replace(
             access, access_key=found.access_key, secret_key=found.secret_key, session_token=found.session_token
         )
@@ -117,7 +132,10 @@ def _with_keys(access: Access, access_key: str | None, secret_key_file: str | No
 
 
 def _operator_endpoints(access: Access, given: str | None) -> tuple[str, ...]:
-    """The URLs of the operator port; none if it was not found. Raises Refused (TwoClusters), Unavailable."""
+    """Return the URLs of the operator port, or an empty tuple if the port was not found.
+
+    Raises Refused (TwoClusters) if `given` belongs to another cluster, and Unavailable if a port does not respond.
+    """
     own = read_ports(access)
     if given is not None:
         first, *others = require_endpoints(given)
@@ -128,7 +146,7 @@ def _operator_endpoints(access: Access, given: str | None) -> tuple[str, ...]:
     try:
         if own is not None:
             return find_port(access, "operator").endpoints
-        reason = "the cluster does not name its operator port; give it with --operator-endpoint"
+        reason = "the cluster does not advertise its operator port; give the URL with --operator-endpoint"
     except Unavailable as error:
         reason = error.message
     say(f"warning: only commands for buckets and objects work, because {shown(reason)}")
@@ -139,14 +157,17 @@ def _use(name: str) -> None:
     profiles.set_default(name)
     if profile_in_use() != name:
         option = shlex.join(("trilith", "--profile", name))
-        say(f"warning: ./data or a variable of this shell comes before the default profile; here, use `{option}`")
+        say(
+            "warning: ./data or an environment variable takes precedence over the default profile; in this shell, "
+            f"use `{option}`"
+        )
 
 
 @click.group(cls=Verbs)
 def profile() -> None:
     """List, choose and remove the profiles of `trilith login`.
 
-    `trilith --profile NAME COMMAND`, or the variable TRILITH_PROFILE, uses another profile than the default.
+    To use a profile other than the default, run `trilith --profile NAME COMMAND`, or set TRILITH_PROFILE.
     """
 
 
@@ -165,7 +186,7 @@ def list_profiles(as_json: bool) -> None:
         ]
         click.echo(table([("name", "endpoints", "access key", "default"), *rows]))
     else:
-        say("there are no profiles; `trilith login URL` makes one")
+        say("there are no profiles; `trilith login URL` creates one")
 
 
 @profile.command()
@@ -179,6 +200,6 @@ def use(name: str) -> None:
 @profile.command()
 @click.argument("name")
 def remove(name: str) -> None:
-    """Delete the profile NAME from this machine. Its key stays valid."""
+    """Delete the profile NAME from this machine. Its access key stays valid."""
     profiles.remove(name)
     click.echo(f"removed the profile {name}")

@@ -1,4 +1,5 @@
-"""The command `trilith`. Its commands are in `api.cli.commands`, its exit codes in `cluster.exit_codes`."""
+"""The entry point of the `trilith` command. The subcommands are listed in `api.cli.commands`, and the exit codes in
+`cluster.exit_codes`."""
 
 import importlib
 import os
@@ -12,8 +13,8 @@ from click.shell_completion import CompletionItem
 from api.cli.commands import INTERNAL, LISTED, PREDECESSORS, SECTIONS, Entry, Lazy
 from api.cli.grammar import load
 
-_EPILOG = """`trilith COMMAND --help` explains a command. `ls` and `rm` are short for `list` and `remove`. A command
-that reports takes --json, and a command that can preview its changes takes --plan.
+_EPILOG = """`trilith COMMAND --help` explains a command. `ls` and `rm` are short for `list` and `remove`. Commands
+that print results accept --json, and commands that can preview their changes accept --plan.
 
 Exit codes: 0 done, 1 refused, 2 usage, 3 not found, 4 not authorised, 5 unavailable (did not happen), 6 outcome
 unknown, 7 corrupt, 8 incomplete."""
@@ -44,7 +45,7 @@ _OTHER_NAMES = {
     "run": "up",
     "stop": "down",
 }
-"""The names that other programs use, and the commands to suggest for each, divided by commas."""
+"""Maps command names from other tools to the comma-separated `trilith` commands to suggest instead."""
 
 _BEFORE_SERVER = ("certs-dir", "S", "config-dir", "C", "quiet", "json", "anonymous", "compat", "no-compat")
 
@@ -54,18 +55,20 @@ def _summary(entry: Entry) -> str:
 
 
 class _Commands(click.Group):
-    """The commands of `api.cli.commands`."""
+    """The top-level command group. It imports each command of `api.cli.commands` only when that command is used."""
 
     def main(self, *args: Any, **others: Any) -> Any:
         if sys.platform == "win32":
             from api.cli.windows import prepare_console
 
             prepare_console()
-        # On Windows, click would expand `*`, `~`, `$NAME` and `%NAME%` even between quotes, and so change keys.
+        # On Windows, click would expand `*`, `~`, `$NAME` and `%NAME%` even inside quotes, which would change object
+        # keys.
         return super().main(*args, windows_expand_args=False, **others)
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """The command of a container may begin with `minio`, which also takes some options before `server`."""
+        """Parse the arguments, and accept MinIO's container command lines: a leading `minio`, and options before
+        `server`."""
         args = args[1:] if args[:1] == ["minio"] else args
         if "server" in args and args[0].startswith("-") and args[0].lstrip("-").partition("=")[0] in _BEFORE_SERVER:
             args.insert(0, args.pop(args.index("server")))
@@ -92,7 +95,7 @@ class _Commands(click.Group):
         return list(LISTED)
 
     def get_command(self, _ctx: click.Context, cmd_name: str) -> click.Command | None:
-        if cmd_name == "chaos" and sys.platform != "linux":  # its modules cannot even be imported
+        if cmd_name == "chaos" and sys.platform != "linux":  # the chaos modules cannot be imported on other platforms
             from cluster.linux import require_linux
 
             any_words = {"ignore_unknown_options": True, "allow_extra_args": True}
@@ -101,14 +104,14 @@ class _Commands(click.Group):
         return load(entry.source) if isinstance(entry, Lazy) else entry
 
     def format_commands(self, _ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """List the commands by task, without importing them."""
+        """Write the list of commands, grouped by task, without importing them."""
         width = max(map(len, LISTED))
         for title, section in SECTIONS.items():
             with formatter.section(title):
                 formatter.write_dl([(name.ljust(width), _summary(entry)) for name, entry in section.items()])
 
     def shell_complete(self, ctx: click.Context, incomplete: str) -> list[CompletionItem[str]]:
-        """Names of commands, without importing them."""
+        """Return the shell completions for a command name, without importing the commands."""
         names = sorted(name for name in LISTED if name.startswith(incomplete))
         found = [CompletionItem(name, help=_summary(LISTED[name])) for name in names]
         return found + click.Command.shell_complete(self, ctx, incomplete)
@@ -116,12 +119,12 @@ class _Commands(click.Group):
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
-        """Find the command. Raises NoSuchCommand with a suggestion."""
+        """Find the command for `args`. For an unknown name, raise NoSuchCommand with a suggestion."""
         if args[0] == "host" and self._runs_a_host(ctx, args[1:]):
             return "host", self.get_command(ctx, "autojoin"), args[1:]
         try:
             return super().resolve_command(ctx, args)
-        except click.exceptions.NoSuchCommand as error:  # click knows only the commands that are imported
+        except click.exceptions.NoSuchCommand as error:  # click would suggest only commands that are already imported
             name = error.command_name
             if name in _OTHER_NAMES:
                 meant = " or ".join(map(repr, _OTHER_NAMES[name].split(", ")))
@@ -131,10 +134,10 @@ class _Commands(click.Group):
             raise click.exceptions.NoSuchCommand(name, possibilities=self.list_commands(ctx), ctx=ctx) from None
 
     def _runs_a_host(self, ctx: click.Context, args: list[str]) -> bool:
-        """Whether `trilith host` with these arguments means `autojoin`, whose previous name was `host`.
+        """Return whether `trilith host` with these arguments means `autojoin`, whose previous name was `host`.
 
-        Its folder may be named like a verb. A container has TRILITH_HOSTS set for all commands, so there a verb names a
-        folder only if that folder exists.
+        The folder argument of `autojoin` may have the same name as a subcommand of `host`. In a container,
+        TRILITH_HOSTS is set for all commands, so such a name is treated as a folder only if that folder exists.
         """
         if any(word.partition("=")[0] == "--hosts" for word in args):
             return True
@@ -146,24 +149,24 @@ class _Commands(click.Group):
 
 @click.group(cls=_Commands, epilog=_EPILOG, context_settings={"help_option_names": ["-h", "--help"]})
 @click.version_option(package_name="trilith")
-@click.option("--profile", metavar="NAME", help="Use this profile of `trilith login` (or TRILITH_PROFILE).")
+@click.option("--profile", metavar="NAME", help="Use this profile, saved by `trilith login` (or TRILITH_PROFILE).")
 def main(profile: str | None) -> None:
     """Trilith: an S3-compatible distributed object store that never lies.
 
     \b
     trilith up --detach              start a cluster in ./data
-    trilith bucket add photos        make a bucket
+    trilith bucket add photos        create a bucket
     trilith cp cat.jpg s3://photos/  upload a file
     trilith ls photos                list the bucket
-    trilith status                   see whether all is well
+    trilith status                   check the cluster's health
     """
-    if profile == "":  # as from a variable that is not set; the default may be another cluster
+    if profile == "":  # probably an unset shell variable; the default profile could be the wrong cluster
         raise click.UsageError("--profile needs a name")
-    if isinstance(sys.stdout, TextIOWrapper):  # names that the terminal's encoding lacks must not fail
+    if isinstance(sys.stdout, TextIOWrapper):  # escapes characters that the terminal cannot encode, instead of failing
         sys.stdout.reconfigure(errors="backslashreplace")
 
 
-if "_TRILITH_COMPLETE" in os.environ:  # a shell completes a command line
+if "_TRILITH_COMPLETE" in os.environ:  # set by the shell during tab completion
     importlib.import_module("api.cli.shell.completion")
 
 if __name__ == "__main__":

@@ -1,1 +1,1 @@
-"""The commands for bucket snapshots, the history, differences and undo."""
+"""Commands that manage the snapshots and history of a bucket, and compare a bucket at two points in time."""

@@ -1,4 +1,4 @@
-"""`trilith bucket diff`: what differs between two points of a bucket."""
+"""`trilith bucket diff`: lists the objects that differ between two snapshots or points in time."""
 
 from collections import Counter
 
@@ -18,12 +18,12 @@ from api.protocols.rest.bucket_snapshots_schema import DifferencePage
 @click.argument("name", type=BUCKET, shell_complete=complete_bucket)
 @click.argument("old", metavar="FROM", type=TEXT)
 @click.argument("new", metavar="[TO]", type=TEXT, required=False)
-@click.option("--prefix", type=PREFIX, default="", help="Only keys that begin with this.")
+@click.option("--prefix", type=PREFIX, default="", help="Compare only keys with this prefix.")
 @uses_object_port
 def diff(name: str, old: str, new: str | None, prefix: str, cluster: NamedCluster, as_json: bool) -> None:
     """List the keys of bucket NAME that were added, changed or deleted between FROM and TO.
 
-    Each is the label of a snapshot, or a time in the bucket's history. TO is the present by default.
+    FROM and TO are each a snapshot label or a time in the bucket's history. TO defaults to the current time.
 
     \b
     trilith bucket diff photos monday

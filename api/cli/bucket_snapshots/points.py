@@ -1,4 +1,4 @@
-"""Finds the point in a bucket's snapshots or history that a user has typed: the label of a snapshot, or a time."""
+"""Parses a command-line argument that selects a past state of a bucket: a snapshot label or a time."""
 
 from api.cli.times import EXAMPLES, read_time
 from api.client.http import Client, decode
@@ -9,19 +9,21 @@ from cluster.errors import Refused
 
 
 def snapshots_and_history(client: Client, bucket: str) -> Past:
-    """The snapshots, the schedules and the history of a bucket."""
+    """Fetch the bucket's snapshots, snapshot schedules and history settings."""
     return decode(client.call("GET", f"{bucket_path(bucket)}/snapshots"), Past)
 
 
 def resolve(client: Client, bucket: str, typed: str) -> str:
-    """The point as the server takes it: a label, or a time in UTC. If a snapshot has the text as its label, the text
-    means that snapshot. Raises Refused (InvalidTime).
+    """Convert the user's text to the form that the server accepts: a snapshot label, or a time in UTC.
+
+    If the text is both a snapshot's label and a valid time, the snapshot wins. Raises Refused (InvalidTime) if the text
+    can be neither a label nor a time.
     """
     if ":" not in typed and any(one.label == typed for one in snapshots_and_history(client, bucket).snapshots):
         return typed
     time_ms = read_time(typed)
     if time_ms is None:
         if ":" in typed or " " in typed or not typed:
-            raise Refused("InvalidTime", f"{typed!r} is neither a label nor a time such as {EXAMPLES}")
-        return typed  # the server's refusal names the snapshots that exist
+            raise Refused("InvalidTime", f"{typed!r} is neither a snapshot label nor a time such as {EXAMPLES}")
+        return typed  # an unknown label; the server's error will list the existing snapshots
     return iso_time(time_ms)

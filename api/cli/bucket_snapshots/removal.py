@@ -1,4 +1,4 @@
-"""The part of `trilith bucket remove` for a bucket that keeps snapshots or a history."""
+"""Removes a bucket that has snapshots or a history, for `trilith bucket remove`."""
 
 import time
 
@@ -10,18 +10,23 @@ from api.client.paths import bucket_path
 from cluster.errors import Unavailable
 
 _STALLED_S = 120
-"""How long the command waits while the steward frees nothing (another steward takes over in seconds)."""
+"""How long the removal waits without progress before it fails. A failed steward is replaced within seconds."""
 
 
 def require_removal(client: Client, bucket: str) -> None:
-    """Raises Refused unless the key may remove the snapshots and history of a bucket. It sets the schedules that the
-    bucket has, which needs the same permissions and changes nothing."""
+    """Check that the caller's access key may remove the bucket's snapshots and history, and raise Refused otherwise.
+
+    The check writes back the bucket's current schedules, which needs the same permissions and changes nothing.
+    """
     set_keeping(client, bucket, None, snapshots_and_history(client, bucket).schedules)
 
 
 def remove_with_snapshots(client: Client, bucket: str) -> None:
-    """Remove the snapshots and history of an empty bucket, and the bucket once the steward has freed the preserved
-    versions. Raises Unavailable (PastNotFreed) if the steward makes no progress."""
+    """Remove the snapshots and history of an empty bucket, wait until the steward has freed the versions that they
+    preserved, and then remove the bucket.
+
+    Raises Unavailable (PastNotFreed) if the steward makes no progress.
+    """
     set_keeping(client, bucket, 0, [])
     for snapshot in snapshots_and_history(client, bucket).snapshots:
         remove_snapshot(client, bucket, snapshot.label)
@@ -33,10 +38,10 @@ def remove_with_snapshots(client: Client, bucket: str) -> None:
             if error.code != "PastNotFreed":
                 raise
             if (kept := snapshots_and_history(client, bucket).kept_objects) != left:
-                say(f"waiting until {kept:,} former objects are freed")
+                say(f"waiting until {kept:,} previous objects are freed")
                 left, deadline = kept, time.monotonic() + _STALLED_S
             elif time.monotonic() > deadline:
-                hint = "if the cluster was restored, nothing is freed before `trilith resume`"
+                hint = "if the cluster was restored, no space is freed until you run `trilith resume`"
                 raise Unavailable(error.code, f"{error.message}; {hint}") from error
             time.sleep(1)
         else:

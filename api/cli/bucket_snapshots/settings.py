@@ -1,5 +1,4 @@
-"""The options of `trilith bucket set` for the history and the schedules, and the lines that show a bucket's snapshots
-and history."""
+"""The `trilith bucket set` options for history and snapshot schedules, and the output that describes these settings."""
 
 from collections.abc import Callable
 from typing import Any
@@ -22,23 +21,26 @@ class _DurationOrNone(Duration):
     """A duration in seconds, or 0 for the word `none`."""
 
     def convert(self, value: str | int, param: click.Parameter | None, ctx: click.Context | None) -> int:
-        """Parse the value."""
+        """Return the duration in seconds, or 0 for `none`, `off` and `0`."""
         return 0 if str(value).strip().lower() in ("none", "off", "0") else super().convert(value, param, ctx)
 
 
 def takes_keeping[**P, R](function: Callable[P, R]) -> Callable[P, R]:
-    """The options `history`, `every` and `keep`. The command passes the last two to `schedules_of`."""
+    """Add the options --history, --snapshot-every and --keep to a command. The command passes the last two to
+    `schedules_of`."""
     span = _DurationOrNone()
-    history = click.option("--history", type=span, help="Keep every state for this long, such as 7d, or none.")
-    text = "Take snapshots this often, or none. Repeat it for several schedules."
+    history = click.option(
+        "--history", type=span, help="Keep the bucket's history for this long, such as 7d; none turns it off."
+    )
+    text = "Take a snapshot at this interval, or none to stop. Repeat the option for several schedules."
     every = click.option("--snapshot-every", "every", type=span, multiple=True, help=text)
-    text = "How many snapshots each --snapshot-every keeps."
+    text = "Number of snapshots to keep for each --snapshot-every."
     keep = click.option("--keep", type=click.IntRange(min=1), multiple=True, help=text)
     return history(every(keep(function)))
 
 
 def schedules_of(every: tuple[int, ...], keep: tuple[int, ...]) -> list[Schedule] | None:
-    """The schedules that the options name, or None if none of them was given."""
+    """Build the snapshot schedules from --snapshot-every and --keep. Return None if neither option was given."""
     if (every, keep) == ((0,), ()):
         return []
     if len(every) != len(keep) or 0 in every:
@@ -47,8 +49,10 @@ def schedules_of(every: tuple[int, ...], keep: tuple[int, ...]) -> list[Schedule
 
 
 def set_keeping(client: Client, bucket: str, history_s: int | None, schedules: list[Schedule] | None) -> dict[str, Any]:
-    """Set the history and the schedules, each unless it is None. A history of 0 turns the history off. Returns the
-    changes for `describe_changes`."""
+    """Set the bucket's history duration and snapshot schedules, and return the changes for `describe_changes`.
+
+    None leaves a setting unchanged. A `history_s` of 0 turns the history off.
+    """
     path = bucket_path(bucket)
     if schedules is not None:
         client.send_json("PUT", f"{path}/schedules", NewSchedules(schedules)).body()
@@ -61,8 +65,8 @@ def set_keeping(client: Client, bucket: str, history_s: int | None, schedules: l
 
 
 def remove_snapshot(client: Client, bucket: str, label: str) -> None:
-    """Remove one snapshot. Raises Refused (NoSuchSnapshot)."""
-    if not LABEL.fullmatch(label):  # a proxy may turn a path that ends in `..` into the path of the bucket
+    """Remove a snapshot. Raises Refused (NoSuchSnapshot) if the bucket has no snapshot with this label."""
+    if not LABEL.fullmatch(label):  # a proxy could normalize the label `..` to the path of the bucket itself
         raise Refused(
             "NoSuchSnapshot", f"the bucket {bucket!r} has no snapshot {label[:100]!r}", detail={"status": "404"}
         )
@@ -70,24 +74,27 @@ def remove_snapshot(client: Client, bucket: str, label: str) -> None:
 
 
 def describe_snapshots(past: Past) -> list[str]:
-    """One line for each schedule, one for the history, and one for the previous objects. A bucket without snapshots or
-    a history has no lines."""
+    """Return output lines for the bucket's snapshot schedules, its history, and the previous objects that they
+    preserve.
+
+    The list is empty for a bucket without snapshots or a history.
+    """
     lines = [_schedule(one) for one in past.schedules]
     if past.history is not None:
         lines.append(f"{_history(past.history.window_s)}, since {shown(past.history.since)}")
     if past.snapshots or past.history or past.kept_objects:
         keepers = [plural(len(past.snapshots), "snapshot")] * bool(past.snapshots) + ["history"] * bool(past.history)
-        kept = f"{plural(past.kept_objects, 'former object')}, {human_bytes(past.kept_bytes)}"
+        kept = f"{plural(past.kept_objects, 'previous object')}, {human_bytes(past.kept_bytes)}"
         freeing = "; space is being freed" if past.freeing else ""
         lines.append(f"preserved by {' and '.join(keepers) or 'nothing'}: {kept}{freeing}")
     return lines
 
 
 def describe_changes(changes: dict[str, Any]) -> list[str]:
-    """The lines for what `set_keeping` has changed."""
+    """Return output lines that describe the changes made by `set_keeping`."""
     lines: list[str] = []
     if "schedules" in changes:
-        lines += [*map(_schedule, changes["schedules"])] or ["no schedule"]
+        lines += [*map(_schedule, changes["schedules"])] or ["no snapshot schedule"]
     if "history_s" in changes:
         lines.append(_history(changes["history_s"]))
     return lines

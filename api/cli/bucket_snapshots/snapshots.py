@@ -1,4 +1,4 @@
-"""`trilith bucket snapshot`, `snapshots`, `alias` and `erase`."""
+"""The commands `trilith bucket snapshot`, `snapshots`, `alias` and `erase`."""
 
 import click
 import msgspec
@@ -21,18 +21,18 @@ _name = click.argument("name", type=BUCKET, shell_complete=complete_bucket)
 @click.command(short_help="Take or remove a snapshot of a bucket.")
 @_name
 @click.argument("label", type=TEXT)
-@click.option("--remove", is_flag=True, help="Remove the snapshot, and free what only it keeps.")
+@click.option("--remove", is_flag=True, help="Remove the snapshot, and free the data that no other snapshot needs.")
 @uses_object_port
 def snapshot(name: str, label: str, remove: bool, cluster: NamedCluster, as_json: bool) -> None:
-    """Take the snapshot LABEL of bucket NAME.
+    """Take a snapshot of bucket NAME, and call it LABEL.
 
-    It is taken at once, and needs space only for what is replaced or deleted later. Any S3 client reads it as a bucket
-    under its alias.
+    The snapshot is taken instantly, and needs space only for objects that are replaced or deleted later. Any S3 client
+    can read the snapshot as a bucket, under the snapshot's alias.
 
     \b
     trilith bucket snapshot photos monday
-    trilith bucket snapshots photos                 list them
-    trilith bucket restore photos --to monday       go back to it
+    trilith bucket snapshots photos                 list the snapshots
+    trilith bucket restore photos --to monday       roll back to the snapshot
     trilith bucket snapshot photos monday --remove
     """
     path = f"{bucket_path(name)}/snapshots"
@@ -55,13 +55,13 @@ def snapshot(name: str, label: str, remove: bool, cluster: NamedCluster, as_json
     click.echo(f"took the snapshot {shown(label)} of {shown(name)}: {size}\nalias {shown(taken.alias)}")
 
 
-@click.command(short_help="List the snapshots of a bucket, with the space that each holds.")
+@click.command(short_help="List the snapshots of a bucket, with the space that each uses.")
 @_name
 @uses_object_port
 def snapshots(name: str, cluster: NamedCluster, as_json: bool) -> None:
-    """List the snapshots of bucket NAME, the oldest first, and show its schedules and its history.
+    """List the snapshots of bucket NAME, oldest first, and show the bucket's snapshot schedules and history.
 
-    A snapshot holds the replaced and deleted objects that no other snapshot has.
+    The column "holds" shows the size of the replaced and deleted objects that only this snapshot preserves.
     """
     past = snapshots_and_history(cluster.client(), name)
     if as_json:
@@ -77,14 +77,14 @@ def snapshots(name: str, cluster: NamedCluster, as_json: bool) -> None:
         click.echo(line)
 
 
-@click.command(short_help="Print the name under which S3 clients read a snapshot or a time.")
+@click.command(short_help="Print the bucket name that lets S3 clients read a snapshot or a past state.")
 @_name
 @click.argument("point", metavar="LABEL|TIME", type=TEXT)
 @uses_object_port
 def alias(name: str, point: str, cluster: NamedCluster, as_json: bool) -> None:
-    """Print the alias of bucket NAME at a snapshot, or at a time in its history.
+    """Print the alias for a snapshot of bucket NAME, or for a time in the bucket's history.
 
-    The alias is the name of a read-only bucket.
+    An alias is the name of a read-only bucket that shows the objects as they were at that time.
 
     \b
     trilith ls "$(trilith bucket alias photos '2h ago')"
@@ -101,7 +101,7 @@ def alias(name: str, point: str, cluster: NamedCluster, as_json: bool) -> None:
 @yes_option
 @uses_object_port
 def erase(name: str, key: str, yes: bool, cluster: NamedCluster, as_json: bool) -> None:
-    """Erase KEY from all snapshots of bucket NAME and from its history, for good.
+    """Permanently erase KEY from all snapshots of bucket NAME and from the bucket's history.
 
     Delete the object and its versions first, with `trilith rm`.
     """
@@ -114,14 +114,17 @@ def erase(name: str, key: str, yes: bool, cluster: NamedCluster, as_json: bool) 
             try:
                 done = decode(client.call("POST", f"{bucket_path(name)}/erase", query={"key": key}), KeyErased)
             except Refused as error:
-                if error.code == "KeyInUse":  # the commands for the cluster key have this code too
-                    error.message += "; `trilith rm` deletes an object, and with `--version-id` a version that "
+                # The cluster-key commands use this error code too, so the hint is added here.
+                if error.code == "KeyInUse":
+                    error.message += (
+                        "; delete the object with `trilith rm`, and use `--version-id` for each version that "
+                    )
                     error.message += "`trilith ls --versions` shows"
                 raise
             versions, more = versions + done.versions, done.more
     if as_json:
         print_json({"bucket": name, "key": key, "versions": versions})
     elif versions:
-        click.echo(f"erased {plural(versions, 'former version')} of {shown(key)}")
+        click.echo(f"erased {plural(versions, 'previous version')} of {shown(key)}")
     else:
         click.echo(f"nothing to erase: the snapshots and history of {shown(name)} do not have {shown(key)}")

@@ -1,6 +1,7 @@
-"""`trilith check`: compares references, replicas and disks of a running cluster.
+"""`trilith check`: compares the chunk references and replica records in the metadata with the contents of the disks.
 
-From another machine, a host runs the check. It goes on there when the connection is lost, and Ctrl-C stops it.
+When the command is run from another machine, a host of the cluster performs the check. The check continues on that host
+if the connection is lost. Ctrl-C stops it.
 """
 
 import secrets
@@ -39,14 +40,24 @@ POLL_S = 5.0
     flag_value="",
     type=TEXT,
     metavar="[BUCKET[/PREFIX]]",
-    help="First verify the stored bytes, and decrypt the keys: of all objects, or of those named.",
+    help="Also verify the stored data and the encryption keys, of all objects or of those in BUCKET[/PREFIX].",
 )
-@click.option("--repair", is_flag=True, help="First make missing replicas, and add unknown ones to the metadata.")
 @click.option(
-    "--delete-lost", is_flag=True, help="Delete the versions and uploads that have lost chunks, unless locked."
+    "--repair",
+    is_flag=True,
+    help="Recreate missing replicas, and add unrecorded replicas to the metadata, before the check.",
 )
-@click.option("--restart", is_flag=True, help="Begin anew, although an interrupted check could be continued.")
-@click.option("--latest", is_flag=True, help="Print the result of the last check from the console or a laptop.")
+@click.option(
+    "--delete-lost",
+    is_flag=True,
+    help="Delete object versions and uploads whose chunks are lost, unless they are locked.",
+)
+@click.option("--restart", is_flag=True, help="Start from the beginning instead of resuming an interrupted check.")
+@click.option(
+    "--latest",
+    is_flag=True,
+    help="Print the result of the last check that was started from the console or another machine.",
+)
 @yes_option
 @endpoint_option()
 @json_option
@@ -61,7 +72,8 @@ def check(
     endpoint: str | None,
     as_json: bool,
 ) -> None:
-    """Compare objects, replicas and disks of the running cluster of DIRECTORY (default ./data), and print what differs.
+    """Compare the metadata with the disks of the running cluster in DIRECTORY (default ./data), and print the
+    differences.
 
     \b
     Exit codes: 0 no differences; 3 no such bucket;
@@ -70,7 +82,10 @@ def check(
     """
     if latest:
         if read is not None or repair or delete_lost or restart or as_json:
-            raise click.UsageError("--latest prints a check with the options that it was started with")
+            raise click.UsageError(
+                "--latest prints the result of an earlier check, so it excludes --read, --repair, --delete-lost, "
+                "--restart and --json"
+            )
         sys.exit(_print_outcome(*wait_for_latest(find_operator(directory, endpoint))))
     _require_valid_options(read, endpoint, delete_lost=delete_lost)
     request = CheckRequest(read, repair, "json" if as_json else "text", restart or msgspec.UNSET)
@@ -88,7 +103,7 @@ def check(
             for line in describe_objects(report, plan.objects):
                 say(line)
             checks.note_backups(config, report, printer)
-            say(f"Versions and uploads with lost chunks, to be deleted for good: {len(plan.objects)}")
+            say(f"Versions and uploads with lost chunks, to be deleted permanently: {len(plan.objects)}")
             confirm("nothing was deleted")
         report = checks.delete_lost(config, report, plan, printer)
     code = checks.finish(config, request, report, printer)
@@ -104,15 +119,15 @@ class _Printer(Printer):
 
 def _require_valid_options(read: str | None, endpoint: str | None, *, delete_lost: bool) -> None:
     if read and read.startswith(("/", ".")):
-        raise click.UsageError(f"{read!r} names no bucket; a DIRECTORY goes before --read")
+        raise click.UsageError(f"{read!r} is not a bucket name; put the DIRECTORY argument before --read")
     if read and delete_lost:
-        raise click.UsageError("--delete-lost deletes in all buckets, so --read cannot name one")
+        raise click.UsageError("--delete-lost applies to all buckets, so --read cannot be limited to one bucket")
     if delete_lost and endpoint is not None:
-        raise click.UsageError("--delete-lost needs a shell on any host of the cluster, and excludes --endpoint")
+        raise click.UsageError("--delete-lost must be run on a host of the cluster, without --endpoint")
 
 
 def _print_outcome(request: CheckRequest, done: CheckOutcome) -> int:
-    """Print the output of a check that a host has run, and return its exit code."""
+    """Print the output of a check that ran on a remote host, and return the check's exit code."""
     for note in done.notes:
         say(shown(note))
     if request.format == "json":
@@ -123,8 +138,11 @@ def _print_outcome(request: CheckRequest, done: CheckOutcome) -> int:
 
 
 def check_remotely(access: Access, request: CheckRequest) -> CheckOutcome:
-    """Start a check, and wait for its end. Raises as `Client.call`."""
-    say("a host runs the check; Ctrl-C stops it, and after a lost connection `trilith check --latest` has the result")
+    """Start a check on a host of the cluster and wait for the result. Raises the same errors as `Client.call`."""
+    say(
+        "the check runs on a host of the cluster; Ctrl-C stops it. If the connection is lost, "
+        "`trilith check --latest` shows the result"
+    )
     headers = {"Idempotency-Key": secrets.token_hex(16)}
     with _stopped_by_interrupt(access):
         while True:
@@ -137,24 +155,34 @@ def check_remotely(access: Access, request: CheckRequest) -> CheckOutcome:
 
 
 def wait_for_latest(access: Access) -> tuple[CheckRequest, CheckOutcome]:
-    """Wait for the end of a host's latest check. Raises Refused (CheckFailed), and as `Client.call`."""
+    """Wait until the host's latest check has finished, and return its request and result.
+
+    Raises Refused (CheckFailed) if the host has no check, or if the check failed or was superseded. Also raises the
+    errors of `Client.call`.
+    """
     first = found = _read_latest(access)
     if (request := first.request) is None:
-        raise Refused("CheckFailed", "this host keeps no check; only the host that got the request has it")
+        raise Refused(
+            "CheckFailed",
+            "this host has no check result; only the host that received the check request keeps the result",
+        )
     options = ("" if request.read is None else f" --read {request.read}".rstrip()) + " --repair" * request.repair
     say(shown(f"the check{options} began at {iso_second(first.began_ms)}" + "; Ctrl-C stops it" * first.running))
     with _stopped_by_interrupt(access):
         while found.running:
             time.sleep(POLL_S)
             if (found := _read_latest(access)).began_ms != first.began_ms:
-                raise Refused("CheckFailed", "another host responds, or a later check has begun; run this again")
+                raise Refused(
+                    "CheckFailed",
+                    "the response came from another host, or a newer check has started; run this command again",
+                )
     if found.outcome is None:
         raise Refused("CheckFailed", found.error)
     return request, found.outcome
 
 
 def _read_latest(access: Access) -> LatestCheck:
-    with Client(access) as client, suppress_refused("MethodNotAllowed"):  # an earlier release keeps no check
+    with Client(access) as client, suppress_refused("MethodNotAllowed"):  # earlier releases do not have this route
         return decode(client.call("GET", "/checks"), LatestCheck)
     return LatestCheck()
 

@@ -1,4 +1,4 @@
-"""A `trilith check` of release 0.3 runs this module, also if it has begun before the upgrade."""
+"""Compatibility entry point. A `trilith check` of release 0.3 that started before an upgrade still runs this module."""
 
 import sys
 

@@ -21,21 +21,23 @@ from cluster.text import human_bytes, plural
 
 @click.command("check", short_help="After a restore, check that the disks have all chunks of the objects.")
 @directory_argument()
-@click.option("--repair", is_flag=True, help="Make missing replicas, and add unknown ones to the metadata.")
-@click.option("--from", "source", metavar="BACKUP", help="With --repair: take lost chunks from this full backup.")
+@click.option("--repair", is_flag=True, help="Recreate missing replicas, and add unrecorded replicas to the metadata.")
+@click.option("--from", "source", metavar="BACKUP", help="With --repair: restore lost chunks from this full backup.")
 @json_option
 def check_chunks(directory: str | None, repair: bool, source: str | None, as_json: bool) -> None:
-    """Check that the disks of the running cluster of DIRECTORY (default ./data) have all chunks that are referenced.
+    """Check that all chunks that the metadata references are on the disks of the running cluster in DIRECTORY (default
+    ./data).
 
-    To check the file of a backup, use `trilith backup verify`.
+    To check a backup file, use `trilith backup verify`.
 
     \b
-    Exit codes: 0 all chunks have enough replicas; 5 some do not, but a daemon did not respond;
-    8 some do not.
+    Exit codes: 0 all chunks have enough replicas;
+    5 some chunks lack replicas, but a daemon did not respond;
+    8 some chunks lack replicas.
     """
     if directory is not None and os.path.isfile(directory):
         advice = "`trilith backup verify FILE` checks a backup"
-        raise Refused("NotAFolder", f"{shown(directory)} is a file, not the folder of a cluster; {advice}")
+        raise Refused("NotAFolder", f"{shown(directory)} is a file, not a cluster directory; {advice}")
     if source is not None and not repair:
         raise click.UsageError("--from needs --repair")
     config = config_of(directory)
@@ -43,8 +45,8 @@ def check_chunks(directory: str | None, repair: bool, source: str | None, as_jso
         quiet()
         with meter() as progress:
             filled = fill_from(config, source, progress=progress)
-        lacks = f", which lacks {filled.missing} more" if filled.missing else ""
-        say(f"took {plural(filled.chunks, 'chunk')} with {human_bytes(filled.size)} from the backup{lacks}")
+        lacks = f"; {filled.missing} more are not in the backup" if filled.missing else ""
+        say(f"restored {plural(filled.chunks, 'chunk')} ({human_bytes(filled.size)}) from the backup{lacks}")
     report = administer(config, partial(check_consistency, repair=repair))
     if as_json:
         print_json(report)
@@ -59,23 +61,27 @@ def _print(report: Report, *, is_repaired: bool) -> None:
         click.echo(f"{name_of(one)}: {plural(one.missing, 'chunk')} missing, {one.thin} with too few replicas")
     count = report.objects_missing + report.objects_thin
     if count > SHOWN_MAX:
-        click.echo(f"... and {count - SHOWN_MAX} more; --json names up to 100,000")
+        click.echo(f"... and {count - SHOWN_MAX} more; --json lists up to 100,000")
     for name in report.silent:
-        say(f"{name} did not respond: what it has is unknown")
+        say(f"{name} did not respond, so its chunks could not be checked")
     if report.untold:
         say(f"{plural(report.untold, 'replica is', 'replicas are')} unknown to the metadata; --repair adds them")
     if report.untraced:
         chunks = plural(
             report.untraced, "more chunk with too few replicas was", "more chunks with too few replicas were"
         )
-        say(f"{chunks} not traced to objects")
+        say(f"{chunks} not matched to any object")
     if report.told:
         say(f"{plural(report.told, 'replica was', 'replicas were')} added to the metadata")
     if report.made:
-        say(f"{plural(report.made, 'copy was', 'copies were')} made")
+        say(f"{plural(report.made, 'replica was', 'replicas were')} created")
     if report.under_replicated:
         have = plural(report.under_replicated, "chunk has", "chunks have")
-        remedy = "too few disks can take them" if is_repaired else "--repair makes them"
+        remedy = (
+            "too few disks are available for the missing replicas"
+            if is_repaired
+            else "--repair creates the missing replicas"
+        )
         if report.silent:
             remedy += ", unless they are on a disk that is expected to return"
         say(f"{have} fewer replicas than the bucket requires; {remedy}")

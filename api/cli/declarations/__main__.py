@@ -1,4 +1,5 @@
-"""A running supervisor of release 0.3 or earlier runs this module for its option --apply."""
+"""Compatibility entry point. A supervisor of release 0.3 or earlier that is still running uses this module for
+--apply."""
 
 import sys
 

@@ -29,8 +29,8 @@ if TYPE_CHECKING:
 def apply(file: str, plan: bool, cluster: NamedCluster, as_json: bool) -> None:
     """Set up buckets, users, keys and targets from a TOML file.
 
-    The whole file is checked before anything is changed. What it does not name stays as it is, so the command deletes
-    no bucket, user or object, and can be repeated. It needs the root key.
+    The entire file is validated before anything is changed. Anything that the file does not mention stays unchanged, so
+    the command never deletes a bucket, user or object, and is safe to repeat. It needs the root key.
 
     \b
     [bucket.photos]
@@ -56,7 +56,7 @@ def apply(file: str, plan: bool, cluster: NamedCluster, as_json: bool) -> None:
 def export(folder: Path | None, cluster: NamedCluster, as_json: bool) -> None:
     """Print the buckets, users, keys and targets as a file for `trilith apply`.
 
-    The file has no secret and no object. It needs the root key.
+    The file contains no secrets and no objects. The command needs the root key.
 
     \b
     trilith export > site.toml
@@ -71,7 +71,9 @@ def export(folder: Path | None, cluster: NamedCluster, as_json: bool) -> None:
         with patient_client(find_operator(*cluster)) as client:
             found = decode(client.call("GET", "/declaration"), Exported)
     elif cluster.endpoint is not None:
-        raise click.UsageError("no port reveals secrets; run --secrets in a shell on any host of the cluster")
+        raise click.UsageError(
+            "secrets cannot be exported over the network; run --secrets in a shell on any host of the cluster"
+        )
     else:
         from api.operator.declarations.export import export as read  # slow to import
 
@@ -83,8 +85,9 @@ def export(folder: Path | None, cluster: NamedCluster, as_json: bool) -> None:
 
 
 def read_on_host[T](directory: str | None, read: "Callable[[Site], Awaitable[T]]") -> T:
-    """Read the metadata with the cluster key, which only the hosts of the cluster have."""
-    from api.host.session import operate  # these are slow to import
+    """Call `read` with direct access to the metadata and the cluster key. Works only on a host of the cluster, because
+    no other machine has that key."""
+    from api.host.session import operate  # imported here because these modules load slowly
     from api.operator.declarations.site import Site
     from cluster.identity import read_cluster_keys, read_credentials
     from cluster.sealing import Sealer

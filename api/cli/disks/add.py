@@ -17,19 +17,21 @@ from api.host.admin.replace_disk import replace_disk
 
 @click.command(short_help="Add a chunk daemon on this host.")
 @click.argument("name", required=False)
-@click.option("--directory", help="Folder of its disk (default: NAME, beside cluster.toml).")
-@click.option("--zone", help="Its failure zone (default: that of this host; on a single machine, a new one).")
-@click.option("--weight", type=WEIGHT, help="Its share of the chunks (default: by its size).")
+@click.option("--directory", help="Directory for the disk's chunks (default: NAME, next to cluster.toml).")
+@click.option("--zone", help="Failure zone of the disk (default: this host's zone; on a single machine, a new zone).")
+@click.option(
+    "--weight", type=WEIGHT, help="The disk's relative share of the chunks (default: proportional to its size)."
+)
 @click.option(
     "--socket",
     "listen",
     cls=Renamed,
     formerly="--listen",
     metavar="SOCKET",
-    help="Where its process listens: tcp:HOST:PORT or unix:PATH (default: like the others here).",
+    help="Socket of the chunk daemon: tcp:HOST:PORT or unix:PATH (default: the same kind as this host's other disks).",
 )
 @click.option(
-    "--remote", metavar="SOCKET", help="Only register the named disk, which is at this socket of another host."
+    "--remote", metavar="SOCKET", help="Only register a disk that already runs on another host, at this socket."
 )
 @discard_option
 @plan_option
@@ -38,9 +40,10 @@ from api.host.admin.replace_disk import replace_disk
 def add(
     remote: str | None, discard_newer: bool, plan: bool, directory_option: str | None, printer: Printer, **given: Any
 ) -> None:
-    """Add chunk daemon NAME (default: the next free chunk-N) on this host, while the cluster runs.
+    """Add the chunk daemon NAME (default: the next free chunk-N) on this host, while the cluster runs.
 
-    If no cluster runs here, the node joins at the next start. If the command was interrupted, run it again.
+    If the cluster is not running on this host, the daemon joins at the next start. If the command is interrupted, run
+    it again.
     """
     config, new = config_of(directory_option), NewDisk(**given)
     if remote is None:
@@ -53,18 +56,20 @@ def add(
 
 def _disk_folder(_ctx: click.Context, _parameter: click.Parameter, text: str | None) -> str | None:
     if text is not None and "/" not in text and not Path(text).is_dir():
-        raise click.BadParameter(f"there is no folder {text!r}; write ./{text} to create it, or --name {text}")
+        raise click.BadParameter(
+            f"the directory {text!r} does not exist; write ./{text} to create it, or --name {text} to name the disk"
+        )
     return text and os.path.abspath(text)
 
 
 add_disk = variant(
     add,
-    """Add a disk of this host, while the cluster runs.
+    """Add a disk on this host, while the cluster runs.
 
-    FOLDER is an empty folder on the disk, such as /mnt/disk-2; by default a new one in the cluster's folder. The data
-    spreads to the disk by itself. After a recovery, FOLDER may be a disk of the old cluster.
+    FOLDER is an empty folder on the new drive, such as /mnt/disk-2. The default is a new folder in the cluster folder.
+    Data is rebalanced to the disk automatically. After a recovery, FOLDER may be a disk of the old cluster.
 
-    If the command was interrupted, run it again.
+    If the command is interrupted, run it again.
     """,
     click.Argument(["directory"], required=False, metavar="[FOLDER]", callback=_disk_folder),
     click.Option(["--name"], help="Name of the disk (default: the next free chunk-N)."),
@@ -72,13 +77,17 @@ add_disk = variant(
 )
 
 
-@click.command(short_help="Replace a lost disk by a new one in the same place.")
+@click.command(short_help="Replace a lost disk with a new one that is mounted at the same path.")
 @click.argument("name")
 @dir_option()
 @click.option(
     "--disk-id", cls=Renamed, formerly="--disk", help="Id of the disk to replace, if several are registered under NAME."
 )
-@click.option("--lose-chunks", is_flag=True, help="Replace it even if chunks are lost that are on no other disk.")
+@click.option(
+    "--lose-chunks",
+    is_flag=True,
+    help="Replace the disk even if it has the only replica of some chunks, which are then lost.",
+)
 @plan_option
 @takes_printer
 def replace(
@@ -86,7 +95,7 @@ def replace(
 ) -> None:
     """Replace the disk NAME with a new, empty one.
 
-    Mount the new disk at the folder of NAME first. An old disk that is mounted there again is taken back in the same
-    way, with all its chunks.
+    First mount the new drive at the folder of NAME. If you mount a previously used disk there instead, this command
+    puts that disk back into service with all its chunks.
     """
     replace_disk(config_of(directory), name, printer, disk_id=disk_id, lose_chunks=lose_chunks, plan=plan)

@@ -1,4 +1,4 @@
-"""`trilith disk set`, `drain` and `remove`: change a disk while the cluster runs, on a host or from another machine."""
+"""`trilith disk set`, `drain` and `remove`: change a disk of a running cluster, from a host or from another machine."""
 
 import os
 from pathlib import Path
@@ -34,10 +34,14 @@ _VERBS = {DiskSetting: "set", DiskDrain: "drain", DiskRemoval: "remove"}
 
 @click.command("set", short_help="Change the weight, the zone or the capacity of a disk.")
 @click.argument("name", type=TEXT)
-@click.option("--weight", type=WEIGHT, help="Its share of the chunks, relative to other disks.")
-@click.option("--zone", type=TEXT, help="Its failure zone.")
-@click.option("--capacity", type=Size(), help="The most that it stores, such as 500G; 0: all that its disk has.")
-@click.option("--force", is_flag=True, help="Even if the disks are then too few or too full for a bucket.")
+@click.option("--weight", type=WEIGHT, help="The disk's share of the chunks, relative to other disks.")
+@click.option("--zone", type=TEXT, help="The disk's failure zone.")
+@click.option(
+    "--capacity", type=Size(), help="Maximum amount of data on the disk, such as 500G; 0 uses the entire drive."
+)
+@click.option(
+    "--force", is_flag=True, help="Make the change even if it leaves too few disks or too little space for a bucket."
+)
 @plan_option
 @yes_option
 @dir_option()
@@ -57,18 +61,22 @@ def change(
 ) -> None:
     """Change the weight, the zone or the capacity of the disk NAME.
 
-    After a change of weight or zone the steward moves the replicas that belong elsewhere. The cluster keeps the values:
-    they win over those in cluster.toml. A disk at its capacity is full, and keeps the chunks that it has.
+    After a change of weight or zone, the steward rebalances the replicas. The new values are stored in the cluster and
+    override cluster.toml. A disk that has reached its capacity keeps its chunks, but accepts no new ones.
     """
     if weight is None and zone is None and capacity is None:
         raise click.UsageError("give --weight, --zone or --capacity")
     _send(cluster, name, DiskSetting(weight, zone, capacity, force, plan), printer, yes=yes)
 
 
-@click.command(short_help="Move all data of a disk to others, before you remove it.")
+@click.command(short_help="Move all data off a disk, so that you can remove it.")
 @click.argument("name", type=TEXT)
-@click.option("--cancel", is_flag=True, help="Use the disk again; chunks that were moved stay where they are.")
-@click.option("--force", is_flag=True, help="Drain it even if the other disks are too few or too full.")
+@click.option(
+    "--cancel",
+    is_flag=True,
+    help="Stop draining and use the disk again. Chunks that were already moved are not moved back.",
+)
+@click.option("--force", is_flag=True, help="Drain the disk even if the other disks are too few or too full.")
 @plan_option
 @yes_option
 @dir_option()
@@ -76,17 +84,21 @@ def change(
 @takes_printer
 @takes_cluster
 def drain(name: str, cancel: bool, force: bool, plan: bool, yes: bool, cluster: NamedCluster, printer: Printer) -> None:
-    """Move all chunks of the disk NAME to others, so that it can be removed.
+    """Move all chunks of the disk NAME to other disks, so that the disk can be removed.
 
-    It gets no new chunks, and serves reads until `trilith disk remove`. `trilith disk list` shows how many chunks are
-    left.
+    The disk gets no new chunks, but serves reads until you run `trilith disk remove`. `trilith disk list` shows how
+    many chunks are left.
     """
     _send(cluster, name, DiskDrain(cancel, force, plan), printer, yes=yes)
 
 
-@click.command(short_help="Remove a disk that is drained or lost, or a folder of a server.")
+@click.command(short_help="Remove a drained or lost disk, or a folder of `trilith server`.")
 @click.argument("name", type=TEXT)
-@click.option("--lose-chunks", is_flag=True, help="Remove it even if chunks are lost that are on no other disk.")
+@click.option(
+    "--lose-chunks",
+    is_flag=True,
+    help="Remove the disk even if it has the only replica of some chunks, which are then lost.",
+)
 @plan_option
 @yes_option
 @dir_option()
@@ -94,19 +106,21 @@ def drain(name: str, cancel: bool, force: bool, plan: bool, yes: bool, cluster: 
 @takes_printer
 @takes_cluster
 def remove(name: str, lose_chunks: bool, plan: bool, yes: bool, cluster: NamedCluster, printer: Printer) -> None:
-    """Remove the disk NAME, which is lost, or which `trilith disk drain` has emptied.
+    """Remove the disk NAME, after it was lost or after `trilith disk drain` has emptied it.
 
-    On the disk's host, its process ends, and its section leaves cluster.toml. Its folder stays.
+    On the disk's host, the chunk daemon stops and its section is removed from cluster.toml. The disk's folder is not
+    deleted.
 
     NAME may also be a folder of `trilith server`, such as /mnt/d4 or ./d4. The server then moves the data and the
-    metadata to its other folders, fits its buckets to their number, and lets go of the folder.
+    metadata to its other folders, adjusts the redundancy of its buckets to the remaining folders, and releases the
+    folder.
     """
     printer.warning_prefix = "at risk"
     if "/" in name:
         from api.host.admin.reshape import take_out  # slow to import
 
         if find_remote_operator(*cluster):
-            raise click.UsageError("a folder can be taken out only by a command on its server")
+            raise click.UsageError("to remove a folder of `trilith server`, run this command on that server")
         printer.is_confirmed = yes
         take_out(config_of(cluster.directory), Path(os.path.realpath(name)), printer, DiskRemoval(lose_chunks, plan))
         return
@@ -117,14 +131,16 @@ def _send(cluster: NamedCluster, name: str, request: DiskRequest, printer: Print
     if remote := find_remote_operator(*cluster):
         _request_remotely(remote, name, request, printer, yes=yes)
     else:
-        from api.host.admin.disks import change_disk  # slow to import, and another machine does not need it
+        from api.host.admin.disks import change_disk  # slow to import, and not needed for a remote cluster
 
         change_disk(config_of(cluster.directory), name, request, printer)
 
 
 def _request_remotely(access: Access, name: str, request: DiskRequest, printer: Printer, *, yes: bool) -> None:
-    """Send a request from another machine to the operator API: print the plan, ask unless `yes` is set, and carry out
-    the request. Raises Refused (NotConfirmed)."""
+    """Send a disk request to a remote operator API. Print the plan first, and ask for confirmation unless `yes` is set.
+
+    Raises Refused (NotConfirmed) if the user declines.
+    """
     path, planning = f"/disks/{quote(name, safe='')}/{_VERBS[type(request)]}", replace(request, plan=True)
     planned = post_slow(access, path, planning, DiskOutcome, changes=False)
     printer.warn(planned)

@@ -1,4 +1,4 @@
-"""`trilith class`: defines storage classes, and gives them disks."""
+"""`trilith class`: defines storage classes and assigns disks to them."""
 
 from collections.abc import Callable, Sequence
 
@@ -23,29 +23,38 @@ _name = click.argument("name", type=click.Choice(CLASS_NAMES[1:]), metavar="NAME
 
 
 def _disks_option[F: Callable[..., None]](*, required: bool) -> Callable[[F], F]:
-    text = "Its disks, as `trilith disk list` names them, with commas. With none, it shares those of STANDARD."
+    text = (
+        "Comma-separated names of the class's disks, as in `trilith disk list`. Without disks, "
+        "the class shares the disks of STANDARD."
+    )
     return click.option("--disks", metavar="DISKS", multiple=True, required=required, help=text)
 
 
 @click.group("class", cls=Verbs)
 def main() -> None:
-    """Define storage classes: sets of disks with a scheme."""
+    """Define storage classes. A class is a set of disks with a number of replicas or an erasure coding scheme."""
 
 
 @main.command(epilog=f"NAME is one of {', '.join(CLASS_NAMES[1:])}.")
 @_name
 @_disks_option(required=False)
-@click.option("--coded", metavar="K+M", help="Store its objects in K data and M parity fragments, such as 4+2.")
-@click.option("--copies", type=click.IntRange(2, COPIES_MAX), help="The number of replicas (default: as new buckets).")
-@click.option("--archive", is_flag=True, help="Its objects must be restored before they can be read.")
+@click.option(
+    "--coded", metavar="K+M", help="Erasure-code the class's objects into K data and M parity fragments, such as 4+2."
+)
+@click.option(
+    "--copies", type=click.IntRange(2, COPIES_MAX), help="Number of replicas (default: the same as for new buckets)."
+)
+@click.option(
+    "--archive", is_flag=True, help="Make it an archive class, whose objects must be restored before they can be read."
+)
 @dir_option()
 def add(
     name: str, disks: Sequence[str], coded: str | None, copies: int | None, archive: bool, directory: str | None
 ) -> None:
     """Add the storage class NAME.
 
-    Its disks stop taking the data of STANDARD, and the steward moves away what they have. Its scheme cannot be changed
-    later.
+    The disks of the class stop accepting STANDARD data, and the steward moves their existing data to other disks. You
+    cannot change the class's replicas or erasure coding later.
     """
     scheme: Scheme = Replicated(copies or config_of(directory).copies)
     if coded is not None:
@@ -63,19 +72,19 @@ def add(
 @_disks_option(required=True)
 @dir_option()
 def set_disks(name: str, disks: Sequence[str], directory: str | None) -> None:
-    """Replace the disks of the storage class NAME.
+    """Replace the set of disks of the storage class NAME.
 
-    Name all of its disks. Those that you leave out return to STANDARD. The steward moves the data.
+    List all disks that the class should have. Disks that you omit return to STANDARD. The steward moves the data.
     """
     _commit(directory, disks, lambda disk_ids: SetClassDisks(name, disk_ids))
-    click.echo(f"set the disks of the class {name}; `trilith status` shows how its data moves")
+    click.echo(f"set the disks of the class {name}; `trilith status` shows the progress of moving its data")
 
 
 @main.command()
 @_name
 @dir_option()
 def remove(name: str, directory: str | None) -> None:
-    """Remove the storage class NAME, which has no objects. Its disks return to STANDARD."""
+    """Remove the storage class NAME, which must have no objects. Its disks return to STANDARD."""
     _commit(directory, (), lambda _: RemoveClass(name))
     click.echo(f"removed the class {name}")
 

@@ -1,4 +1,4 @@
-"""`trilith disk list`: the chunk daemons with their disks."""
+"""`trilith disk list`: prints a table of the cluster's disks."""
 
 import click
 
@@ -38,7 +38,7 @@ def _cells(node: ListedDisk) -> tuple[str, ...]:
 
 
 def describe(node: ListedDisk) -> str:
-    """The state of a node as text."""
+    """Return the text for a disk's "state" column, such as "up" or "draining, 5 chunks left"."""
     parts = []
     if not node.up:
         parts.append("down" if node.down_s is None else f"down for {human_seconds(node.down_s)}")

@@ -1,1 +1,1 @@
-"""`trilith edge`: the commands of the origin for its edges, and the process of an edge."""
+"""`trilith edge`: commands that manage edge caches at the origin cluster, and the command that runs an edge."""

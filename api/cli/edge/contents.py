@@ -1,4 +1,4 @@
-"""`trilith edge purge` and `warm`: what edges keep of a bucket."""
+"""`trilith edge purge` and `trilith edge warm`: invalidate and prefill the caches of edges."""
 
 import os
 import time
@@ -26,16 +26,22 @@ _LINK_S = 900
 @click.argument("bucket", type=BUCKET, shell_complete=complete_bucket)
 @uses_object_port
 def purge(bucket: str, cluster: NamedCluster, as_json: bool) -> None:
-    """Make all edges drop the responses that they keep of BUCKET.
+    """Make all edges discard their cached responses for BUCKET.
 
-    A change of an object or of the bucket's settings does that by itself. Cached bytes stay, because an edge serves
-    them only if the origin names them.
+    This happens automatically when an object or the bucket's settings change. Cached chunks are kept, because an edge
+    serves a chunk only if the origin's response refers to it.
     """
     kept = set_caching(cluster.client(), bucket).edge_responses
     if as_json:
         print_json({"bucket": bucket, "purged": kept})
     else:
-        say(shown(f"edges drop the responses of {bucket}" if kept else f"edges keep no responses of {bucket}"))
+        say(
+            shown(
+                f"edges are discarding their cached responses for {bucket}"
+                if kept
+                else f"edges do not cache responses for {bucket}, so there is nothing to purge"
+            )
+        )
 
 
 @click.command()
@@ -43,10 +49,10 @@ def purge(bucket: str, cluster: NamedCluster, as_json: bool) -> None:
 @click.argument("name", metavar="BUCKET[/PREFIX]", shell_complete=complete_name)
 @uses_object_port
 def warm(url: str, name: str, cluster: NamedCluster, as_json: bool) -> None:
-    """Have the edge at URL fetch objects before its clients ask for them.
+    """Prefetch objects into the edge at URL, before its clients request them.
 
-    The bytes travel only from the origin to the edge, and the edge does not get your secret key. AWS_CA_BUNDLE names
-    the authority of the edge's certificate.
+    The data travels only from the origin to the edge, and the edge does not receive your secret key. Set AWS_CA_BUNDLE
+    to the CA file that verifies the edge's certificate.
     """
     where, access, skipped = names.parse(name), find(*cluster), Skipped()
     authority = os.environ.get("AWS_CA_BUNDLE") or access.ca_file
@@ -73,7 +79,10 @@ def warm(url: str, name: str, cluster: NamedCluster, as_json: bool) -> None:
 
 
 def _warm(edge: Client, access: Access, name: names.Name, size: int) -> bool:
-    """Returns whether the edge caches the object. Raises Unavailable (NoEdge), and as `Client.call`."""
+    """Make the edge prefetch one object, and return whether the edge caches it.
+
+    Raises Unavailable (NoEdge) if the endpoint is not an edge, and the errors of `Client.call`.
+    """
     for start in range(0, size, WARM_BYTES_MAX):
         path = "/" + presigned_link(access, "GET", name, _LINK_S, time.time()).split("/", 3)[3]
         headers = {WARM_HEADER: "1", "Range": f"bytes={start}-{start + WARM_BYTES_MAX - 1}"}

@@ -22,23 +22,27 @@ _COLUMNS = ("NAME", "STATE", "ADDRESS", "HIT RATE", "SERVED", "FETCHED", "CACHE"
     metavar="URL",
     type=TEXT,
     multiple=True,
-    help="Where the edge reaches the object port; repeatable (default: each host, or a public URL with a name).",
+    help=(
+        "URL at which the edge reaches the cluster's object port; repeatable (default: each host, "
+        "or the public URL if it has a DNS name)."
+    ),
 )
 @uses_operator_port
 def add(name: str, origins: tuple[str, ...], cluster: NamedCluster, as_json: bool) -> None:
     """Register an edge, and print its token.
 
-    The token has the addresses of the cluster, and is shown only once. Give it to `trilith edge run` on the other host.
+    The token contains the addresses of the cluster, and is shown only once. Pass it to `trilith edge run` on the edge's
+    host.
     """
     added = decode(cluster.operator().send_json("POST", "/edges", NewEdge(name, origins)), EdgeAdded)
     if as_json:
         print_json(added)
         return
     click.echo(added.token)
-    say(shown(f"this token is shown only now; it leads to {', '.join(added.origins)}. On the host of the edge, run:"))
+    say(shown(f"this token is shown only once; it points to {', '.join(added.origins)}. On the host of the edge, run:"))
     say("  TRILITH_EDGE_TOKEN=... trilith edge run DIR --port 9000 --size 100GiB")
     if all(urlsplit(url).hostname in ("localhost", "127.0.0.1", "::1") for url in added.origins):
-        say("warning: only an edge on this machine can reach that address; --origin URL names another")
+        say("warning: only an edge on this machine can reach that address; use --origin URL to set another address")
 
 
 @click.command("list")
@@ -49,7 +53,7 @@ def show(cluster: NamedCluster, as_json: bool) -> None:
     if as_json:
         print_json(found)
     elif not found.edges:
-        say("there is no edge; `trilith edge add NAME` adds one")
+        say("no edges are registered; `trilith edge add NAME` adds one")
     else:
         rows = [_COLUMNS, *map(_row, found.edges)]
         click.echo(table(rows))
@@ -59,7 +63,7 @@ def show(cluster: NamedCluster, as_json: bool) -> None:
 @click.argument("name", type=TEXT)
 @uses_operator_port
 def remove(name: str, cluster: NamedCluster, as_json: bool) -> None:
-    """Revoke the token of an edge, at once."""
+    """Remove an edge, and revoke its token immediately."""
     cluster.operator().call("DELETE", f"/edges/{quote(name, safe='')}").body()
     print_json({"removed": name}) if as_json else say(shown(f"removed the edge {name}"))
 

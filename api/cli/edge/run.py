@@ -30,15 +30,37 @@ _FILE = click.Path(exists=True, dir_okay=False)
 @click.argument("directory", metavar="FOLDER", type=click.Path(file_okay=False, path_type=Path))
 @click.option("--size", type=Size(), default="10GiB", help="Disk space for the cache (default 10GiB).")
 @click.option("--port", type=click.IntRange(0, 65535), default=9000, help="Port for clients (default 9000; 0: any).")
-@click.option("--s3-listen", default="127.0.0.1", metavar="ADDRESS", help="Address of that port (default 127.0.0.1).")
-@click.option("--insecure-listen", is_flag=True, help="Allow clear HTTP on an address that is not loopback.")
-@click.option("--tls-cert", type=_FILE, help="Certificate for clients, in PEM; it is read again when it changes.")
-@click.option("--tls-key", type=_FILE, help="Its private key, unless the same file has it.")
+@click.option(
+    "--s3-listen",
+    default="127.0.0.1",
+    metavar="ADDRESS",
+    help="Address that the client port listens on (default 127.0.0.1).",
+)
+@click.option("--insecure-listen", is_flag=True, help="Allow unencrypted HTTP on a non-loopback address.")
+@click.option("--tls-cert", type=_FILE, help="TLS certificate for clients (PEM). The file is reloaded when it changes.")
+@click.option("--tls-key", type=_FILE, help="Private key of --tls-cert, if it is in a separate file.")
 @click.option("--token-file", type=_FILE, help=f"File with the token (default: {VARIABLE}, or FOLDER/token).")
-@click.option("--origin", "origins", multiple=True, metavar="URL", help="Use this instead of the token's addresses.")
-@click.option("--trusted-proxy", "proxies", multiple=True, metavar="NETWORK", help="Believe its X-Forwarded-For.")
+@click.option(
+    "--origin",
+    "origins",
+    multiple=True,
+    metavar="URL",
+    help="Connect to this origin URL instead of the addresses in the token.",
+)
+@click.option(
+    "--trusted-proxy",
+    "proxies",
+    multiple=True,
+    metavar="NETWORK",
+    help="Trust the X-Forwarded-For header of proxies in this network.",
+)
 @click.option("--admin-port", type=click.IntRange(0, 65535), help="Port for /metrics (default: none).")
-@click.option("--admin-listen", default="127.0.0.1", metavar="ADDRESS", help="Its address (default 127.0.0.1).")
+@click.option(
+    "--admin-listen",
+    default="127.0.0.1",
+    metavar="ADDRESS",
+    help="Address that --admin-port listens on (default 127.0.0.1).",
+)
 def run(
     directory: Path,
     size: int,
@@ -53,10 +75,10 @@ def run(
     admin_port: int | None,
     admin_listen: str,
 ) -> None:
-    """Run an edge on this host, with its cache in FOLDER.
+    """Run an edge cache on this host, with its data in FOLDER.
 
-    Clients use the edge as their endpoint. The origin decides each request, and the bytes come from the cache.
-    `trilith edge add NAME` at the origin prints the token.
+    Clients use the edge as their endpoint. The origin cluster authorizes each request, and the edge serves the data
+    from its cache. To get the token, run `trilith edge add NAME` at the origin.
 
     \b
     TRILITH_EDGE_TOKEN=... trilith edge run /var/cache/trilith --port 9000 --size 100GiB
@@ -70,7 +92,7 @@ def run(
     from cluster.local.sudo import give_up_root
 
     if size < _SIZE_BYTES_MIN:
-        raise click.BadParameter("a cache has at least 1MiB", param_hint="--size")
+        raise click.BadParameter("the cache size must be at least 1MiB", param_hint="--size")
     if tls_key and not tls_cert:
         raise click.UsageError("--tls-key needs --tls-cert")
     if not (tls_cert or insecure_listen or is_loopback(s3_listen)):
@@ -78,9 +100,9 @@ def run(
         raise Refused("InsecureListen", f"{message}: give --tls-cert and --tls-key, or --insecure-listen")
     _check_networks(proxies)
     token = _token(directory, token_file, origins)
-    origin_context(token)  # unusable certificates are refused before anything starts
+    origin_context(token)  # rejects unusable certificates in the token before anything starts
     act_as_owner(directory, starts=True, mark="chunks/*")
-    give_up_root()  # before the certificate, which the edge must be able to read again
+    give_up_root()  # before loading the certificate, to prove that the edge can reload it without root
     tls = Certificate(tls_cert, tls_key or "").context if tls_cert else None
     with ExitStack() as held:
         held.callback(os.close, _lock(directory))
@@ -99,7 +121,7 @@ def _token(directory: Path, file: str | None, origins: tuple[str, ...]) -> Token
     try:
         token = parse_token(text or read_text(path))
     except OSError as error:
-        remedy = f"`trilith edge add NAME` at the origin prints one; put it into {VARIABLE} or into {path}"
+        remedy = f"create a token with `trilith edge add NAME` at the origin, and put it into {VARIABLE} or into {path}"
         raise Refused("NoEdgeToken", f"the edge has no token ({error.strerror}): {remedy}") from error
     checked = tuple(map(check_origin, origins or token.origins))
     return Token(token.name, token.secret, checked, token.certificates, token.is_fixed or bool(origins))
@@ -123,7 +145,7 @@ def _lock(directory: Path) -> int:
     except BlockingIOError:
         raise Refused("AlreadyRunning", f"another edge uses {directory}") from None
     except OSError as error:
-        raise Refused("CannotWrite", f"{directory} cannot hold a cache: {error.strerror}") from error
+        raise Refused("CannotWrite", f"cannot create the cache in {directory}: {error.strerror}") from error
 
 
 def _run(settings: "Settings") -> None:

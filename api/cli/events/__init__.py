@@ -1,1 +1,1 @@
-"""Commands for targets and notifications."""
+"""Commands that manage bucket notifications and their targets (webhooks, brokers and other stores)."""

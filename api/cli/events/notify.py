@@ -1,4 +1,5 @@
-"""`trilith notification`: the notification rules of a bucket, and a webhook in one step."""
+"""`trilith notification`: manages the notification rules of a bucket. Adding a rule for a new URL also creates the
+target."""
 
 import hashlib
 import re
@@ -38,11 +39,11 @@ _LOGIN = re.compile(r"(?<=://)[^/?#]*@")
     type=TEXT,
     default="created,removed,expired",
     show_default=True,
-    help=f"Any of {','.join(EVENT_WORDS)}, or types of S3 such as s3:ObjectCreated:Copy.",
+    help=f"Comma-separated events: any of {','.join(EVENT_WORDS)}, or S3 event types such as s3:ObjectCreated:Copy.",
 )
-@click.option("--prefix", type=TEXT, default="", help="Only keys that begin with this.")
-@click.option("--suffix", type=TEXT, default="", help="Only keys that end with this.")
-@click.option("--remove", type=TEXT, metavar="ID", help="Remove this rule instead.")
+@click.option("--prefix", type=TEXT, default="", help="Send events only for keys with this prefix.")
+@click.option("--suffix", type=TEXT, default="", help="Send events only for keys with this suffix.")
+@click.option("--remove", type=TEXT, metavar="ID", help="Remove the rule with this ID.")
 @takes_credentials
 @uses_operator_port
 def notify(
@@ -58,10 +59,11 @@ def notify(
 ) -> None:
     """Send the events of a bucket to a URL or a target.
 
-    A new URL becomes a target, whose signing secret is shown only once. With BUCKET alone, list its rules.
+    For a new URL, the command creates a target and shows its signing secret only once. With only BUCKET, the command
+    lists the bucket's rules.
     """
     if place is not None and remove is not None:
-        raise click.UsageError("--remove takes the ID of a rule, and no URL or target")
+        raise click.UsageError("--remove takes only the ID of a rule; do not give a URL or target")
     path, added = f"/notifications/{quote(bucket, safe='')}", dict[str, Any]()
     with cluster.operator() as client:
         method, query = ("GET", None) if remove is None else ("DELETE", {"id": remove})
@@ -97,7 +99,7 @@ notification = Verbs(
             notify,
             """Send the events of BUCKET to a URL or a target.
 
-            A new URL becomes a target, whose signing secret is shown only once.
+            For a new URL, the command creates a target and shows its signing secret only once.
             """,
             "bucket",
             click.Argument(["place"], metavar="URL|TARGET", type=TEXT),
@@ -111,7 +113,8 @@ notification = Verbs(
 
 
 def _target(client: Client, place: str, credentials: dict[str, Any]) -> tuple[TargetEntry, bool]:
-    """The target of a name, an ARN or a URL, and whether it had to be added."""
+    """Find the target with this name, ARN or URL, or create a target for a new URL. Return the target and whether it is
+    new."""
     url, known = _LOGIN.sub("", place, count=1), list_targets(client).targets
     for entry in known:
         if url in (entry.name, entry.arn, entry.url):
@@ -131,17 +134,18 @@ def _add_rule(client: Client, path: str, rule: RuleEntry, *, is_new: bool) -> Ru
     try:
         return decode(client.send_json("POST", path, msgspec.structs.asdict(rule)), RuleList)
     except Refused:
-        if is_new:  # nobody has seen its signing secret
+        if is_new:  # delete the new target again, because its signing secret was never shown
             with suppress(TrilithError):
                 client.call("DELETE", target_path(rule.target)).body()
         raise
 
 
 def _test(client: Client, name: str) -> None:
-    """A failure is only a warning: the receiver may not have its signing secret yet."""
+    """Send a test event to the target. A failure only prints a warning, because the receiver may not have the signing
+    secret yet."""
     with suppress(TrilithError):
         if error := try_target(client, name).error:
-            say(f"warning: the test event failed, and events wait until the target takes them: {shown(error)}")
+            say(f"warning: the test event failed; events are queued until the target accepts them: {shown(error)}")
 
 
 def _digest(text: str) -> str:

@@ -1,4 +1,4 @@
-"""`trilith target`: the places that the cluster may send events and replicas to."""
+"""`trilith target`: manages the destinations of notifications and bucket replication."""
 
 import os
 import sys
@@ -32,26 +32,36 @@ from cluster.text import human_bytes, human_seconds, plural
 from cluster.typed_files import read_required, read_secret, read_text
 from metaraft.protocol.targets import LOSSES
 
-_SECRET_VARIABLE = "TRILITH_TARGET_SECRET"  # noqa: S105 - a name
+_SECRET_VARIABLE = "TRILITH_TARGET_SECRET"  # noqa: S105 - the name of an environment variable, not a secret
 _WORKS = {True: "yes", False: "no", None: "unknown"}
 
 
 def takes_credentials[**P, R](function: Callable[P, R]) -> Callable[P, R]:
-    """Options for connecting to a target. The command passes them to `credentials_body`."""
+    """Add the options for a target's credentials to a command. The command passes their values to
+    `credentials_body`."""
     for option in (
         click.option("--certificate", metavar="FILE", help="A client certificate, followed by its key (PEM)."),
-        click.option("--ca", metavar="FILE", help="The authorities to trust instead of the system's (PEM)."),
-        click.option("--signing-secret-file", metavar="FILE", help="A webhook's whsec_... (default: generated)."),
+        click.option("--ca", metavar="FILE", help="CA certificates to trust instead of the system's (PEM)."),
+        click.option(
+            "--signing-secret-file",
+            metavar="FILE",
+            help="File with the webhook's signing secret, whsec_... (default: a generated secret).",
+        ),
         click.option(
             "--password-file",
             "secret_file",
             cls=Renamed,
             formerly="--secret-file",
             metavar="FILE",
-            help=f"Its password or secret key, or else a token; - for standard input (or {_SECRET_VARIABLE}).",
+            help=f"File with the target's password, secret key or token; - for standard input (or {_SECRET_VARIABLE}).",
         ),
         click.option(
-            "--login", "user", cls=Renamed, formerly="--user", type=TEXT, help="The name or access key at the target."
+            "--login",
+            "user",
+            cls=Renamed,
+            formerly="--user",
+            type=TEXT,
+            help="User name or access key for signing in to the target.",
         ),
     ):
         function = option(function)
@@ -61,7 +71,7 @@ def takes_credentials[**P, R](function: Callable[P, R]) -> Callable[P, R]:
 def credentials_body(
     user: str | None, secret_file: str | None, signing_secret_file: str | None, ca: str | None, certificate: str | None
 ) -> dict[str, Any]:
-    """The fields of a request for the options that were given. An empty name of a file removes the field."""
+    """Return the request fields for the credential options that were given. An empty file name clears the field."""
     files = {"secret": secret_file, "signing_secret": signing_secret_file, "ca": ca, "certificate": certificate}
     body = {"user": user, "secret": os.environ.get(_SECRET_VARIABLE) or None}
     for name, file in files.items():
@@ -74,21 +84,27 @@ def credentials_body(
 def _takes_settings[**P, R](function: Callable[P, R]) -> Callable[P, R]:
     for option in (
         click.option(
-            "--bandwidth", type=Size(), help="Another store: most bytes a second, such as 10MiB; 0: no limit."
+            "--bandwidth",
+            type=Size(),
+            help="For an S3 target: maximum bytes per second, such as 10MiB; 0 for no limit.",
         ),
         click.option(
             "--allow-loss",
             type=TEXT,
             metavar="LIST",
-            help=f"Another store: what its replicas may lack, of {','.join(LOSSES)}.",
+            help=f"For an S3 target: what the replicated objects may lose, from {','.join(LOSSES)}.",
         ),
-        click.option("--session-token-file", metavar="FILE", help="Another store: the token of a temporary key."),
+        click.option(
+            "--session-token-file",
+            metavar="FILE",
+            help="For an S3 target: file with the session token of a temporary key.",
+        ),
         click.option(
             "--addressing",
             type=click.Choice(["path", "virtual"]),
-            help="Another store: whether requests name the bucket in the path (default) or in the host.",
+            help="For an S3 target: put the bucket name in the URL's path (default) or in the host name.",
         ),
-        click.option("--region", type=TEXT, help="Another store: the region of its bucket."),
+        click.option("--region", type=TEXT, help="For an S3 target: the region of its bucket."),
         click.option(
             "--format",
             "message_format",
@@ -100,7 +116,7 @@ def _takes_settings[**P, R](function: Callable[P, R]) -> Callable[P, R]:
             type=TEXT,
             multiple=True,
             metavar="USER",
-            help="Let this user's buckets use it too, besides root's; * for all. Repeat it for several.",
+            help="Allow this user's buckets to use the target, in addition to root's; * for all users. Repeatable.",
         ),
     ):
         function = option(function)
@@ -131,20 +147,24 @@ def _body(
 
 @click.group(cls=Verbs)
 def target() -> None:
-    """Webhooks, brokers and other stores that the cluster sends to."""
+    """Manage the webhooks, brokers and S3 stores that receive notifications and replicated objects."""
 
 
 @target.command()
 @click.argument("name", type=TEXT)
 @click.argument("url", type=TEXT)
 @_takes_settings
-@click.option("--block-writes", is_flag=True, help="At the cap of a feed, refuse writes rather than drop its events.")
+@click.option(
+    "--block-writes",
+    is_flag=True,
+    help="When a bucket's event backlog reaches its limit, refuse writes instead of dropping events.",
+)
 @uses_operator_port
 def add(name: str, url: str, block_writes: bool, cluster: NamedCluster, as_json: bool, **options: Any) -> None:
     """Add a target, and print its ARN. A generated signing secret is shown only once.
 
     \b
-    URL is one of these; an additional s in the scheme means TLS:
+    URL has one of these forms (append s to the scheme for TLS):
       http://HOST/PATH
       kafka://HOST/TOPIC
       nats://HOST/SUBJECT[?jetstream=off]
@@ -162,13 +182,14 @@ def add(name: str, url: str, block_writes: bool, cluster: NamedCluster, as_json:
 
 @target.command("set")
 @click.argument("name", type=TEXT)
-@click.option("--url", type=TEXT, help="Another URL of the same kind.")
+@click.option("--url", type=TEXT, help="New URL, for the same kind of target.")
 @_takes_settings
 @uses_operator_port
 def change(name: str, url: str | None, cluster: NamedCluster, as_json: bool, **options: Any) -> None:
-    """Change a target, which keeps its undelivered events.
+    """Change the settings of a target. Its undelivered events are kept.
 
-    An empty value removes a setting; for --signing-secret-file it generates a new secret. --allow replaces all users.
+    An empty value removes a setting, except that an empty --signing-secret-file generates a new secret. --allow
+    replaces the entire list of users.
     """
     body = _body(**options) | ({} if url is None else {"url": url})
     if not body:
@@ -187,9 +208,9 @@ def show(cluster: NamedCluster, as_json: bool) -> None:
         print_json({"targets": found.targets} | ({"replication": links} if links else {}))
         return
     if not found.targets:
-        say("there is no target; `trilith target add NAME URL` adds one")
+        say("no targets are configured; `trilith target add NAME URL` adds one")
     for one in found.targets:
-        notes = [f"for {', '.join(one.allow)}", *(["blocks writes at the cap"] if one.blocks else [])]
+        notes = [f"for {', '.join(one.allow)}", *(["blocks writes when the backlog is full"] if one.blocks else [])]
         notes += [f"at most {human_bytes(one.bytes_per_s)}/s"] if one.bytes_per_s else []
         notes += ["MinIO's format"] if one.format == "minio" else []
         notes += ["virtual host"] if one.virtual_host else []
@@ -202,7 +223,7 @@ def show(cluster: NamedCluster, as_json: bool) -> None:
 
 
 def _links(client: Client) -> list[LinkState]:
-    """The state of all replication; none for a key that may not read the status."""
+    """Fetch the replication state of all buckets. Return an empty list if the access key may not read the status."""
     try:
         status = decode(client.call("GET", "/status"), dict[str, Any])
     except Refused:
@@ -214,7 +235,7 @@ def _links(client: Client) -> list[LinkState]:
 @click.argument("name", type=TEXT)
 @uses_operator_port
 def try_out(name: str, cluster: NamedCluster, as_json: bool) -> None:
-    """Send a test event to a target, or find out what another store can do."""
+    """Send a test event to a target. For an S3 target, test which features the store supports."""
     result = try_target(cluster.operator(), name)
     if as_json:
         print_json(result)
@@ -231,7 +252,11 @@ def try_out(name: str, cluster: NamedCluster, as_json: bool) -> None:
 
 @target.command("remove")
 @click.argument("name", type=TEXT)
-@click.option("--force", is_flag=True, help="Also remove its notification rules, and give up their undelivered events.")
+@click.option(
+    "--force",
+    is_flag=True,
+    help="Also remove the notification rules that use the target, and discard their undelivered events.",
+)
 @uses_operator_port
 def remove(name: str, force: bool, cluster: NamedCluster, as_json: bool) -> None:
     """Remove a target that no bucket uses."""
@@ -241,7 +266,7 @@ def remove(name: str, force: bool, cluster: NamedCluster, as_json: bool) -> None
         except Refused as error:
             if error.code != "TargetInUse" or force:
                 raise
-            advice = "`trilith target list` names them, and --force removes their notification rules too"
+            advice = "`trilith target list` shows these buckets, and --force removes their notification rules too"
             raise Refused(error.code, f"{error.message}; {advice}", detail=error.detail) from None
     if as_json:
         print_json({"name": name, "removed": True})
@@ -251,11 +276,17 @@ def remove(name: str, force: bool, cluster: NamedCluster, as_json: bool) -> None
 
 @target.command()
 @click.argument("name", type=TEXT)
-@click.option("--since", type=TEXT, required=True, metavar="TIME", help="Such as 2h, or 2030-01-31T12:00Z.")
+@click.option(
+    "--since",
+    type=TEXT,
+    required=True,
+    metavar="TIME",
+    help="Resend events from this time on, such as 2h or 2030-01-31T12:00Z.",
+)
 @click.option("--bucket", type=BUCKET, help="Only the events of this bucket.")
 @uses_operator_port
 def replay(name: str, since: str, bucket: str | None, cluster: NamedCluster, as_json: bool) -> None:
-    """Send the events since a time again, with their previous ids."""
+    """Resend the events since a given time, with their original ids."""
     if (since_ms := read_time(since, takes_day=True)) is None:
         raise click.UsageError(f"--since {since!r} is not a time such as {EXAMPLES}")
     since = iso_time(since_ms)
@@ -266,17 +297,17 @@ def replay(name: str, since: str, bucket: str | None, cluster: NamedCluster, as_
         print_json(moved)
         return
     for one in moved.buckets:
-        start = f"{one.begins}, where its feed begins" if one.begins else shown(since)
+        start = f"{one.begins}, the time of the oldest retained event" if one.begins else shown(since)
         click.echo(f"{one.bucket}: sending the events since {start}")
 
 
 @target.command()
 @click.argument("name", type=TEXT)
-@click.option("--bucket", type=BUCKET, help="Only in this bucket.")
-@click.option("--all", "everything", is_flag=True, help="All undelivered events.")
+@click.option("--bucket", type=BUCKET, help="Skip events only in this bucket.")
+@click.option("--all", "everything", is_flag=True, help="Skip all undelivered events.")
 @uses_operator_port
 def skip(name: str, bucket: str | None, everything: bool, cluster: NamedCluster, as_json: bool) -> None:
-    """Give up the oldest event that a target keeps rejecting, in each bucket."""
+    """In each bucket, skip the oldest event that the target keeps rejecting."""
     with cluster.operator() as client:
         body = {"all": everything, "bucket": bucket or ""}
         moved = decode(client.send_json("POST", f"{target_path(name)}/skip", body, idempotent=False), MovedList)
@@ -286,8 +317,8 @@ def skip(name: str, bucket: str | None, everything: bool, cluster: NamedCluster,
     if not moved.buckets:
         click.echo(f"nothing was skipped: no event of {shown(name)} is {'undelivered' if everything else 'failing'}")
     for one in moved.buckets:
-        what = f"{plural(one.changes, 'change')}, beginning with one of {shown(one.key)}"
-        click.echo(f"{one.bucket}: skipped {what if one.changes else 'the notice of a gap'}")
+        what = f"{plural(one.changes, 'change')}, starting with a change of {shown(one.key)}"
+        click.echo(f"{one.bucket}: skipped {what if one.changes else 'the notice about dropped events'}")
 
 
 def target_path(name: str) -> str:
@@ -303,7 +334,7 @@ def try_target(client: Client, name: str) -> Tested:
 
 
 def describe_delivery(delivery: Delivery) -> str:
-    """The state of one bucket's notifications."""
+    """Return a line with one bucket's counts of delivered, waiting and missed events, and the last error."""
     parts = [f"{delivery.delivered:,} delivered"]
     parts += [f"{delivery.lag:,} waiting, the oldest for {human_seconds(delivery.lag_s)}"] if delivery.lag else []
     parts += [f"{delivery.missed:,} skipped or dropped"] if delivery.missed else []
@@ -313,13 +344,14 @@ def describe_delivery(delivery: Delivery) -> str:
 
 
 def say_signing_secret(entry: TargetEntry) -> None:
-    """Show a generated secret."""
+    """Print the target's signing secret, if the server has just generated one."""
     if entry.signing_secret:
-        say(f"signing secret, shown only now: {entry.signing_secret}")
+        say(f"signing secret, shown only once: {entry.signing_secret}")
 
 
 def _warn_of_versioning(client: Client, name: str) -> None:
-    """The target is stored already, so a failed test does not fail the command."""
+    """Test a new S3 target and print any warning about its versioning. A failed test does not fail the command, because
+    the target is already saved."""
     try:
         result = try_target(client, name)
     except TrilithError as error:
@@ -330,7 +362,7 @@ def _warn_of_versioning(client: Client, name: str) -> None:
 
 
 def _print_stored(entry: TargetEntry, *, as_json: bool) -> None:
-    """Standard output has only the ARN, for scripts."""
+    """Print the saved target. Standard output gets only the ARN (or JSON), so that scripts can capture it."""
     if as_json:
         print_json(entry)
     else:

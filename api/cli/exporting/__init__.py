@@ -1,1 +1,1 @@
-"""`trilith export s3`."""
+"""The command `trilith export s3`, which copies the cluster's buckets to another S3 store."""

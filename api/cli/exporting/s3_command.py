@@ -1,4 +1,4 @@
-"""`trilith export s3`: brings another S3 store up to the state of this cluster."""
+"""`trilith export s3`: copies this cluster's buckets to another S3 store, and skips what is already there."""
 
 import os
 from collections.abc import Iterator
@@ -29,7 +29,9 @@ from cluster.text import counted, human_bytes, plural
 @click.argument("url")
 @click.argument("buckets", nargs=-1, type=BUCKET)
 @plan_option
-@click.option("--delete", is_flag=True, help="Also remove what this cluster does not have, after a question.")
+@click.option(
+    "--delete", is_flag=True, help="Also delete from the target what this cluster does not have. Asks for confirmation."
+)
 @yes_option
 @click.option("--unencrypted", is_flag=True, help="Send encrypted objects in plain text if the target cannot encrypt.")
 @jobs_option
@@ -47,9 +49,9 @@ def s3(
 ) -> None:
     """Copy BUCKETS (default: all) to the S3 store at URL, with all versions and settings.
 
-    The keys of that store are in TARGET_ACCESS_KEY_ID and TARGET_SECRET_ACCESS_KEY. A MinIO also gets the users,
-    groups, policies and keys, if you name no bucket. Run the same command again to continue: what is equal is not sent
-    again.
+    Set TARGET_ACCESS_KEY_ID and TARGET_SECRET_ACCESS_KEY to the credentials for that store. If the target is MinIO and
+    you give no BUCKETS, the users, groups, policies and keys are copied too. To resume, run the same command again.
+    Objects that are already identical are skipped.
     """
     if delete and as_json and not (yes or plan):
         raise click.UsageError("--delete with --json needs --yes or --plan")
@@ -85,7 +87,9 @@ def _naming_target(url: str) -> Iterator[None]:
         yield
     except TrilithError as error:
         if (error.detail or {}).get("store") == "target":
-            keys = "; TARGET_ACCESS_KEY_ID and TARGET_SECRET_ACCESS_KEY need a key with all rights there"
+            keys = (
+                "; TARGET_ACCESS_KEY_ID and TARGET_SECRET_ACCESS_KEY must be a key with all permissions on the target"
+            )
             error.message = f"the target {url}: {error.message.removesuffix('.')}{keys * (status_of(error) == '403')}"
         raise
 
@@ -95,8 +99,8 @@ def _print_plan(plan: Plan, *, deletes: bool, as_json: bool) -> None:
         print_json(asdict(plan))
         return
     for one in plan.buckets:
-        equal = f"; {one.equal:,} are equal already" if one.equal else ""
-        equal += f", and {one.retagged:,} of them get other tags" if one.retagged else ""
+        equal = f"; {one.equal:,} are already identical" if one.equal else ""
+        equal += f", and {one.retagged:,} of them need their tags updated" if one.retagged else ""
         surplus = f"; {one.surplus:,} {'to remove' if deletes else 'are only at the target'}" if one.surplus else ""
         sent = f"{plural(one.objects, 'object')} to send, {human_bytes(one.bytes)}"
         click.echo(f"{shown(one.name)}: {sent}{equal}{surplus}")
@@ -130,13 +134,13 @@ def _print_result(export: Export, *, as_json: bool) -> None:
         }
         print_json(document)
         return
-    retagged = f", {report.retagged:,} of them got other tags or locks" if report.retagged else ""
+    retagged = f", {report.retagged:,} of them had their tags or locks updated" if report.retagged else ""
     sent = f"{plural(report.copied, 'object')} sent ({human_bytes(report.copied_bytes)})"
-    click.echo(f"{sent}, {report.equal:,} equal already{retagged}, {report.deleted:,} removed")
+    click.echo(f"{sent}, {report.equal:,} already identical{retagged}, {report.deleted:,} removed")
     if export.users:
         click.echo(f"users, groups, policies and keys: {added:,} set, {removed:,} removed")
     others = (
-        f", and {counted(count.surplus, 'other')}; --plan names them, and --delete removes them"
+        f", and {counted(count.surplus, 'other')}; --plan lists them, and --delete removes them"
         if count.surplus
         else ""
     )
@@ -148,4 +152,6 @@ def _print_result(export: Export, *, as_json: bool) -> None:
     if export.is_equal:
         click.echo("the export is complete")
     elif report.is_complete and not count.surplus:
-        click.echo("all objects have arrived; you can switch if you accept what is left out")
+        click.echo(
+            "all objects were copied; you can switch to the target if you do not need the items that were left out"
+        )

@@ -1,7 +1,7 @@
-"""The job of the Helm chart: the work that depends on what Kubernetes has already.
+"""The Helm chart's job, which performs the steps that depend on the existing Kubernetes resources.
 
-A template cannot do this work, because Argo CD and `helm template` render without access to Kubernetes. Each step can
-be repeated.
+A template cannot do this work, because Argo CD and `helm template` render without access to Kubernetes. Each step is
+idempotent.
 """
 
 import http.client
@@ -34,11 +34,11 @@ _QUANTITY = re.compile(rf"([0-9]*\.?[0-9]+(?:[eE]\+?[0-9]{{1,2}})?)({'|'.join(_U
 @click.argument("name")
 @click.option("--replicas", type=int, required=True, help="The number of pods.")
 @click.option("--size", required=True, help="The size of each pod's volume, such as 100Gi.")
-@click.option("--secret", help="Create this secret of the pods, unless it exists.")
+@click.option("--secret", help="Create a Kubernetes secret with this name for the pods, unless it exists.")
 def chart_job(name: str, replicas: int, size: str, secret: str | None) -> None:
     """Prepare the StatefulSet NAME for an installation or an upgrade. The Helm chart runs this in a pod."""
     if not (host := os.environ.get("KUBERNETES_SERVICE_HOST")):
-        raise click.UsageError("this command runs only in a pod of Kubernetes")
+        raise click.UsageError("this command runs only in a Kubernetes pod")
     server = ApiServer(host, int(os.environ["KUBERNETES_SERVICE_PORT"]), _ACCOUNT_FOLDER)
     if secret:
         create_secret(server, secret)
@@ -49,16 +49,18 @@ def chart_job(name: str, replicas: int, size: str, secret: str | None) -> None:
 
 @dataclass(frozen=True)
 class ApiServer:
-    """The API server of Kubernetes, for the service account in the folder `account`."""
+    """A client of the Kubernetes API server. It authenticates with the service account files in the folder
+    `account`."""
 
     host: str
     port: int
     account: Path
 
     def call(self, method: str, path: str, body: object = None, *, expected: tuple[int, ...] = ()) -> tuple[int, Any]:
-        """The status and the JSON of the response. `{}` in the path stands for the account's namespace.
+        """Send a request, and return the response's status and JSON body. `{}` in the path is replaced with the
+        account's namespace.
 
-        Raises OSError, and ClickException for the status of an error that is not `expected`.
+        Raises OSError if the request cannot be sent, and ClickException for an error status that is not in `expected`.
         """
         namespace, token = ((self.account / file).read_text("ascii").strip() for file in ("namespace", "token"))
         kind = "application/merge-patch+json" if method == "PATCH" else "application/json"
@@ -74,13 +76,13 @@ class ApiServer:
 
 
 def create_secret(server: ApiServer, name: str) -> None:
-    """Create the secret by which the pods know each other, unless it exists."""
+    """Create the Kubernetes secret with which the pods authenticate each other, unless it exists."""
     body = {"metadata": {"name": name}, "stringData": {"secret": secrets.token_hex(32)}}
     server.call("POST", "/api/v1/namespaces/{}/secrets", body, expected=(409,))
 
 
 def bytes_of(size: str) -> Decimal:
-    """The value of a quantity of Kubernetes. Raises UsageError."""
+    """Convert a Kubernetes quantity such as 100Gi to bytes. Raises UsageError if it is malformed or zero."""
     if not (found := _QUANTITY.fullmatch(size)) or not Decimal(found[1]):
         raise click.UsageError(f"storage.size is {size!r}; it must be like 100Gi")
     return Decimal(found[1]) * _UNITS[found[2]]
@@ -91,14 +93,19 @@ def _grow_claim(server: ApiServer, name: str, size: str) -> None:
     status, claim = server.call("GET", path, expected=(404,))
     if status != 404 and bytes_of(_size_of(claim)) < bytes_of(size):
         change = {"spec": {"resources": {"requests": {"storage": size}}}}
-        status, answer = server.call("PATCH", path, change, expected=(403, 422))  # not every storage class can grow
-        say(f"{name} grows to {size}" if status == 200 else f"{name} keeps {_size_of(claim)}: {answer['message']}")
+        # Not every storage class supports volume expansion.
+        status, answer = server.call("PATCH", path, change, expected=(403, 422))
+        say(
+            f"{name} is being expanded to {size}"
+            if status == 200
+            else f"{name} stays at {_size_of(claim)}: {answer['message']}"
+        )
 
 
 def _make_way_for_size(server: ApiServer, name: str, size: str) -> None:
-    """Delete the StatefulSet if it has another size, because Kubernetes refuses to change the size.
+    """Delete the StatefulSet if its volume size differs from `size`, because Kubernetes refuses to change that field.
 
-    The pods keep running. Helm then creates the StatefulSet again, which adopts the pods.
+    The pods keep running. Helm then recreates the StatefulSet, which adopts the pods.
     """
     path = f"/apis/apps/v1/namespaces/{{}}/statefulsets/{name}"
     status, found = server.call("GET", path, expected=(404,))

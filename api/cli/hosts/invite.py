@@ -1,4 +1,4 @@
-"""`trilith host add` and `trilith host replace`: invite new hosts, or one in the place of a lost host."""
+"""`trilith host add` and `trilith host replace`: invite new hosts to join the cluster or to replace a lost host."""
 
 import dataclasses
 from pathlib import Path
@@ -25,24 +25,29 @@ from cluster.local.sudo import readable
     cls=Renamed,
     formerly="--hosts",
     type=click.IntRange(1, 64),
-    help="How many hosts may join (default 1; with --address, until there are three).",
+    help="Number of hosts that may join (default 1; with --address, enough to reach three hosts).",
 )
 @click.option(
     "--address",
     cls=Renamed,
     formerly="--listen",
-    help="Where other hosts reach this one, if the cluster has run on one machine so far.",
+    help="Address at which other hosts reach this host. Needed if the cluster has run on one machine so far.",
 )
 @click.option(
-    "--members", type=click.Choice(["1", "3", "5"]), help="How many hosts run a metadata member in the end (default 3)."
+    "--members",
+    type=click.Choice(["1", "3", "5"]),
+    help="Final number of hosts that run a metadata member (default 3).",
 )
 @public_options
-@click.option("--expires", type=Duration(), default="1h", help="How long they may begin to join (default 1h).")
+@click.option("--expires", type=Duration(), default="1h", help="How long the invitation is valid (default 1h).")
 @click.option("--replace", metavar="HOST", hidden=True)
 @click.option(
     "--secret-file",
     type=click.Path(dir_okay=False, path_type=Path),
-    help="Print no token; the new hosts run `trilith autojoin` with the secret in this file.",
+    help=(
+        "Use the secret in this file instead of printing a token. The new hosts run `trilith autojoin` with the same "
+        "secret."
+    ),
 )
 @dir_option()
 def invite(
@@ -55,12 +60,13 @@ def invite(
     directory: str | None,
     **public: Any,
 ) -> None:
-    """Print the command that makes another host part of the cluster, and wait until it has joined.
+    """Print the command that joins another host to the cluster, and wait until that host has joined.
 
-    Run it on any host, while the cluster runs. The printed token is a secret. If it was interrupted, run it again.
+    Run this on any host of the running cluster. Keep the printed token secret. If the command is interrupted, run it
+    again.
     """
     if replace is not None and hosts not in (None, 1):
-        raise click.UsageError("--replace invites one host")
+        raise click.UsageError("--replace invites exactly one host, so --count must be 1")
     access, config = take_public_access(public), config_of(directory)
     secret_file = readable(secret_file)
     if access is not None:
@@ -78,20 +84,27 @@ def invite(
         raise_copies(config)
 
 
-@click.command(short_help="Put a new host in the place of a lost one.")
+@click.command(short_help="Replace a lost host with a new one.")
 @click.argument("host")
-@click.option("--expires", type=Duration(), default="1h", help="How long the new host may begin to join (default 1h).")
+@click.option("--expires", type=Duration(), default="1h", help="How long the invitation is valid (default 1h).")
 @click.option(
     "--secret-file",
     type=click.Path(dir_okay=False, path_type=Path),
-    help="Print no token; the new host runs `trilith autojoin` with the secret in this file.",
+    help=(
+        "Use the secret in this file instead of printing a token. The new host runs `trilith autojoin` with the same "
+        "secret."
+    ),
 )
-@click.option("--force", is_flag=True, help="Even if the new host has too few disks for a bucket's copies or coding.")
+@click.option(
+    "--force",
+    is_flag=True,
+    help="Proceed even if the new host has too few disks for a bucket's replicas or erasure coding.",
+)
 @dir_option()
 def replace(host: str, expires: int, secret_file: Path | None, force: bool, directory: str | None) -> None:
-    """Print the command that makes a new host take the place of HOST, which is lost, and wait until it has joined.
+    """Print the command with which a new host replaces the lost HOST, and wait until the new host has joined.
 
-    Run it on any other host. The printed token is a secret. If it was interrupted, run it again.
+    Run this on any remaining host. Keep the printed token secret. If the command is interrupted, run it again.
     """
     config = config_of(directory)
     say(invite_hosts(config, 1, expires, readable(secret_file), click.echo, replace=host, force=force))

@@ -35,7 +35,7 @@ from cluster.local.sudo import readable
 from cluster.local.takeover import refuse_minio_data
 
 _STDIN = "-"
-_LISTENS = ("listen", "admin_listen")  # a container may pass an empty variable for each
+_LISTENS = ("listen", "admin_listen")  # a container may set these options to empty strings, which mean "not set"
 
 
 @click.command()
@@ -45,10 +45,12 @@ _LISTENS = ("listen", "admin_listen")  # a container may pass an empty variable 
     "--address",
     cls=Renamed,
     formerly="--listen",
-    help="Where other hosts reach this one (default: as it reaches them).",
+    help="Address at which other hosts reach this host (default: the address from which it connects to them).",
 )
 @disk_option
-@click.option("--zone", cls=Renamed, formerly="--name", help="The failure zone of its disks (default: its address).")
+@click.option(
+    "--zone", cls=Renamed, formerly="--name", help="Failure zone of this host's disks (default: the host's address)."
+)
 @apis_option
 @discard_option
 def join(
@@ -60,13 +62,13 @@ def join(
     apis: int | None,
     discard_newer: bool,
 ) -> None:
-    """Make this host part of the cluster that printed TOKEN (`trilith host add`), with its files in DIRECTORY
+    """Join this host to the cluster in which `trilith host add` printed TOKEN. The host's files are stored in DIRECTORY
     (default ./data).
 
-    After a recovery, and in place of a lost host, --disk also takes the old disks with their data.
+    After a recovery, or when you replace a lost host, --disk also accepts the old disks with their data.
 
-    If it was interrupted, run it again. With - as TOKEN it is read from standard input: other users of this host can
-    see command lines.
+    If the command is interrupted, run it again. Give - as TOKEN to read the token from standard input, which hides it
+    from other users of this host.
     """
     require_linux()
     known = decode_token(sys.stdin.readline().strip() if token == _STDIN else token)
@@ -86,8 +88,10 @@ def join(
     "--hosts",
     envvar="TRILITH_HOSTS",
     required=True,
-    help="Names or addresses of all hosts, with commas (or TRILITH_HOSTS). A value with a / is a file with them, which "
-    "may grow.",
+    help=(
+        "Comma-separated names or addresses of all hosts (or TRILITH_HOSTS). "
+        "A value that contains / is the path of a file with the list, to which you can add hosts later."
+    ),
 )
 @click.option(
     "--secret-file",
@@ -100,8 +104,10 @@ def join(
     "--settings",
     envvar="TRILITH_SETTINGS",
     type=click.Path(exists=True, dir_okay=False, path_type=Path),
-    help="File with sections of cluster.toml, such as [s3], that replace this host's at each start (or "
-    "TRILITH_SETTINGS). The host keeps its HTTPS settings unless the file names them.",
+    help=(
+        "File with cluster.toml sections, such as [s3], that replace this host's sections at each start (or "
+        "TRILITH_SETTINGS). The host keeps its HTTPS settings unless the file sets them."
+    ),
 )
 @apply_option
 @disk_option
@@ -116,17 +122,17 @@ def join(
     help="Address of the object port (default 127.0.0.1).",
 )
 @click.option("--admin-listen", help="Address of the operator port (default 127.0.0.1).")
-@click.option("--insecure-listen", is_flag=True, help="Allow clear HTTP on an address that is not loopback.")
+@click.option("--insecure-listen", is_flag=True, help="Allow unencrypted HTTP on a non-loopback address.")
 @restarting_if_replaced()
 def autojoin(directory: str | None, hosts: str, secret_file: Path, settings: Path | None, **options: Any) -> None:
-    """Run this host of a cluster that its hosts form by themselves, with its files in DIRECTORY (default ./data), until
-    Ctrl-C.
+    """Run one host of a cluster that forms automatically, until Ctrl-C. The host's files are stored in DIRECTORY
+    (default ./data).
 
-    All hosts run this command with the same list and the same secret. They create a cluster when all of them are empty.
-    A host that is added to the list, or has lost its folder, joins by itself.
+    Run this command on all hosts, with the same list of hosts and the same secret. If all hosts are empty, they create
+    a new cluster. A host that is added to the list, or that has lost its folder, joins automatically.
     """
     require_linux()
-    read_hosts(hosts)  # refuse a bad list and a bad secret before anything starts
+    read_hosts(hosts)  # rejects an invalid host list or secret before anything starts
     read_secret(secret_file)
     if options["apply_file"]:
         from api.operator.declarations.file.reading import read_declaration  # slow to import
@@ -134,7 +140,7 @@ def autojoin(directory: str | None, hosts: str, secret_file: Path, settings: Pat
         read_declaration(options["apply_file"])
     spec = host_spec(directory_of(directory), options | {name: options[name] or None for name in _LISTENS})
     act_as_owner(spec.folder, starts=True)
-    secret_file, settings = readable(secret_file), readable(settings)  # before root's permissions are dropped
+    secret_file, settings = readable(secret_file), readable(settings)  # must happen before root privileges are dropped
     spec = start_as_owner(spec, serves=True)
     warn_of_minio_variables()
     sys.exit(run_listed_host(spec, hosts, secret_file, settings))

@@ -1,4 +1,4 @@
-"""`trilith host list`: the hosts with their disks and members, from the status."""
+"""`trilith host list`: prints the hosts with their disks and members, as reported by the cluster status."""
 
 import click
 

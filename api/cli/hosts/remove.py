@@ -1,4 +1,4 @@
-"""`trilith host remove`: takes a host out of the cluster."""
+"""`trilith host remove`: removes a host from the cluster."""
 
 from functools import partial
 
@@ -16,7 +16,7 @@ from cluster.local.hints import status
 from cluster.local.hosts import own_host
 
 
-@click.command(short_help="Remove a host that runs or is lost.")
+@click.command(short_help="Remove a running or lost host from the cluster.")
 @click.argument("host")
 @click.option("--lose-chunks", is_flag=True, help="Remove a lost host even if it has chunks that no other host has.")
 @plan_option
@@ -24,9 +24,9 @@ from cluster.local.hosts import own_host
 @yes_option
 @json_option
 def remove(host: str, lose_chunks: bool, plan: bool, directory: str | None, yes: bool, as_json: bool) -> None:
-    """Remove HOST from the cluster: move its data and its member to the other hosts, and lock it out.
+    """Remove HOST from the cluster: move its data and its member to the other hosts, and revoke its keys.
 
-    Run it on any host. It waits until the data is moved. If it was interrupted, run it again.
+    Run this on any host. The command waits until the data has been moved. If it is interrupted, run it again.
     """
     config = config_of(directory)
     planned = operate(config, partial(plan_removal_of_host, config, host))
@@ -45,15 +45,18 @@ def remove(host: str, lose_chunks: bool, plan: bool, directory: str | None, yes:
         print_json(facts | {"removed": True, "locked_out": is_locked_out})
     else:
         click.echo(f"{planned.host} is removed{' and locked out' if is_locked_out else ''}")
-    say(f"If it still runs, stop it with `trilith down` there. Keep its drives until {status(config.base)} reports ok.")
+    say(
+        f"If the host is still running, run `trilith down` on it. Keep its drives until {status(config.base)} reports "
+        "ok."
+    )
     if advice := stale_url_advice(config, [planned.host], own_host(config)):
         say(advice)
-    say(rotation_advice() if is_locked_out else "Its keys still work, so erase its drives then.")
+    say(rotation_advice() if is_locked_out else "The host's keys were not revoked, so erase its drives afterwards.")
 
 
 def _describe(plan: RemovalPlan) -> list[str]:
     lines = [f"{plan.host} leaves the cluster:"]
     lines += [f"  the data of its disk {disk.node} moves to the other hosts" for disk in plan.disks]
     for name, place in plan.members.items():
-        lines.append(f"  its member {name} {f'is succeeded by one on {place.host}' if place else 'is removed'}")
-    return [*lines, "  its keys are withdrawn, so it can return only as a new host with an empty folder"]
+        lines.append(f"  its member {name} {f'is replaced by a new member on {place.host}' if place else 'is removed'}")
+    return [*lines, "  its keys are revoked, so it can rejoin only as a new host with an empty folder"]

@@ -22,15 +22,19 @@ from cluster.exit_codes import CommandExit
 @click.command("iam")
 @click.argument("file")
 @json_option
-@click.option("--operator-endpoint", help="URL of the operator port, if a proxy gives it another.")
-@click.option("--endpoint", help="URL of the object port; keys from AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY.")
+@click.option("--operator-endpoint", help="URL of the operator port, if a proxy serves it at a different URL.")
+@click.option(
+    "--endpoint", help="URL of the object port. Credentials are read from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY."
+)
 @dir_option("a local cluster")
 def iam(file: str, as_json: bool, operator_endpoint: str | None, endpoint: str | None, directory: str | None) -> None:
-    """Create the users, groups and policies in FILE, from `mc admin cluster iam export`.
+    """Create the users, groups and policies in FILE, an export from `mc admin cluster iam export`.
 
-    Needs the root key. Access keys and secrets stay the same. The file does not say who MinIO's root
-    user is, so set MINIO_ROOT_USER to import the root user's additional keys. Nor does it say whether MinIO uses
-    LDAP, and so refuses its own users; set MINIO_IDENTITY_LDAP_ENABLE to on or off.
+    The command needs the root key. Access keys and secret keys stay the same.
+
+    The file does not identify MinIO's root user, so set MINIO_ROOT_USER to import that user's additional keys. The file
+    also does not show whether MinIO uses LDAP, in which case MinIO rejects its built-in users. Set
+    MINIO_IDENTITY_LDAP_ENABLE to on or off.
     """
     if endpoint is None and operator_endpoint is not None:
         raise click.UsageError("--operator-endpoint needs --endpoint")
@@ -44,7 +48,7 @@ def iam(file: str, as_json: bool, operator_endpoint: str | None, endpoint: str |
     else:
         click.echo("created: " + ", ".join(f"{count} {kind}" for kind, count in result.created.items()))
         if result.existing:
-            click.echo(f"unchanged, because they exist: {shown(', '.join(result.existing))}")
+            click.echo(f"unchanged, because they already exist: {shown(', '.join(result.existing))}")
         for name, reason in left_out.items():
             click.echo(f"{'left out' if name in plan.losses else 'note'}: {shown(name)}: {shown(reason)}")
     if plan.losses:
@@ -52,8 +56,11 @@ def iam(file: str, as_json: bool, operator_endpoint: str | None, endpoint: str |
 
 
 def _root_user(export: Export) -> str:
-    """The name of MinIO's root user, or the empty string. The key for `import s3` is that name if it has keys in the
-    export without being a user."""
+    """Return the name of MinIO's root user, or the empty string if it is unknown.
+
+    Without MINIO_ROOT_USER, SOURCE_ACCESS_KEY_ID (the key for `import s3`) is assumed to be root if it owns keys in the
+    export but is not listed as a user.
+    """
     source = os.environ.get("SOURCE_ACCESS_KEY_ID", "")
     is_root = source not in export.users and any(key.parent == source for key in export.keys.values())
     return Variables(os.environ).secret("ROOT_USER") or (source if is_root else "")

@@ -39,11 +39,11 @@ _FOLDERS_MAX = 4096
 @click.command("minio")
 @click.argument("folders", nargs=-1, required=True)
 @click.option("--bucket", "buckets", multiple=True, help="Copy only this bucket. Repeatable.")
-@click.option("--no-users", is_flag=True, help="Leave out users, groups, policies and keys.")
+@click.option("--no-users", is_flag=True, help="Do not import users, groups, policies and keys.")
 @plan_option
-@click.option("--tags", is_flag=True, help="Give earlier copies the tags and locks that they have in MinIO.")
+@click.option("--tags", is_flag=True, help="Also update the tags and locks of objects that were already copied.")
 @jobs_option
-@click.option("--operator-endpoint", help="URL of the operator port, if a proxy gives it another.")
+@click.option("--operator-endpoint", help="URL of the operator port, if a proxy serves it at a different URL.")
 @reaches_cluster
 def minio(
     folders: tuple[str, ...],
@@ -59,9 +59,11 @@ def minio(
 ) -> None:
     """Copy the buckets and users in the FOLDERS of a stopped MinIO, with all versions.
 
-    Name the folders as for `minio server`, and set MINIO_ROOT_USER, MINIO_ROOT_PASSWORD and MINIO_KMS_SECRET_KEY as
-    they were. The command only reads the folders. Run it again to continue. Without a running cluster, --plan
-    plans the takeover of the folders by `trilith server`, as a copy or with TRILITH_TAKEOVER=move.
+    Give the same FOLDERS as for `minio server`, and set MINIO_ROOT_USER, MINIO_ROOT_PASSWORD and MINIO_KMS_SECRET_KEY
+    to the values that MinIO used. The command only reads the folders. Run it again to resume.
+
+    Without a running cluster, --plan shows how `trilith server` would take over the folders: by copying the data, or by
+    moving it with TRILITH_TAKEOVER=move.
     """
     if endpoint is None and operator_endpoint is not None:
         raise click.UsageError("--operator-endpoint needs --endpoint")
@@ -77,7 +79,7 @@ def minio(
             _end_with_takeover(volume, given, planned, as_json=as_json)
             return
         if cluster is None:
-            say(f"{reason}, so this plan is for an empty one, and does not check the free space")
+            say(f"{reason}, so this plan assumes an empty cluster, and does not check the free space")
         _end_with_plan(volume, survey(volume, buckets, users=False), planned, users=not no_users, as_json=as_json)
         return
     access, operator = find(directory, endpoint), find_operator(directory, operator_endpoint or endpoint)
@@ -86,8 +88,9 @@ def minio(
         outcome = import_surveyed(volume, found, access, operator, printing, report, root=None if no_users else "")
     report.settings += found.notes + _name_config(volume)
     if any((one / JOURNAL_FILE).exists() for one in given):
-        report.settings.append(f"the objects that a move has taken from these folders into {INNER_NAME}")
-    if survey(volume, buckets, users=False).fingerprint != found.fingerprint:  # a running MinIO holds no lock
+        report.settings.append(f"the objects that a takeover has already moved from these folders into {INNER_NAME}")
+    # MinIO takes no lock, so only a change in its folders shows that it is running.
+    if survey(volume, buckets, users=False).fingerprint != found.fingerprint:
         report.add_failed("MinIO's folders", "they have changed during the import; stop MinIO, and import again")
     if outcome.created and not as_json:
         click.echo("created: " + ", ".join(f"{count} {kind}" for kind, count in outcome.created.items()))
@@ -97,14 +100,18 @@ def minio(
 def _expanded(words: tuple[str, ...]) -> list[Path]:
     names = [*islice(chain.from_iterable(map(expand_ranges, words)), _FOLDERS_MAX + 1)]
     if len(names) > _FOLDERS_MAX:
-        raise Refused("BadFolder", f"the ranges name more than {_FOLDERS_MAX} folders")
+        raise Refused("BadFolder", f"the ranges expand to more than {_FOLDERS_MAX} folders")
     if any("://" in word for word in words):
-        raise Refused("BadFolder", "this command takes folders; `trilith import s3` takes the URL of a running store")
+        raise Refused(
+            "BadFolder",
+            "this command imports from folders; to import from the URL of a running store, use `trilith import s3`",
+        )
     return [Path(name).absolute() for name in names]
 
 
 def _maybe_find(directory: str | None, endpoint: str | None) -> tuple[Access | None, str]:
-    """The cluster for a plan. If no option names one and none is found: None, and the reason."""
+    """Find the cluster to plan the import against. If no option selects a cluster and none is running, return None and
+    the reason."""
     try:
         return find(directory, endpoint), ""
     except (Refused, Unavailable):
@@ -112,12 +119,13 @@ def _maybe_find(directory: str | None, endpoint: str | None) -> tuple[Access | N
             raise
     with suppress(Refused):
         if has_cluster(folder := existing_directory(None)):
-            return None, f"the cluster in {shown(str(folder))} does not run"
-    return None, "no running cluster is found"
+            return None, f"the cluster in {shown(str(folder))} is not running"
+    return None, "no running cluster was found"
 
 
 def _name_config(volume: Volume) -> list[str]:
-    """The names of what `mc admin config` has set. The values may be secrets."""
+    """Return a report line with the names of the settings made with `mc admin config`. The values are omitted, because
+    they may be secrets."""
     try:
         names = sorted(volume.config())
     except Corrupt as error:
@@ -126,10 +134,10 @@ def _name_config(volume: Volume) -> list[str]:
 
 
 def _end_with_takeover(volume: Volume, given: list[Path], plan: Plan, *, as_json: bool) -> None:
-    """Print the plan of a takeover. Exits with INCOMPLETE if it does not fit, or would lose something."""
+    """Print the plan of a takeover. Exit with INCOMPLETE if there is not enough space, or if anything would be lost."""
     folders = [one / INNER_NAME for one in given]
     if any(map(has_cluster, folders)) and any((one / JOURNAL_FILE).exists() for one in given):
-        advice = "Start `trilith server` on the folders; it continues a move that is not finished"
+        advice = "Start `trilith server` on the folders to resume an unfinished move"
         raise Refused("TakingOver", f"a move has begun, and the moved objects are in {INNER_NAME}. {advice}")
     refuse_partial_volume(given)
     takeover = TakeoverPlan.of(examine(volume), folders, None, moves=bool(wants_move()))
@@ -140,8 +148,11 @@ def _end_with_takeover(volume: Volume, given: list[Path], plan: Plan, *, as_json
 
 
 def _end_with_plan(volume: Volume, found: Survey, plan: Plan, *, users: bool, as_json: bool, root: str = "") -> None:
-    """Print the plan of the buckets, and what only the drives show. Exits with INCOMPLETE for any loss. `root` is the
-    `default_root` of `plan_users`, which only a takeover has."""
+    """Print the import plan for the buckets, and the problems found on MinIO's drives. Exit with INCOMPLETE if anything
+    would be lost.
+
+    `root` is passed to `plan_users` as `default_root`. It is set only for a takeover.
+    """
     named = {name for bucket in plan.buckets for name in bucket.damaged.first}
     losses = {what: reason for what, reason in found.losses.first.items() if what not in named}
     notes, counts = found.notes + ([] if root else _name_config(volume)), {}
@@ -151,7 +162,7 @@ def _end_with_plan(volume: Volume, found: Survey, plan: Plan, *, users: bool, as
         notes = [*dict.fromkeys(notes + [f"{what}: {reason}" for what, reason in planned.notes.items()])]
         counts = {"users": len(planned.users), "keys": len(planned.keys)}
     seconds = math.ceil(found.seconds * plan.objects / max(1, found.objects))
-    printed = plan if as_json else replace(plan, lack_of_space="")  # the verdict comes last
+    printed = plan if as_json else replace(plan, lack_of_space="")  # the lack of space is printed last, below
     print_plan(printed, as_json=as_json, more={**counts, "seconds": seconds, "left_out": losses, "notes": notes})
     if not as_json:
         lines = [", ".join(f"{count} {kind}" for kind, count in counts.items())] if counts else []

@@ -1,4 +1,4 @@
-"""What the commands of an import print: the plan, the progress and the report."""
+"""Prints the plan, the progress and the final report of the import commands."""
 
 import contextlib
 import sys
@@ -35,7 +35,8 @@ def import_and_print(
 
 
 def end_with(report: Report, *, as_json: bool, more: Mapping[str, object] = {}) -> None:
-    """Print the report. Exits with INCOMPLETE if an object is not copied, or the source may hide one."""
+    """Print the import report. Exit with INCOMPLETE if an object was not copied, or if the source's listing may be
+    incomplete."""
     print_report(report, as_json=as_json, more=more)
     if not report.is_complete or report.is_partial:
         raise SystemExit(CommandExit.INCOMPLETE)
@@ -43,7 +44,8 @@ def end_with(report: Report, *, as_json: bool, more: Mapping[str, object] = {}) 
 
 @contextlib.contextmanager
 def printed_progress(options: Options) -> Iterator[Options]:
-    """Options that print progress to standard error: each second on a terminal, otherwise one line per minute."""
+    """Yield a copy of `options` that prints progress to standard error: every second on a terminal, otherwise one line
+    per minute."""
     if sys.stderr is None or not sys.stderr.isatty():
         yield replace(options, progress=say)
         return
@@ -70,12 +72,16 @@ def print_plan(plan: Plan, *, as_json: bool = False, more: Mapping[str, object] 
         if each.error:
             click.echo(f"{shown(each.name)}: cannot be copied: {shown(each.error)}")
             continue
-        there = f"; {each.equal:,} are equal already" if each.equal else ""
+        there = f"; {each.equal:,} are already identical" if each.equal else ""
         there += f"; {each.altered:,} are copied with differences" if each.altered else ""
-        there += f"; {counted(each.conflicts, 'key has', 'keys have')} another object here" if each.conflicts else ""
+        there += (
+            f"; {counted(each.conflicts, 'key has', 'keys have')} a different object in this cluster"
+            if each.conflicts
+            else ""
+        )
         click.echo(f"{shown(each.name)}: {counted(each.objects, 'object')} to copy, {human_bytes(each.bytes)}{there}")
     left_out = [text for each in plan.buckets for text in each.not_supported]
-    print_list("not supported by this cluster, or not shown by the source:", left_out)
+    print_list("not supported by this cluster, or not readable at the source:", left_out)
     print_list(_DIFFERENCES, [*{text: None for each in plan.buckets for text in each.differences}])
     print_names("cannot be read at the source:", damaged)
     if plan.lack_of_space:
@@ -123,9 +129,9 @@ def print_report(report: Report, *, as_json: bool = False, more: Mapping[str, ob
         print_json({**document, **more})
         return
     deleted = f", {report.deleted:,} deleted" if report.deleted else ""
-    retagged = f", {report.retagged:,} of them got other tags or locks" if report.retagged else ""
+    retagged = f", {report.retagged:,} of them had their tags or locks updated" if report.retagged else ""
     copied = f"{counted(report.copied, 'object')} copied ({human_bytes(report.copied_bytes)})"
-    click.echo(f"{copied}, {report.equal:,} equal already{retagged}{deleted}")
+    click.echo(f"{copied}, {report.equal:,} already identical{retagged}{deleted}")
     count = report.count
     others = f", and {counted(count.surplus, 'other')}" if count.surplus else ""
     click.echo(
@@ -136,23 +142,23 @@ def print_report(report: Report, *, as_json: bool = False, more: Mapping[str, ob
     if report.read_twice:
         some_copies = counted(report.read_twice, "copy was", "copies were")
         click.echo(
-            f"{some_copies} only compared with a second reading, because their ETags cannot be "
-            "computed; that does not find damage on the disks of the source"
+            f"{some_copies} verified only by reading the source twice, because their ETags cannot be computed; "
+            "this does not detect corruption on the source's disks"
         )
     if report.uncompared:
         some_copies = counted(report.uncompared, "earlier copy", "earlier copies")
-        click.echo(f"the tags of {some_copies} were not compared; --tags does that")
+        click.echo(f"the tags of {some_copies} were not compared; use --tags to compare them")
     if report.outdated:
         copies = counted(report.outdated, "copy is of an object", "copies are of objects")
-        click.echo(f"{copies} deleted at the source since; --follow deletes them too")
-    print_list("not copied with them:", report.not_copied)
+        click.echo(f"{copies} that the source has since deleted; --follow deletes these copies too")
+    print_list("not copied:", report.not_copied)
     print_list(_DIFFERENCES, report.differences)
     print_names("failed:", report.failed)
     print_names("not replaced:", report.conflicts)
 
 
 def print_names(title: str, names: Names) -> None:
-    """Print the names with their reasons, if there are any."""
+    """Print the title and each name with its reason. Print nothing if `names` is empty."""
     more = names.count - len(names.first)
     lines = [f"{name}: {reason}" for name, reason in names.first.items()]
     print_list(title, lines + ([f"and {more:,} more"] if more else []))

@@ -23,7 +23,7 @@ jobs_option = click.option(
     "--jobs",
     type=click.IntRange(1, JOBS_MAX),
     default=JOBS_DEFAULT,
-    help=f"Objects at the same time (default {JOBS_DEFAULT}).",
+    help=f"Number of objects to transfer concurrently (default {JOBS_DEFAULT}).",
 )
 
 
@@ -31,18 +31,27 @@ jobs_option = click.option(
 @click.argument("url")
 @click.argument("buckets", nargs=-1, type=BUCKET)
 @plan_option
-@click.option("--follow", is_flag=True, help="Keep copying what is stored, changed and deleted there, until Ctrl-C.")
-@click.option("--tags", is_flag=True, help="Also compare and update the tags and locks of what is copied already.")
+@click.option(
+    "--follow", is_flag=True, help="Keep applying the source's new objects, changes and deletions, until Ctrl-C."
+)
+@click.option(
+    "--tags", is_flag=True, help="Also compare and update the tags and locks of objects that were already copied."
+)
 @click.option(
     "--opaque-etags",
     is_flag=True,
-    help="The source's ETags are no MD5s (minio --no-compat): compare with a second reading instead.",
+    help=(
+        "Use this if the source's ETags are not MD5 hashes (minio --no-compat). "
+        "Copies are then verified by reading the source twice."
+    ),
 )
 @jobs_option
 @click.option(
     "--keys-file",
-    help="File with the source's access key in the first line, the secret key in the second, and a session token, if "
-    "any, in the third; instead of SOURCE_ACCESS_KEY_ID, SOURCE_SECRET_ACCESS_KEY and SOURCE_SESSION_TOKEN.",
+    help=(
+        "File with the source's access key, secret key and optional session token, one per line. "
+        "Replaces SOURCE_ACCESS_KEY_ID, SOURCE_SECRET_ACCESS_KEY and SOURCE_SESSION_TOKEN."
+    ),
 )
 @reaches_cluster
 def s3(
@@ -58,9 +67,9 @@ def s3(
     endpoint: str | None,
     as_json: bool,
 ) -> None:
-    """Copy BUCKETS (default: all) of the S3 store at URL into this cluster, with all versions.
+    """Copy BUCKETS (default: all) from the S3 store at URL into this cluster, with all versions.
 
-    Run the same command again to continue: what is equal is not copied again.
+    To resume, run the same command again. Objects that are already identical are skipped.
     """
     origin = source_access(url, keys_file)
     access = find(directory, endpoint)
@@ -83,8 +92,11 @@ def s3(
 
 
 def source_access(url: str, keys_file: str | None, side: str = "SOURCE") -> Access:
-    """Another store with its keys from the file, or from the variables that begin with `side`. Raises
-    Refused (BadEndpoint, NoKeys)."""
+    """Return the endpoint and credentials of another store. The credentials come from `keys_file`, or from the
+    environment variables with the prefix `side`.
+
+    Raises Refused if the URL is invalid (BadEndpoint) or the credentials are missing or malformed (NoKeys).
+    """
     endpoint = require_endpoint(url)
     if keys_file is None:
         names = (f"{side}_ACCESS_KEY_ID", f"{side}_SECRET_ACCESS_KEY")

@@ -34,14 +34,21 @@ from metaraft.protocol.jobs import Counts
 
 _STEPS_SHOWN_MAX = 10
 
-_prefix_option = click.option("--prefix", type=PREFIX, default="", help="Only the keys that begin with this.")
+_prefix_option = click.option("--prefix", type=PREFIX, default="", help="Include only keys with this prefix.")
 
 
 @click.command()
 @click.argument("name", type=BUCKET, shell_complete=complete_bucket)
-@click.option("--to", "point", type=TEXT, required=True, metavar="LABEL|TIME", help='A snapshot, or a time: "2h ago".')
+@click.option(
+    "--to",
+    "point",
+    type=TEXT,
+    required=True,
+    metavar="LABEL|TIME",
+    help='The state to restore: a snapshot label, or a time such as "2h ago".',
+)
 @_prefix_option
-@click.option("--keep-new", is_flag=True, help="Keep the keys that did not exist then.")
+@click.option("--keep-new", is_flag=True, help="Keep objects that were created after the snapshot or time.")
 @plan_option
 @yes_option
 @no_wait_option
@@ -57,10 +64,10 @@ def restore(
     cluster: NamedCluster,
     as_json: bool,
 ) -> None:
-    """Bring back the objects of a snapshot or of an earlier time.
+    """Restore a bucket's objects to a snapshot or to an earlier time.
 
     Keys that were created later are deleted, unless you give --keep-new. The command first takes a snapshot, and prints
-    how to undo the restore. No content is copied.
+    how to undo the restore. No object data is copied.
     """
     with cluster.client() as client:
         order = RestoreOrder(resolve(client, name, point), prefix, keep_new)
@@ -76,7 +83,10 @@ def restore(
 
 
 def _confirmed(client: Client, bucket: str, order: RestoreOrder, *, as_json: bool) -> bool:
-    """Show the plan and ask the user. Returns False if there is nothing to do. Raises Refused (NotConfirmed)."""
+    """Print the restore plan and ask for confirmation. Return False if there is nothing to restore.
+
+    Raises Refused (NotConfirmed) if the user declines.
+    """
     counts, first = Counts(), list[PlannedStep]()
     for page in plan_pages(client, bucket, order):
         counts += page.counts
@@ -103,16 +113,22 @@ def _confirmed(client: Client, bucket: str, order: RestoreOrder, *, as_json: boo
 @click.command()
 @click.argument("name", type=BUCKET, shell_complete=complete_bucket)
 @click.argument("new", type=BUCKET)
-@click.option("--at", "point", type=TEXT, metavar="LABEL|TIME", help="A snapshot, or a time (default: now).")
+@click.option(
+    "--at",
+    "point",
+    type=TEXT,
+    metavar="LABEL|TIME",
+    help="The state to clone: a snapshot label or a time (default: now).",
+)
 @_prefix_option
 @no_wait_option
 @uses_object_port
 def clone(
     name: str, new: str, point: str | None, prefix: str, no_wait: bool, cluster: NamedCluster, as_json: bool
 ) -> None:
-    """Create a bucket NEW with the objects of NAME, without copying their content.
+    """Create the bucket NEW with the objects of bucket NAME, without copying their data.
 
-    The new bucket is yours, private and writable. A later change of one bucket does not affect the other.
+    You own the new bucket, which is private and writable. Later changes to either bucket do not affect the other.
     """
     with cluster.client() as client:
         order = CloneOrder(new, None if point is None else resolve(client, name, point), prefix)

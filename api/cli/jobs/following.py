@@ -1,4 +1,4 @@
-"""Plans, starts and follows a job, and prints how it has ended."""
+"""Plans and starts a bucket job (a restore, clone or rename), waits for it, and prints its result."""
 
 import shlex
 import sys
@@ -21,18 +21,19 @@ from metaraft.protocol.jobs import Counts
 POLL_S = 0.2
 
 SILENCE_S_MAX = 120.0
-"""How long a command waits for a cluster that does not respond (far longer than a restart)."""
+"""How long a command keeps polling a job while the cluster does not respond. This is far longer than a restart
+takes."""
 
-no_wait_option = click.option("--no-wait", is_flag=True, help="Start the job, and end without waiting for it.")
+no_wait_option = click.option("--no-wait", is_flag=True, help="Start the job, and exit without waiting for it.")
 
 
 def job_path(bucket: str, job_id: int) -> str:
-    """The path of a job."""
+    """Return the REST API path of a job."""
     return f"{bucket_path(bucket)}/jobs/{job_id}"
 
 
 def plan_pages(client: Client, bucket: str, order: JobOrder) -> Iterator[PlanPage]:
-    """What a job would do now."""
+    """Yield the pages of a job's plan: the steps that the job would perform if it started now."""
     query: dict[str, str] = {}
     while True:
         response = client.send_json("POST", f"{bucket_path(bucket)}/jobs/plan", order, query)
@@ -44,7 +45,7 @@ def plan_pages(client: Client, bucket: str, order: JobOrder) -> Iterator[PlanPag
 
 
 def print_plan(client: Client, bucket: str, order: JobOrder, *, as_json: bool) -> None:
-    """Print each step that a job would take, and their numbers."""
+    """Print each step that a job would perform, and the totals."""
     counts, steps = Counts(), list[PlannedStep]()
     for page in plan_pages(client, bucket, order):
         counts += page.counts
@@ -62,23 +63,27 @@ def print_plan(client: Client, bucket: str, order: JobOrder, *, as_json: bool) -
 
 
 def warn_of_plain(bucket: str, counts: Counts) -> None:
-    """Say on standard error if a job leaves objects plain in a bucket that encrypts, or otherwise less protected."""
+    """Print a warning if a job leaves objects unencrypted in an encrypting bucket, or with weaker encryption than
+    expected."""
     if counts.weaker:
         keep = plural(counts.weaker, "object keeps", "objects keep")
-        remedy = "`trilith cp --key NAME` of an object onto itself gives it another key"
-        say(f"warning: {keep} a weaker encryption than that of the bucket or of the replaced object; {remedy}")
+        remedy = "to change an object's key, copy the object onto itself with `trilith cp --key NAME`"
+        say(f"warning: {keep} weaker encryption than the bucket's default or the replaced object; {remedy}")
     if counts.plain:
-        remedy = f"`trilith bucket set {shown(bucket)} --encrypt --existing`, with its --key if any, encrypts them"
+        remedy = (
+            f"to encrypt them, run `trilith bucket set {shown(bucket)} --encrypt --existing`, "
+            "with the bucket's --key if it has one"
+        )
         say(f"warning: {plural(counts.plain, 'object comes', 'objects come')} back unencrypted; {remedy}")
 
 
 def describe_step(step: PlannedStep) -> str:
-    """One line of a plan."""
+    """Format one step of a job's plan as a line: action, key, and any error."""
     return f"{step.action:<8}{shown(step.key)}" + (f": {step.code}: {shown(step.message)}" if step.code else "")
 
 
 def describe_counts(counts: Counts) -> str:
-    """The counts that are not 0, such as `3 created, 1 replaced (12 B), 90 unchanged`."""
+    """Format a job's nonzero counts, such as `3 created, 1 replaced (12 B), 90 unchanged`."""
     numbers = msgspec.structs.asdict(counts)
     size = numbers.pop("bytes")
     del numbers["plain"], numbers["weaker"]
@@ -92,12 +97,13 @@ def describe_counts(counts: Counts) -> str:
 
 
 def start(client: Client, bucket: str, order: JobOrder) -> JobEntry:
-    """Start a job."""
+    """Start a job on the cluster, and return its initial state."""
     return decode(client.send_json("POST", f"{bucket_path(bucket)}/jobs", order), JobEntry)
 
 
 def follow(client: Client, job: JobEntry) -> JobEntry:
-    """Wait for the end of a job, which goes on if this command is interrupted."""
+    """Poll a job until it finishes, and return its final state. The job keeps running if this command is
+    interrupted."""
     answered, error, counted = time.monotonic(), None, 0
     try:
         with meter(in_bytes=False) as progress:
@@ -111,7 +117,7 @@ def follow(client: Client, job: JobEntry) -> JobEntry:
                         raise
                 progress.add(job.counts.keys - counted)
                 if job.state == "running" and job.error not in (None, error):
-                    say(f"the job waits: {shown(job.error or '')}")
+                    say(f"the job is waiting: {shown(job.error or '')}")
                 error, counted = job.error, job.counts.keys
     finally:
         if job.state == "running":
@@ -121,11 +127,11 @@ def follow(client: Client, job: JobEntry) -> JobEntry:
 
 def _goes_on(job: JobEntry) -> str:
     names = f"{shlex.quote(job.bucket)} {job.id}"
-    return f"the job goes on; `trilith job wait {names}` follows it, and `trilith job cancel {names}` stops it"
+    return f"the job is still running; `trilith job wait {names}` follows it, and `trilith job cancel {names}` stops it"
 
 
 def describe_job(job: JobEntry) -> str:
-    """The state of a job in one line."""
+    """Return a one-line summary of a job's state and progress."""
     if job.checking:
         progress = f"{plural(job.checked, 'object')} checked"
     elif job.kind == "rename":
@@ -139,7 +145,7 @@ def describe_job(job: JobEntry) -> str:
 
 
 def print_job(job: JobEntry, *, as_json: bool) -> None:
-    """Print a job, and on standard error what it has skipped."""
+    """Print the state of a job. Errors and skipped keys go to standard error."""
     if as_json:
         print_json(job)
         return
@@ -157,8 +163,8 @@ def print_job(job: JobEntry, *, as_json: bool) -> None:
 
 
 def finish(client: Client, job: JobEntry, *, waits: bool, as_json: bool) -> None:
-    """Follow a job if the command `waits`, and print it. Exits with INCOMPLETE if the job has failed, was cancelled or
-    has skipped a key."""
+    """Wait for a job if `waits` is set, and print its state. Exit with INCOMPLETE if the job failed, was cancelled or
+    skipped a key."""
     job = follow(client, job) if waits else job
     print_job(job, as_json=as_json)
     if job.state == "running":

@@ -22,16 +22,17 @@ _id_argument = click.argument("job_id", metavar="ID", type=click.IntRange(min=1)
 
 @click.group(cls=Verbs)
 def job() -> None:
-    """Follow and cancel restores, clones and large renames.
+    """Monitor and cancel restores, clones and large renames.
 
-    The cluster runs these jobs, so they go on when the command that started them has ended."""
+    These jobs run in the cluster, so they continue after the command that started them has exited.
+    """
 
 
 @job.command("list")
 @click.argument("bucket", type=BUCKET, required=False, shell_complete=complete_bucket)
 @uses_object_port
 def list_jobs(bucket: str | None, cluster: NamedCluster, as_json: bool) -> None:
-    """List the running and the recently ended jobs of a bucket, or of all your buckets."""
+    """List the running and recently finished jobs of a bucket, or of all your buckets."""
     with cluster.client() as client:
         found = _jobs_of(client, bucket) if bucket else _all_jobs(client)
         by_id = {one.id: one for one in found}  # a job can belong to two buckets
@@ -50,7 +51,7 @@ def _jobs_of(client: Client, bucket: str) -> list[JobEntry]:
 
 
 def _all_jobs(client: Client) -> Iterator[JobEntry]:
-    """The jobs of all buckets, except for buckets that the key may not read or that were just deleted."""
+    """Yield the jobs of all buckets. Skip buckets that the access key may not read or that were just deleted."""
     for entry in list(listings.buckets(client)):
         with suppress_refused("AccessDenied", "NoSuchBucket"):
             yield from _jobs_of(client, entry.name)
@@ -61,7 +62,7 @@ def _all_jobs(client: Client) -> Iterator[JobEntry]:
 @_id_argument
 @uses_object_port
 def show(bucket: str, job_id: int, cluster: NamedCluster, as_json: bool) -> None:
-    """Show how far a job is, and which keys it has skipped."""
+    """Show the progress of a job, and the keys that it has skipped."""
     print_job(decode(cluster.client().call("GET", job_path(bucket, job_id)), JobEntry), as_json=as_json)
 
 
@@ -70,7 +71,7 @@ def show(bucket: str, job_id: int, cluster: NamedCluster, as_json: bool) -> None
 @_id_argument
 @uses_object_port
 def wait(bucket: str, job_id: int, cluster: NamedCluster, as_json: bool) -> None:
-    """Wait for the end of a job. The exit code is 8 unless it has done everything."""
+    """Wait for a job to finish. The exit code is 8 if the job failed, was cancelled or skipped keys."""
     with cluster.client() as client:
         finish(client, decode(client.call("GET", job_path(bucket, job_id)), JobEntry), waits=True, as_json=as_json)
 
@@ -80,5 +81,5 @@ def wait(bucket: str, job_id: int, cluster: NamedCluster, as_json: bool) -> None
 @_id_argument
 @uses_object_port
 def cancel(bucket: str, job_id: int, cluster: NamedCluster, as_json: bool) -> None:
-    """Stop a job. What it has done so far stays."""
+    """Cancel a job. The changes that it has already made are kept."""
     print_job(decode(cluster.client().call("DELETE", job_path(bucket, job_id)), JobEntry), as_json=as_json)

@@ -1,4 +1,4 @@
-"""`trilith mv`."""
+"""`trilith mv`: renames an object or a folder without copying its data."""
 
 from typing import Any
 
@@ -21,7 +21,7 @@ from cluster.errors import Refused, suppress_refused
 @click.argument("source", metavar="BUCKET/KEY", shell_complete=complete_name)
 @click.argument("target", metavar="BUCKET/KEY", shell_complete=complete_name)
 @click.option("-r", "--recursive", is_flag=True, help="Rename a folder: all keys below BUCKET/PREFIX/.")
-@click.option("--overwrite", is_flag=True, help="Replace objects that have the new names.")
+@click.option("--overwrite", is_flag=True, help="Replace existing objects at the destination.")
 @plan_option
 @no_wait_option
 @uses_object_port
@@ -35,25 +35,25 @@ def mv(
     cluster: NamedCluster,
     as_json: bool,
 ) -> None:
-    """Rename an object or a folder, without copying its content.
+    """Rename an object or a folder, without copying its data.
 
     \b
-    trilith mv photos/cat.jpg photos/pets/     gives photos/pets/cat.jpg
-    trilith mv -r photos/2026 archive/photos   gives archive/photos/...
+    trilith mv photos/cat.jpg photos/pets/     becomes photos/pets/cat.jpg
+    trilith mv -r photos/2026 archive/photos   becomes archive/photos/...
 
-    One object, or a folder of up to 250, moves in one step. A larger folder moves in a job, and writes to both folders
-    are refused until that ends.
+    A single object, or a folder of up to 250 objects, is moved atomically. A larger folder is moved by a job, and
+    writes to both folders are refused until the job finishes.
     """
     old, new = names.parse(source), names.parse(target)
     warn(target_warning(new.key))
     if not recursive and (not old.key or old.key.endswith("/")):
-        raise click.UsageError(f"{source!r} names a folder; add --recursive")
+        raise click.UsageError(f"{source!r} is a folder; add --recursive")
     with cluster.client() as client:
         order = RenameOrder(names.as_folder(old.key), names.as_folder(new.key), new.bucket, overwrite)
         try:
             if not recursive:
                 if old == (new := names.target_for(new, old.key)):
-                    raise click.UsageError(f"{shown(str(old))} has that name already")
+                    raise click.UsageError(f"the source and the destination are both {shown(str(old))}")
                 (_plan_object if plan else _move_object)(client, old, new, overwrite=overwrite, as_json=as_json)
             elif plan:
                 print_plan(client, old.bucket, order, as_json=as_json)
@@ -73,7 +73,7 @@ def _plan_object(client: Client, old: names.Name, new: names.Name, *, overwrite:
         replaces = bool(objects.stat(client, new))
     if replaces and not overwrite:
         raise Refused("KeyExists", f"{str(new)!r} exists")
-    say("note: the plan for one object checks only the two names")
+    say("note: for a single object, --plan checks only whether the source and the destination exist")
     if as_json:
         print_json({"source": str(old), "target": str(new), "replaces": replaces})
     else:
@@ -81,7 +81,8 @@ def _plan_object(client: Client, old: names.Name, new: names.Name, *, overwrite:
 
 
 def _move_object(client: Client, old: names.Name, new: names.Name, *, overwrite: bool, as_json: bool) -> None:
-    """Move one object in a transaction. Raises Refused (KeyExists)."""
+    """Move one object in a transaction. Raises Refused (KeyExists) if the destination exists and `overwrite` is not
+    set."""
     first: dict[str, Any] = {"bucket": new.bucket, "key": new.key} | ({} if overwrite else {"if_none_match": "*"})
     if old.bucket == new.bucket:
         operations = [first | {"op": "rename", "source": {"key": old.key}}]

@@ -1,4 +1,4 @@
-"""The options of the commands that create or start a host, and the `HostSpec` that these options stand for."""
+"""The options of the commands that create or start a host, and their conversion to a `HostSpec`."""
 
 import os
 from collections.abc import Callable
@@ -23,12 +23,13 @@ _FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
 
 
 def absolute_folders(_context: click.Context, _option: click.Parameter, folders: tuple[str, ...]) -> tuple[str, ...]:
-    """The callback of an option that names folders."""
+    """Click callback that makes the folders of a repeatable option absolute, and removes duplicates."""
     return tuple(dict.fromkeys(map(os.path.abspath, folders)))
 
 
 def member_folders(context: click.Context, option: click.Parameter, folders: tuple[str, ...]) -> tuple[str, ...]:
-    """The callback of --member-dir. MinIO would take a member beside its own files for a bucket."""
+    """Click callback for --member-dir. On a MinIO drive it selects Trilith's own subfolder, because MinIO would mistake
+    a member's folder for a bucket."""
     return absolute_folders(context, option, tuple(str(cluster_folder(Path(one))) for one in folders))
 
 
@@ -38,7 +39,7 @@ disk_option = click.option(
     multiple=True,
     metavar="FOLDER",
     callback=absolute_folders,
-    help="An empty folder on a drive for objects; once for each drive (default: in DIRECTORY).",
+    help="Empty folder for object data. Repeat the option for each drive (default: folders in DIRECTORY).",
 )
 
 member_dir_option = click.option(
@@ -46,30 +47,44 @@ member_dir_option = click.option(
     multiple=True,
     metavar="FOLDER",
     callback=member_folders,
-    help="A folder for metadata members; once for each drive (default: DIRECTORY).",
+    help="Folder for the metadata members. Repeat the option for each drive (default: DIRECTORY).",
 )
 
 root_key_option = click.option(
     "--root-key-file",
     envvar="TRILITH_ROOT_KEY_FILE",
     type=_FILE,
-    help=f"JSON with the root's access_key and secret_key (or {' and '.join(ROOT_VARIABLES)}; default: random).",
+    help=f"JSON file with root's access_key and secret_key (or {' and '.join(ROOT_VARIABLES)}; default: a random key).",
 )
 
 
 def public_options[F: Callable[..., Any]](function: F) -> F:
-    """The options that `take_public_access` reads."""
+    """Add the options --public-url, --tls-cert, --tls-key and --tls-name to a command. `take_public_access` parses
+    them."""
     options = (
-        click.option("--public-url", metavar="URL", help="Serve other machines over TLS: https://NAME:9000."),
-        click.option("--tls-cert", type=_FILE, help="The certificate for clients (default: the cluster issues one)."),
-        click.option("--tls-key", type=_FILE, help="The private key of that certificate."),
-        click.option("--tls-name", multiple=True, metavar="NAME", help="A further name for an issued certificate."),
+        click.option(
+            "--public-url",
+            metavar="URL",
+            help="Serve clients on other machines over TLS at this URL, such as https://NAME:9000.",
+        ),
+        click.option("--tls-cert", type=_FILE, help="TLS certificate for clients (default: the cluster issues one)."),
+        click.option("--tls-key", type=_FILE, help="Private key of --tls-cert."),
+        click.option(
+            "--tls-name",
+            multiple=True,
+            metavar="NAME",
+            help="Additional DNS name or address for the certificate that the cluster issues.",
+        ),
     )
     return with_options(function, options)
 
 
 def take_public_access(given: dict[str, Any]) -> PublicAccess | None:
-    """Remove the values of `public_options` from the given ones. Raises UsageError, Refused (BadEndpoint)."""
+    """Remove the values of `public_options` from `given`, and return them as a PublicAccess. Return None without
+    --public-url.
+
+    Raises UsageError if the options conflict, and Refused (BadEndpoint) for an invalid URL.
+    """
     url, certificate, key = (given.pop(name, None) for name in ("public_url", "tls_cert", "tls_key"))
     names = tuple(given.pop("tls_name", ()))
     if url is None:
@@ -77,55 +92,67 @@ def take_public_access(given: dict[str, Any]) -> PublicAccess | None:
             raise click.UsageError("--tls-cert, --tls-key and --tls-name need --public-url")
         return None
     if not url.startswith("https://"):
-        raise click.UsageError("--public-url is like https://s3.example.com:9000")
+        raise click.UsageError("--public-url must be an HTTPS URL, such as https://s3.example.com:9000")
     if (certificate is None) != (key is None) or (certificate and names):
         raise click.UsageError("give both --tls-cert and --tls-key, or neither and any number of --tls-name")
     return PublicAccess(require_endpoint(url), names, certificate, key)
 
 
-address_option = click.option("--address", help="Where other hosts reach this one, if they are to join.")
+address_option = click.option(
+    "--address", help="Address at which other hosts reach this host. Needed if other hosts will join."
+)
 
 apply_option = click.option(
     "--apply",
     "apply_file",
     envvar=APPLY_VARIABLE,
     type=click.Path(exists=True, dir_okay=False),
-    help=f"At each start, apply this file of `trilith apply` (or {APPLY_VARIABLE}).",
+    help=f"Run `trilith apply` with this file at each start (or {APPLY_VARIABLE}).",
 )
 
 copies_option = click.option(
     "--copies",
     type=click.IntRange(1, 5),
-    help="Replicas of each object in a new cluster (default 3, or as many as it has disks).",
+    help="Number of replicas of each object in a new cluster (default 3, or the number of disks if there are fewer).",
 )
 
 apis_option = click.option(
     "--apis",
     type=click.IntRange(1, HOST_APIS_MAX),
-    help="API processes of this host, sharing the ports (default: one for two cores; `server` follows the load).",
+    help=(
+        "Number of API processes on this host, which share the ports (default: one per two cores; "
+        "`trilith server` scales with the load)."
+    ),
 )
 
 
 def shape_options[**P, R](
-    chunkds: str = "Disks in the cluster's folder (default 3).", *, has_own_listen: bool = False
+    chunkds: str = "Number of disks to create in the cluster folder (default 3).", *, has_own_listen: bool = False
 ) -> Callable[[Callable[P, R]], Callable[P, R]]:
-    """Options for each field of a `Shape`, for commands that create a cluster. `chunkds` is the help text of that
-    option. `has_own_listen` is for a command in which --listen is more than the previous name of --s3-listen."""
+    """Return a decorator that adds an option for each field of `Shape` to a command that creates a cluster.
+
+    `chunkds` is the help text of --chunkds. Set `has_own_listen` if the command defines --listen itself; otherwise
+    --listen is a hidden alias of --s3-listen.
+    """
     renamed: dict[str, Any] = {} if has_own_listen else {"cls": Renamed, "formerly": "--listen"}
     options = (
-        click.option("--members", type=click.Choice(["1", "3", "5"]), help="Metadata members (default 3)."),
+        click.option("--members", type=click.Choice(["1", "3", "5"]), help="Number of metadata members (default 3)."),
         click.option("--chunkds", type=click.IntRange(1, HOST_DISKS_MAX), help=chunkds),
         apis_option,
         click.option(
             "--transport",
             type=click.Choice(["unix", "tcp"]),
-            help="Between processes: Unix sockets (default), or loopback TCP with mutual TLS.",
+            help="How this host's processes communicate: Unix sockets (default), or loopback TCP with mutual TLS.",
         ),
         click.option(
-            "--port", type=click.IntRange(0, 65535), help="S3 and native objects (default 9000; 0: any free one)."
+            "--port",
+            type=click.IntRange(0, 65535),
+            help="Object port, for the S3 and REST APIs (default 9000; 0: any free port).",
         ),
         click.option(
-            "--admin-port", type=click.IntRange(0, 65535), help="Operator API (default 9001; 0: any free one)."
+            "--admin-port",
+            type=click.IntRange(0, 65535),
+            help="Operator port, for the console and the operator API (default 9001; 0: any free port).",
         ),
         click.option(
             "--s3-listen",
@@ -135,14 +162,16 @@ def shape_options[**P, R](
             **renamed,
         ),
         click.option("--admin-listen", help="Address of the operator port (default 127.0.0.1)."),
-        click.option("--insecure-listen", is_flag=True, help="Allow clear HTTP on an address that is not loopback."),
+        click.option("--insecure-listen", is_flag=True, help="Allow unencrypted HTTP on a non-loopback address."),
     )
     return lambda function: with_options(function, options)
 
 
 def host_spec(folder: Path, given: dict[str, Any], *, is_new: bool = True) -> HostSpec:
-    """The spec for the values of these options. Raises UsageError if they contradict each other for a new cluster."""
-    if (former := given.pop("former_listen", None)) is not None:  # --listen of `init` has had two meanings
+    """Build the HostSpec from the values of the command's options. Raises UsageError if the options for a new cluster
+    conflict."""
+    # The legacy --listen of `init` can mean either --address or --s3-listen.
+    if (former := given.pop("former_listen", None)) is not None:
         is_address = means_address(former) and not given["insecure_listen"] and given["transport"] != "unix"
         given["address" if is_address else "listen"] = former
     public, members = take_public_access(given), given.pop("members", None)
@@ -162,5 +191,7 @@ def warn_of_minio_variables() -> None:
 
 
 discard_option = click.option(
-    "--discard-newer", is_flag=True, help="After a recovery: go on although old files have changes that it lacks."
+    "--discard-newer",
+    is_flag=True,
+    help="After a recovery: continue even if this host's old files have changes that the recovered cluster lacks.",
 )

@@ -1,4 +1,4 @@
-"""`trilith process`: the single processes of this host, and their certificates."""
+"""`trilith process`: starts and stops individual processes of this host, and creates their certificates."""
 
 import click
 
@@ -14,8 +14,14 @@ from cluster.config import CHUNK_DAEMON, role_of
 @click.command()
 @click.argument("name")
 @dir_option("the cluster")
-@click.option("--new", is_flag=True, help="For a disk that `trilith disk add` will add on another host.")
-@click.option("--renew", is_flag=True, help="Replace them; the running process uses them for new connections.")
+@click.option(
+    "--new", is_flag=True, help="Create the certificate for a disk that `trilith disk add` will add on another host."
+)
+@click.option(
+    "--renew",
+    is_flag=True,
+    help="Replace an existing key and certificate. The running process uses the new ones for new connections.",
+)
 def cert(name: str, directory: str | None, new: bool, renew: bool) -> None:
     """Create the key and certificate of the process NAME, signed by the cluster's CA, and register the key."""
     config = config_of(directory)
@@ -23,18 +29,25 @@ def cert(name: str, directory: str | None, new: bool, renew: bool) -> None:
     folder = config.path(config.identity.tls)
     if not (folder / "ca.pem").exists():
         identity.make_ca(folder, config.cluster_id)
-        say(f"made the cluster's CA in {folder}; if the cluster has one on another host, make certificates there")
+        say(
+            f"created the cluster's CA in {folder}; if the cluster already has a CA on another host, "
+            "create the certificates there instead"
+        )
     made = renew or not (folder / f"{name}.pem").exists()
     certify_node(config, name, role, renew=renew)
     verb = "made" if made else "there already:"
-    click.echo(f"{verb} {folder / name}.pem and {folder / name}.key; ca.pem goes with them, ca.key stays here")
+    click.echo(
+        f"{verb} {folder / name}.pem and {folder / name}.key; copy ca.pem along with them, but keep ca.key on this host"
+    )
     if role == "api":
-        click.echo(f"an API needs {config.identity.credentials} and {config.identity.cluster_key} of this cluster too")
+        click.echo(
+            f"an API process also needs this cluster's {config.identity.credentials} and {config.identity.cluster_key}"
+        )
     elif role == "api.steward":
         click.echo(f"a steward needs {config.identity.cluster_key} of this cluster too")
 
 
-_force = click.option("--force", is_flag=True, help="Even if writes or reads then fail.")
+_force = click.option("--force", is_flag=True, help="Stop the process even if that makes reads or writes fail.")
 
 
 @click.command()
@@ -54,7 +67,7 @@ def stop(name: str, force: bool, directory: str | None) -> None:
 def start(name: str, directory: str | None) -> None:
     """Start the process NAME of this host, after `trilith process stop` or a repair."""
     start_process(require_own_node(config_of(directory), name), name, Printer())
-    click.echo(f"{name} runs")
+    click.echo(f"{name} is running")
 
 
 @click.command()
@@ -62,8 +75,8 @@ def start(name: str, directory: str | None) -> None:
 @_force
 @dir_option("the cluster")
 def restart(name: str, force: bool, directory: str | None) -> None:
-    """Restart the process NAME of this host, with the programs that are installed now. Returns when it is ready."""
+    """Restart the process NAME of this host with the currently installed version, and wait until it is ready."""
     config = require_own_node(config_of(directory), name)
     stop_process(config, name, force=force)
     start_process(config, name, Printer())
-    click.echo(f"{name} runs again")
+    click.echo(f"{name} is running again")

@@ -48,9 +48,11 @@ WATCH_S = 2.0
 @click.option("--dir", "dir_option", help="The same as DIRECTORY (or TRILITH_DIR; default ./data).")
 @endpoint_option()
 @json_option
-@click.option("--all", "in_full", is_flag=True, help="Also show what works, and facts that need no action.")
-@click.option("--watch", is_flag=True, help="Show it again every two seconds, until Ctrl-C.")
-@click.option("--strict", is_flag=True, help="Exit with 8 in every state but ok.")
+@click.option(
+    "--all", "in_full", is_flag=True, help="Also show healthy components, and information that needs no action."
+)
+@click.option("--watch", is_flag=True, help="Refresh the status every two seconds, until Ctrl-C.")
+@click.option("--strict", is_flag=True, help="Exit with 8 unless the state is ok.")
 def status(
     directory: str | None, dir_option: str | None, endpoint: str | None, watch: bool, strict: bool, **form: bool
 ) -> None:
@@ -61,7 +63,7 @@ def status(
     8 chunks have too few reachable replicas, or the cluster accepts no writes.
     """
     if directory is not None and dir_option not in (None, directory):
-        raise click.UsageError("DIRECTORY and --dir name two clusters; give one of them")
+        raise click.UsageError("DIRECTORY and --dir specify different clusters; give only one of them")
     folder = directory or dir_option
     while watch:
         if sys.stdout.isatty():
@@ -70,29 +72,32 @@ def status(
             _show(folder, endpoint, **form)
         time.sleep(WATCH_S)
     facts = _show(folder, endpoint, **form)
-    # Scripts use the exit code to ask whether the data is whole, so other problems count only with --strict.
+    # Scripts use the exit code to check that the data is intact, so other problems affect it only with --strict.
     if facts.get("under_replicated") or facts["state"] == "unavailable" or (strict and facts["state"] != "ok"):
         sys.exit(CommandExit.INCOMPLETE)
 
 
 def _show(folder: str | None, endpoint: str | None, *, as_json: bool, in_full: bool) -> dict[str, Any]:
-    """Print the status once, and return it. Raises Unavailable."""
+    """Fetch the cluster status, print it once and return it. Raises Unavailable if the operator API does not
+    respond."""
     remote = find_remote_operator(folder, endpoint)
     try:
         with Client(remote or find(folder, endpoint, operator=True)) as client:
             facts = decode(client.call("GET", "/status"), dict[str, Any])
     except Unavailable:
         if remote is None and not as_json and (existing_directory(folder) / FILE_NAME).exists():
-            _print_processes(list(processes(existing_directory(folder))))  # known without the API
+            # The pid files are readable even when the API is down.
+            _print_processes(list(processes(existing_directory(folder))))
             if advice := address_advice(load(existing_directory(folder) / FILE_NAME)):
                 click.echo(advice)
         raise
     if remote is None:
         facts["processes"] = list(processes(existing_directory(folder)))
     if as_json:
-        if "replicas" in facts.get("unknown", ()):  # the API sends the lower bound 0, since older commands refuse null
+        # The API sends 0 for unknown counts, because older clients reject null.
+        if "replicas" in facts.get("unknown", ()):
             facts["under_replicated"] |= {"lost": None, "unreachable": None}
-        print_json(facts)  # undecoded, so that fields of newer servers are printed too
+        print_json(facts)  # the raw JSON, so that fields added by newer servers are printed too
     else:
         _print_status(msgspec.convert(facts, StatusFacts), facts.get("processes", []), in_full=in_full)
     return facts
@@ -110,14 +115,15 @@ def processes(folder: Path) -> Iterator[dict[str, Any]]:
 
 
 def _process(name: str, pid_file: Path, config: Config, place: Address | None) -> dict[str, Any]:
-    """The state of one process. `place` is an address on which only this node listens, if it has one."""
+    """Return the name, pid, state and reason of one process. `place` is the address on which only this node listens, if
+    it has one."""
     pid = read_pid(pid_file)
     if pid is not None:
         state, why = "running", ""
     elif pid_file.with_suffix(STOPPED_SUFFIX).exists():
         state, why = "stopped", f"on request; `trilith process start {name}` starts it"
     elif place is not None and is_taken(place):
-        state, why = "running", "not under `trilith up`"
+        state, why = "running", "not started by `trilith up`"
     else:
         state, why = "not running", last_error(config.log_file(name))
     return {"name": name, "pid": pid, "state": state, "reason": why}
@@ -153,11 +159,15 @@ def _print_status(facts: StatusFacts, local: list[dict[str, Any]], *, in_full: b
 
 
 def _findings(facts: StatusFacts) -> list[Finding]:
-    """An API process of release 0.1.0 sends no findings. Its notes may be failures, so they count as advice."""
+    """Return the findings of the status, plus those that the command derives itself.
+
+    An API process of release 0.1.0 sends `reasons` and `notes` instead of findings. Its `notes` may describe failures,
+    so they are shown as advice.
+    """
     older = [*(Finding("degraded", text) for text in facts.reasons), *(Finding("advice", text) for text in facts.notes)]
     found = [*(facts.findings or older)]
     if facts.level_max > facts.level:
-        text = f"level {facts.level_max} is available: trilith level --raise (when all programs are upgraded)"
+        text = f"level {facts.level_max} is available: trilith level --raise (after all hosts are upgraded)"
         found.append(Finding("advice", text))
     if facts.repair is not None and facts.repair.garbage_bytes:
         found.append(Finding("fact", f"{human_bytes(facts.repair.garbage_bytes)} of deleted objects will be freed"))
@@ -177,14 +187,16 @@ def _finding(finding: Finding) -> Iterator[str]:
 
 
 def _nodes(facts: StatusFacts, stopped: set[str], *, in_full: bool) -> Iterator[str]:
-    """How many nodes are up on a working drive, and a line for each one that is not simply working."""
+    """Yield a line with the number of members and disks that are up on a working drive. Then yield a line for each node
+    that needs attention, or for every node if `in_full` is set."""
     ups = {
         "member": [one.up and not one.drive_fault for one in facts.members],
         "disk": [one.up and not one.drive_fault and one.state != "new_disk" for one in facts.chunkds],
     }
-    is_partial = facts.leader is None and len(facts.hosts) > 1  # only the metadata lists the disks of all hosts
+    # Without a leader, the metadata that lists the other hosts' disks is unavailable.
+    is_partial = facts.leader is None and len(facts.hosts) > 1
     counts = ", ".join(f"{sum(up)} of {plural(len(up), kind)}" for kind, up in ups.items())
-    yield f"up: {counts}{'; other hosts may have further disks' * is_partial}"
+    yield f"up: {counts}{'; other hosts may have additional disks' * is_partial}"
     nodes: list[MemberFacts | ChunkdFacts] = [*facts.members, *facts.chunkds]
     is_spread = len({node.host for node in nodes} - {""}) > 1
     notable = {one.name for one in facts.chunkds if one.state != "ok" or one.is_draining or one.errors or one.bad}
@@ -202,14 +214,19 @@ def _nodes(facts: StatusFacts, stopped: set[str], *, in_full: bool) -> Iterator[
 
 
 def _verification(facts: StatusFacts) -> Iterator[str]:
-    """When the metadata was last verified, on the running member for which that is longest ago."""
+    """Yield a line with the time of the last metadata verification. The oldest time among the running members is
+    used."""
     if times_ms := [one.walked_ms for one in facts.members if one.up]:
         local_time = f"{datetime.fromtimestamp(min(times_ms) / 1000).astimezone():%Y-%m-%d %H:%M:%S %Z}"
-        yield f"metadata: last verified {local_time}" if min(times_ms) else "metadata: the first verification runs"
+        yield (
+            f"metadata: last verified {local_time}"
+            if min(times_ms)
+            else "metadata: the first verification is in progress"
+        )
 
 
 def _backups(facts: StatusFacts) -> Iterator[str]:
-    """A line for each destination of backups, and one if there is no full backup."""
+    """Yield a line for each backup destination, and a hint if there is no full backup."""
     if facts.backups is None:
         if 0 < facts.level < 4:
             yield "backup: not recorded below level 4"
@@ -219,7 +236,8 @@ def _backups(facts: StatusFacts) -> Iterator[str]:
         none = "none since the restore" if facts.paused else "none yet"
         last = none if one.age_s is None else f"{kind}, {human_seconds(one.age_s)} old"
         every = f"; every {human_seconds(one.every_s)}" if one.every_s else ""
-        done = f", {min(99, int(100 * one.progress))} % done" if one.progress else ""  # of the content alone
+        # The progress covers only the object data.
+        done = f", {min(99, int(100 * one.progress))} % done" if one.progress else ""
         running = "" if one.progress is None else f"; running{done}"
         if one.age_s is not None or every or running:
             yield f"backup: {last}, in {shown(one.destination)}{every}{running}"
@@ -228,7 +246,7 @@ def _backups(facts: StatusFacts) -> Iterator[str]:
 
 
 def _layout(facts: StatusFacts) -> Iterator[str]:
-    """Lines about the space of all disks, and about the losses that the layout survives."""
+    """Yield lines about the capacity of the disks, and about the failures that the cluster's layout can survive."""
     if facts.capacity is not None and facts.capacity.file_systems:
         yield describe_space(facts.capacity)
     if facts.usable_bytes is not None:
@@ -238,8 +256,10 @@ def _layout(facts: StatusFacts) -> Iterator[str]:
         if one.usable_bytes is not None:
             space = f"which take {(one.k + one.m) / one.k:.3g} times their size"
             if one.usable_bytes < (facts.usable_bytes or 0) and one.k + one.m > facts.copies:
-                space += f", but need room on {one.k + one.m} disks at once"
-            yield f"usable: about {human_bytes(one.usable_bytes)} for new objects coded {one.k}+{one.m}, {space}"
+                space += f", but need free space on {one.k + one.m} disks at the same time"
+            yield (
+                f"usable: about {human_bytes(one.usable_bytes)} for new objects erasure-coded {one.k}+{one.m}, {space}"
+            )
     if facts.growth is not None:
         yield from _growth(facts.growth)
     if len(facts.classes) > 1:
@@ -259,7 +279,7 @@ def _growth(growth: GrowthFacts) -> Iterator[str]:
 
 
 def needed_hosts(facts: StatusFacts) -> Iterator[str]:
-    """Lines about the hosts that may not stop, in a cluster of several hosts."""
+    """Yield a "do not stop" line for the hosts that a multi-host cluster currently depends on, with the reason."""
     for reason in dict.fromkeys(host.needed for host in facts.hosts if host.needed and len(facts.hosts) > 1):
         yield shown(f"do not stop {', '.join(host.name for host in facts.hosts if host.needed == reason)}: {reason}")
 
@@ -273,7 +293,7 @@ def _worker(worker: WorkerFacts) -> str:
 
 
 def _member(member: MemberFacts) -> str:
-    """The state of a member that is up."""
+    """Format the role, Raft term and log position of a running member."""
     return (
         f"{member.role:<10} term {member.term}  commit {member.commit}"
         f"  applied {member.applied}  log {human_bytes(member.log_bytes)}{_scrub(member)}"
@@ -281,7 +301,7 @@ def _member(member: MemberFacts) -> str:
 
 
 def _chunkd(chunkd: ChunkdFacts) -> str:
-    """The state of a chunk daemon that is up."""
+    """Format the state, chunk count and free space of a running chunk daemon."""
     return (
         f"{chunkd.state:<10} {plural(chunkd.chunks, 'chunk')}"
         f"  {human_bytes(chunkd.bytes_free)} free of {human_bytes(chunkd.bytes_total)}"
@@ -290,14 +310,22 @@ def _chunkd(chunkd: ChunkdFacts) -> str:
 
 
 def _repair(repair: RepairFacts) -> Iterator[str]:
-    """Lines about the steward's work on the replicas."""
+    """Yield lines about the progress of the steward's replica scan or repair."""
     if repair.is_counting:
-        yield f"counting replicas: {repair.made} made, {plural(repair.checked, 'chunk')} checked so far"
-    elif repair.step != "done" and (repair.left or repair.step != "counting"):  # lost chunks keep the step at counting
-        left = f"{repair.left} ({human_bytes(repair.left_bytes)}) left" if repair.is_left_known else "the rest unknown"
+        yield f"scanning replicas: {repair.made} created, {plural(repair.checked, 'chunk')} checked so far"
+    # The step stays at "counting" while any chunk is lost.
+    elif repair.step != "done" and (repair.left or repair.step != "counting"):
+        left = (
+            f"{repair.left} ({human_bytes(repair.left_bytes)}) left"
+            if repair.is_left_known
+            else "remaining amount unknown"
+        )
         rate = f", {human_bytes(repair.bytes_per_s)}/s" if repair.bytes_per_s else ""
         time_left = f", about {human_seconds(repair.seconds_left)}" if repair.seconds_left else ""
-        yield f"{repair.step} replicas: {repair.made} made, {left}{rate}{time_left}"
+        yield (
+            f"{'scanning' if repair.step == 'counting' else repair.step} replicas: {repair.made} created, "
+            f"{left}{rate}{time_left}"
+        )
 
 
 def _backlog(backlog: BacklogFacts) -> str:
@@ -315,7 +343,7 @@ def _backlog(backlog: BacklogFacts) -> str:
 
 
 def _scrub(member: MemberFacts) -> str:
-    """The progress of a member's scrub, if one runs."""
+    """Format the progress of a member's scrub. Return the empty string if no scrub is running."""
     scrubbed, rows = member.walk_rows, member.rows
     return f"  rows checked {100 * scrubbed // rows} %" if 0 < scrubbed < rows else ""
 
@@ -339,7 +367,7 @@ def _disk_facts(chunkd: ChunkdFacts) -> Iterator[str]:
 
 
 def _draining(chunkd: ChunkdFacts) -> str:
-    """The progress of a draining disk, as text."""
+    """Format the progress of a draining disk. Return the empty string if the disk is not draining."""
     if not chunkd.is_draining:
         return ""
     left = chunkd.draining

@@ -60,8 +60,8 @@ from cluster.work_folder import live_folder
 def init(directory: str | None, **options: Any) -> None:
     """Create a cluster in DIRECTORY (default ./data) without starting it.
 
-    With --address, it is the first host of several: see `trilith host add`. Only programs of this host reach it, unless
-    you give --public-url.
+    With --address, this host becomes the first of several; see `trilith host add`. Only clients on this host can
+    connect, unless you give --public-url.
     """
     folder = directory_of(directory)
     made = create_cluster(start_as_owner(host_spec(folder, options)))
@@ -73,14 +73,21 @@ def init(directory: str | None, **options: Any) -> None:
 
 @click.command()
 @directory_argument()
-@click.option("--detach", is_flag=True, help="Run in the background; return when it is ready, or say what is missing.")
-@click.option("--address", help="Where other hosts reach this one: at the first start, or after it has changed.")
+@click.option(
+    "--detach",
+    is_flag=True,
+    help="Run in the background. The command returns when the cluster is ready, or reports what is missing.",
+)
+@click.option(
+    "--address",
+    help="Address at which other hosts reach this host. Give it at the first start, or after the address has changed.",
+)
 @click.option(
     "--peer",
     "peers",
     metavar="ADDRESS",
     multiple=True,
-    help="The new address of another host, if most have changed; repeatable.",
+    help="New address of another host, if the addresses of most hosts have changed. Repeatable.",
 )
 @disk_option
 @member_dir_option
@@ -92,12 +99,13 @@ def init(directory: str | None, **options: Any) -> None:
 def up(directory: str | None, detach: bool, peers: tuple[str, ...], **options: Any) -> None:
     """Run the cluster in DIRECTORY (default ./data; created at the first start) until Ctrl-C.
 
-    If the cluster has several hosts, this runs the processes of this one. The first start takes the options of `trilith
-    init`. With a new --address or --peer, a host that runs already restarts its processes.
+    If the cluster has several hosts, this runs only the processes of this host. The first start accepts the options of
+    `trilith init`. If the host is already running, a new --address or --peer restarts its processes.
 
     \b
-    Exit codes with --detach: 0 ready, or only other hosts are missing;
-    5 this host does not serve; 8 it serves, but something is missing.
+    Exit codes with --detach: 0 ready, or waiting only for other hosts;
+    5 this host does not serve requests;
+    8 it serves requests, but something is missing.
     """
     folder = directory_of(directory)
     spec = start_as_owner(host_spec(folder, options, is_new=not has_cluster(folder)), serves=True)
@@ -112,7 +120,7 @@ def up(directory: str | None, detach: bool, peers: tuple[str, ...], **options: A
                 apply_at_start(spec.apply_file, load(folder / FILE_NAME), read_endpoints(folder))
             sys.exit(_report_start(folder))
     elif peers:
-        raise click.UsageError(f"--peer is for a host of a cluster, and {folder} has none")
+        raise click.UsageError(f"--peer needs an existing cluster, but there is none in {folder}")
     if detach:
         sys.exit(start_and_report(spec))
     run(spec)
@@ -144,15 +152,18 @@ def service(directory: str | None, user: str, edge: str | None) -> None:
         click.echo(unit_of_edge(executable, folder, user, edge), nl=False)
         return
     if not folder.is_dir():
-        raise Refused("NoSuchDirectory", f"there is no {folder}; `{program()} init {folder}` creates a cluster there")
+        raise Refused(
+            "NoSuchDirectory", f"{folder} does not exist; `{program()} init {folder}` creates a cluster there"
+        )
     drives: list[Path] = []
     if os.access(folder / FILE_NAME, os.R_OK):
         config = load(folder / FILE_NAME)
         drives += [config.path(node.directory) for nodes in (config.member, config.chunkd) for node in nodes]
-        drives += [config.path(node.directory).parent for node in config.member]  # a replacement writes there
+        # Replacing a member writes to the parent folder.
+        drives += [config.path(node.directory).parent for node in config.member]
         drives += [config.path(config.audit.directory)]
     else:
-        say(f"{folder / FILE_NAME} cannot be read, so the unit waits for no drives but that of {folder}")
+        say(f"{folder / FILE_NAME} cannot be read, so the unit waits only for the drive of {folder} to be mounted")
     click.echo(unit(executable, str(folder), user or folder.owner(), drives), nl=False)
 
 
@@ -162,8 +173,8 @@ def service(directory: str | None, user: str, edge: str | None) -> None:
 def down(directory: str | None, yes: bool) -> None:
     """Stop the cluster in DIRECTORY (default ./data).
 
-    If the cluster has several hosts, this stops only this one. If the others need this host, it warns, and on a
-    terminal it asks first.
+    If the cluster has several hosts, only this host stops. If the other hosts depend on this one, the command prints a
+    warning, and on a terminal it asks for confirmation.
     """
     folder = directory_of(directory)
     act_as_owner(folder)
@@ -176,13 +187,18 @@ def down(directory: str | None, yes: bool) -> None:
         click.echo(ended)
     else:
         say(f"no cluster runs in {folder}")
-    if directory is None and not (folder / FILE_NAME).exists():  # stopping is too drastic for a guess
+    # Only suggests other clusters; stopping one by guessing would be too risky.
+    if directory is None and not (folder / FILE_NAME).exists():
         for other in known_clusters.with_services():
-            say(f"`{program()} down {shlex.quote(str(other))}` stops the one that you have started there")
+            say(
+                f"to stop the cluster that you started in another folder, run `{program()} down "
+                f"{shlex.quote(str(other))}`"
+            )
 
 
 def start_and_report(spec: HostSpec) -> int:
-    """Start this host in the background, and print the outcome. Returns the exit code. Exits if the supervisor does."""
+    """Start this host in the background, print the outcome, and return the exit code. If the supervisor exits during
+    the start, print its output and exit."""
     try:
         start_detached(spec)
     except subprocess.CalledProcessError as exited:
@@ -200,7 +216,9 @@ def _report_start(folder: Path) -> int:
         operator = foreground.operator_shown(config, endpoints.operator)
         click.echo(f"Trilith is ready: objects {objects}, operator {operator}\nkeys {folder / 'credentials.json'}")
     else:
-        click.echo(f"this host's nodes run: {', '.join(node.name for node in local_nodes_only(config).nodes)}")
+        click.echo(
+            f"these nodes are running on this host: {', '.join(node.name for node in local_nodes_only(config).nodes)}"
+        )
     if advice := advice_for_clients(config, own_host(config)):
         say(advice)
     return readiness.exit_code(endpoints.missing)

@@ -1,4 +1,4 @@
-"""`trilith backup add`, `list` and `verify`, for files with the metadata and for full backups."""
+"""`trilith backup add`, `list` and `verify`, for both metadata backup files and full backups."""
 
 import os
 import sys
@@ -24,15 +24,21 @@ from metaraft.backup.backup_file import Manifest, read_manifest
 _FILE = click.Path(path_type=Path, dir_okay=False)
 
 
-@click.command(short_help="Back up a running cluster: everything, or its metadata.")
+@click.command(short_help="Back up a running cluster, in full or only its metadata.")
 @click.argument("file", metavar="DESTINATION")
 @dir_option()
-@click.option("--full", is_flag=True, help="Save the content too. Later runs send only new chunks.")
-@click.option("--every", type=Duration(), help="Then let the cluster repeat it at this interval, such as 1d.")
-@click.option("--keep", type=click.IntRange(1), metavar="N", help="Then remove all but the newest N runs.")
-@click.option("--read", is_flag=True, help="Read back all that DESTINATION has, not only a share, and mend it.")
+@click.option("--full", is_flag=True, help="Also back up the object data. Later runs send only new chunks.")
+@click.option(
+    "--every", type=Duration(), help="Schedule the cluster to repeat this backup at this interval, such as 1d."
+)
+@click.option("--keep", type=click.IntRange(1), metavar="N", help="After the backup, remove all but the newest N runs.")
+@click.option("--read", is_flag=True, help="Verify and repair all data in DESTINATION, instead of only a part of it.")
 @full_backup.key_option
-@click.option("--force", is_flag=True, help="Replace the file. With --full, begin anew where the backup is gone.")
+@click.option(
+    "--force",
+    is_flag=True,
+    help="Overwrite an existing backup file. With --full, start a new backup if the previous one has disappeared.",
+)
 @json_option
 def save(
     file: str,
@@ -45,12 +51,14 @@ def save(
     force: bool,
     as_json: bool,
 ) -> None:
-    """Save one state of a running cluster to DESTINATION, with all writes acknowledged so far.
+    """Back up a consistent state of a running cluster to DESTINATION, including all writes acknowledged so far.
 
-    With --full, DESTINATION is a FOLDER, target:NAME[/PREFIX] or https://HOST/BUCKET[/PREFIX], and gets everything but
-    cluster.key. Otherwise it is a file, and gets only the metadata: buckets, users and the names of all objects.
+    With --full, DESTINATION is a FOLDER, target:NAME[/PREFIX] or https://HOST/BUCKET[/PREFIX], and the backup contains
+    everything except cluster.key. Otherwise DESTINATION is a file, which contains only the metadata: buckets, users and
+    the names of all objects.
 
-    Exit code 8: the run is saved, but lacks lost objects, or old runs were not removed or files not locked.
+    Exit code 8: the backup was saved, but objects that the cluster has lost are missing from it, or old runs could not
+    be removed, or files could not be locked.
     """
     if full:
         full_backup.add(
@@ -82,7 +90,7 @@ def save(
 @full_backup.key_option
 @json_option
 def show(folder: str, directory: str | None, cluster_key_file: Path | None, as_json: bool) -> None:
-    """List the runs and backup files in DESTINATION, the oldest first. This does not verify them."""
+    """List the runs of a full backup and the backup files in DESTINATION, oldest first. This does not verify them."""
     require_linux()
     list_backups(folder, directory, cluster_key_file, as_json=as_json)
 
@@ -95,9 +103,10 @@ def list_backups(
     as_json: bool,
     buckets_of: Callable[[str], list[str]] | None = None,
 ) -> None:
-    """Print the runs and backup files, and what `buckets_of` returns for the name of the newest run."""
+    """Print the full backup's runs and the backup files in `folder`. If `buckets_of` is given, also print the buckets
+    that it returns for the newest run."""
     if not is_destination(folder):
-        raise click.UsageError(f"{folder!r} is no folder, target:NAME or URL")
+        raise click.UsageError(f"{folder!r} is not a directory, target:NAME or URL")
     has_runs = is_remote(folder) or root_folder(folder).is_dir()
     runs, is_complete = full_backup.read_runs(folder, directory, cluster_key_file) if has_runs else ([], True)
     found = [] if is_remote(folder) else _files_in(Path(folder))
@@ -114,7 +123,7 @@ def list_backups(
             if buckets_of:
                 click.echo("\n".join(["", "buckets", *map(shown, buckets_of(runs[-1].name))]))
         elif is_complete and not found:
-            say(f"{shown(folder)} has no backup; `trilith backup add` makes one")
+            say(f"{shown(folder)} has no backup; `trilith backup add` creates one")
     if not is_complete:
         sys.exit(CommandExit.INCOMPLETE)
 
@@ -133,14 +142,14 @@ def _files_in(folder: Path) -> list[tuple[Path, Manifest]]:
 @click.command(short_help="Verify a full backup or a backup file.")
 @click.argument("file", metavar="BACKUP")
 @full_backup.run_option
-@click.option("--read", is_flag=True, help="Also read and verify all content of a full backup.")
+@click.option("--read", is_flag=True, help="Also read and verify all object data of a full backup.")
 @dir_option()
-@click.option("--cluster-key-file", type=_FILE, help="Check which keys in it this cluster key decrypts.")
+@click.option("--cluster-key-file", type=_FILE, help="Check which keys in the backup this cluster key can decrypt.")
 @json_option
 def verify(
     file: str, run_name: str | None, read: bool, directory: str | None, cluster_key_file: Path | None, as_json: bool
 ) -> None:
-    """Verify every byte and row of the metadata in a BACKUP, and that a full backup has all chunks.
+    """Verify every byte and row of the metadata in a BACKUP, and check that a full backup has all chunks.
 
     Exit codes: 7 the metadata is damaged; 8 chunks or keys are missing, or another file is damaged.
     """
@@ -164,11 +173,11 @@ def verify(
 def _print(found: Verified) -> None:
     manifest = found.snapshot
     click.echo(f"cluster    {manifest.cluster_id}")
-    click.echo(f"state time {_when(manifest)}")
+    click.echo(f"taken at   {_when(manifest)}")
     click.echo(f"index      {manifest.index}, term {manifest.term}, level {manifest.level}")
     click.echo(f"revision   {manifest.revision}")
     click.echo(f"database   {human_bytes(manifest.size)}, blake3 {manifest.blake3}")
-    click.echo(f"rows       {manifest.rows}, set hash {manifest.set_hash}")
+    click.echo(f"rows       {manifest.rows}, checksum {manifest.set_hash}")
     for kind, count in found.kinds.items():
         click.echo(f"  {kind:<16} {count}")
     for disk in found.disks:
@@ -177,9 +186,11 @@ def _print(found: Verified) -> None:
     for key in lost[:KEYS_SHOWN_MAX]:
         click.echo(f"key        {shown(key.access_key)} of {shown(key.user)} cannot be decrypted by this cluster key")
     if len(lost) > KEYS_SHOWN_MAX:
-        click.echo(f"key        {len(lost) - KEYS_SHOWN_MAX} more cannot be decrypted; --json names them")
+        click.echo(f"key        {len(lost) - KEYS_SHOWN_MAX} more cannot be decrypted; --json lists them")
     if found.named_keys:
-        click.echo(f"encryption {plural(len(found.named_keys), 'key')}, under {needed_cluster_keys(found.named_keys)}")
+        click.echo(
+            f"encryption {plural(len(found.named_keys), 'key')}, encrypted with {needed_cluster_keys(found.named_keys)}"
+        )
     for named in [named for named in found.named_keys if named.opens is False][:KEYS_SHOWN_MAX]:
         click.echo(f"encryption the key {named.name} and its objects cannot be decrypted by this cluster key")
     click.echo("verified: every byte and every row")

@@ -1,4 +1,5 @@
-"""`trilith clock`: shows the time by which retention ends and data expires, and confirms the wall clock."""
+"""`trilith clock`: shows the times that the cluster uses for object retention and expiry, and lets an operator confirm
+that the wall clock is correct."""
 
 import click
 import trio
@@ -15,16 +16,16 @@ from metaraft.protocol.queries.chunks import GetSpace
 
 
 @click.command()
-@click.option("--confirm", "confirms", is_flag=True, help="State that the cluster's clock is right.")
+@click.option("--confirm", "confirms", is_flag=True, help="Confirm that the cluster's clock is correct.")
 @yes_option
 @json_option
 @dir_option()
 def clock(confirms: bool, yes: bool, as_json: bool, directory: str | None) -> None:
-    """Show the time by which retention ends and objects expire.
+    """Show the times that the cluster uses to end object retention and to expire objects.
 
-    Time that passed while the whole cluster was down does not count for retention, because a wrong clock would look
-    the same. Check the clock, and let that time count with --confirm. Expiry trusts a synchronized clock after a pause
-    of up to ten days.
+    Time that passed while the whole cluster was down does not count towards retention, because the cluster cannot
+    distinguish downtime from a wrong clock. Check the clock, then use --confirm to make that time count. Object expiry
+    trusts a synchronized clock automatically after a downtime of up to ten days.
     """
     config = config_of(directory)
     found = operate_members(config, _read)
@@ -40,17 +41,17 @@ def clock(confirms: bool, yes: bool, as_json: bool, directory: str | None) -> No
         print_json(facts | {"unconfirmed_s": found.unconfirmed_ms // 1000})
         return
     click.echo(f"clock   {facts['clock']}")
-    click.echo(f"passed  {facts['passed']} (retention ends by this time)")
-    click.echo(f"expiry  {facts['expiry']} (objects expire by this time)")
+    click.echo(f"passed  {facts['passed']} (the time used for object retention)")
+    click.echo(f"expiry  {facts['expiry']} (the time used for object expiry)")
     if found.unconfirmed_ms:
         click.echo(found.advice)
 
 
 async def _read(operator: Operator, first: ConfirmClock | None = None) -> Clock:
-    """The clock after a commit, which renews it."""
+    """Commit `first` (or a no-op) to bring the cluster's clock up to date, and return the clock."""
     deadline = trio.current_time() + CHANGE_S
     await operator.client.commit(first or Touch(), deadline=deadline)
     found = (await operator.client.read(GetSpace(), deadline=deadline)).space.clock
     if found is None:
-        raise Refused("NotImplemented", "the cluster counts time from feature level 3 on: trilith level --raise")
+        raise Refused("NotImplemented", "this command needs feature level 3 or higher; run `trilith level --raise`")
     return found

@@ -1,4 +1,5 @@
-"""`trilith backup ls` and `get`: single objects, folders and buckets of a full backup."""
+"""`trilith backup ls` and `trilith backup get`: list and restore individual objects, folders and buckets from a full
+backup."""
 
 import sys
 from pathlib import Path
@@ -32,8 +33,10 @@ _EARLIER = "--run chooses an earlier run, and `trilith backup ls --versions` sho
 @click.argument("text", default=".", metavar="BACKUP")
 @click.argument("name", required=False, type=TEXT, metavar="[BUCKET[/PREFIX]]")
 @run_option
-@click.option("-r", "--recursive", is_flag=True, help="All keys below the prefix, not folder by folder.")
-@click.option("--versions", is_flag=True, help="All versions and delete markers below the prefix.")
+@click.option(
+    "-r", "--recursive", is_flag=True, help="List all keys below the prefix, instead of grouping them into folders."
+)
+@click.option("--versions", is_flag=True, help="List all versions and delete markers below the prefix.")
 @dir_option()
 @key_option
 @json_option
@@ -47,9 +50,9 @@ def ls(
     cluster_key_file: Path | None,
     as_json: bool,
 ) -> None:
-    """List the objects that the newest run of a BACKUP has. Without a BUCKET, list the runs and the buckets.
+    """List the objects in the newest run of a full BACKUP. Without a BUCKET, list the runs and the buckets.
 
-    This needs no cluster.
+    This works without a cluster.
     """
     require_linux()
 
@@ -81,11 +84,13 @@ def ls(
             click.echo(f"{one.created:<24}  {size:>10}  {f'{one.version_id:<32}  ' * versions}{shown(one.key)}")
 
 
-@click.command(short_help="Get objects out of a full backup: as files, or back into a bucket.")
+@click.command(short_help="Restore objects from a full backup, as files or into a bucket.")
 @click.argument("text", metavar="BACKUP")
 @click.argument("source", type=TEXT, metavar="BUCKET[/PREFIX]")
 @click.argument("folder", required=False, metavar="[FOLDER]")
-@click.option("--into", type=BUCKET, help="Write into this bucket of the running cluster, which is made if needed.")
+@click.option(
+    "--into", type=BUCKET, help="Restore into this bucket of the running cluster. The bucket is created if needed."
+)
 @run_option
 @version_option("Only this version of the key.")
 @click.option("--overwrite", is_flag=True, help="Also replace newer files, and objects that differ.")
@@ -106,12 +111,14 @@ def get(
     cluster_key_file: Path | None,
     as_json: bool,
 ) -> None:
-    """Get one key, or else all keys with that prefix, from the newest run of a BACKUP.
+    """Restore one key, or else all keys with that prefix, from the newest run of a full BACKUP.
 
-    A FOLDER gets the current objects as files, and needs no cluster; `-` prints one object. With --into, the objects
-    return with their versions, ids and dates. Newer files and objects stay, and are named.
+    With a FOLDER, the current objects are written as files, and no cluster is needed; `-` prints one object. With
+    --into, the objects are restored with their versions, version ids and dates. Newer files and objects are kept, and
+    the command lists them.
 
-    Exit codes: 3 the run lacks it; 8 some objects failed, or all were kept because they differ.
+    Exit codes: 3 the run has no such key; 8 some objects failed, or none was restored because all differ from the
+    existing ones.
     """
     require_linux()
     if bool(folder) == bool(into) or "/" in (into or ""):
@@ -141,7 +148,9 @@ def get(
 
 
 def _not_there(name: Name, run: str) -> Refused:
-    return Refused("NotInBackup", f"{name} is no current object in the run {run}; {_EARLIER}", detail={"status": "404"})
+    return Refused(
+        "NotInBackup", f"{name} is not a current object in the run {run}; {_EARLIER}", detail={"status": "404"}
+    )
 
 
 def _print_content(saved: SavedRun, name: Name, customer_key: bytes | None) -> None:
@@ -154,17 +163,17 @@ def _print_content(saved: SavedRun, name: Name, customer_key: bytes | None) -> N
 
 def _print(done: Extracted) -> None:
     for key in done.newer_keys:
-        say(f"different, and kept: {shown(key)}")
+        say(f"kept, because it differs from the backup: {shown(key)}")
     for one in done.failures:
         say(shown(f"failed: {one.key}: {one.code}: {one.message}"))
     others = (
-        (done.present, "there already"),
-        (done.deleted, "deleted before the run"),
-        (done.newer, "different, which --overwrite replaces"),
+        (done.present, "already present"),
+        (done.deleted, "already deleted when the backup was made"),
+        (done.newer, "kept because they differ (--overwrite replaces them)"),
         (done.failed, "failed"),
     )
     rest = "".join(f"; {count:,} {what}" for count, what in others if count)
-    rest += f"; {plural(done.left_out, 'former version')} left out" * bool(done.left_out)
+    rest += f"; {plural(done.left_out, 'previous version')} left out" * bool(done.left_out)
     written = f"{plural(done.versions, 'version')}, {human_bytes(done.size)}"
     if done.restored and not done.versions:
         written = "no version had to be written"

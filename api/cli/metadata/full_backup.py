@@ -1,4 +1,4 @@
-"""What `trilith backup add`, `list`, `verify` and `remove` do with full backups."""
+"""Implements `trilith backup add`, `list`, `verify` and `remove` for full backups."""
 
 import os
 import shlex
@@ -35,9 +35,11 @@ from metaraft.protocol.commands.backups import BackupSchedule, ForgetBackup
 key_option = click.option(
     "--cluster-key-file",
     type=click.Path(path_type=Path, dir_okay=False),
-    help="A cluster.key for a full backup, if the cluster is gone or lacks that key.",
+    help="The cluster.key of the full backup. Needed if the cluster is gone or does not have that key.",
 )
-run_option = click.option("--run", "run_name", metavar="RUN", help="This run of a full backup, not the newest.")
+run_option = click.option(
+    "--run", "run_name", metavar="RUN", help="Use this run of the full backup instead of the newest."
+)
 
 
 def add(
@@ -51,8 +53,10 @@ def add(
     force: bool,
     as_json: bool,
 ) -> None:
-    """Make a run, print it, and schedule additional ones. Ends the command if the run lacks objects, or its upkeep has
-    failed."""
+    """Run a full backup, print the result, and set up the schedule if `every_s` is given.
+
+    Exit with INCOMPLETE if objects are missing from the run, or if removing old runs or locking files failed.
+    """
     quiet()
     if schedule := BackupSchedule(every_s, keep) if every_s else None:
         check_schedule(config, text, schedule.every_s)
@@ -68,21 +72,21 @@ def add(
         if added.removal is not None and added.removal != Removal():
             _print_removal(added.removal)
     if run.mended_files:
-        say(f"mended {plural(run.mended_files, 'damaged file')}; the drive of the backup may be failing")
+        say(f"repaired {plural(run.mended_files, 'damaged file')}; the drive of the backup may be failing")
     if added.damaged_runs:
         say(f"these earlier runs cannot be restored in full: {', '.join(added.damaged_runs)}")
     if added.is_key_new:
         if not is_remote(text) and is_beside_data(config, root_folder(text)):
             say("warning: the backup shares a drive with the cluster, and would be lost with that drive")
         need = "nothing can be restored" if is_remote(text) else "keys and encrypted objects cannot be restored"
-        say(f"Keep a copy of {config.shown(config.identity.cluster_key)} apart from this site and from the backup.")
+        say(f"Keep a copy of {config.shown(config.identity.cluster_key)} off-site, and separate from the backup.")
         say(f"The backup does not contain it, and without it {need}.")
-    if schedule:  # a cluster whose drives took no writes has not stored it yet
+    if schedule:  # set again here, in case the cluster could not store the schedule during the run
         set_schedule(config, added.destination, schedule)
     if added.not_removed:
         say(f"the run is saved, but {shown(added.not_removed)}")
     if run.lost.objects:
-        say(f"{name_loss(run.lost)}, because no disk has served them; `trilith check` shows why")
+        say(f"{name_loss(run.lost)}, because they could not be read from any disk; `trilith check` shows why")
     if run.lost.objects or added.not_removed:
         sys.exit(CommandExit.INCOMPLETE)
 
@@ -93,12 +97,13 @@ def _interruptible() -> Iterator[None]:
         with interrupted_by_sigterm():
             yield
     except KeyboardInterrupt:
-        say("The backup is not finished. The same command continues it.")
+        say("The backup is not finished. Run the same command again to resume it.")
         raise
 
 
 def read_runs(text: str, directory: str | None, key_file: Path | None) -> tuple[list[Run], bool]:
-    """The runs of a destination, and whether those are all. Prints why others cannot be read."""
+    """Return the readable runs of a full backup, and whether all runs were readable. Print the error for each
+    unreadable run."""
     unreadable: dict[str, Corrupt | Refused] = {}
     with open_backup(text, directory, key_file) as destination:
         runs = destination.runs(unreadable)
@@ -108,7 +113,7 @@ def read_runs(text: str, directory: str | None, key_file: Path | None) -> tuple[
 
 
 def print_runs(runs: list[Run]) -> None:
-    rows = [["run", "state of", "content", "sent", "lost objects", "cluster"]]
+    rows = [["run", "taken at", "content", "sent", "lost objects", "cluster"]]
     for run in runs:
         sizes = human_bytes(run.content_bytes), human_bytes(run.sent_bytes)
         lost = "damaged" if run.damage else str(run.lost.objects)
@@ -119,8 +124,10 @@ def print_runs(runs: list[Run]) -> None:
 def verify(
     text: str, directory: str | None, key_file: Path | None, run_name: str | None, *, read: bool, as_json: bool
 ) -> Verified:
-    """Verify a run and print the result. Ends the command if anything is missing or damaged, or if `key_file` lacks
-    the cluster key of the run."""
+    """Verify a run of a full backup and print the result.
+
+    Exit with INCOMPLETE if anything is missing or damaged, or if `key_file` does not contain the run's cluster key.
+    """
     with open_backup(text, directory, key_file, reports=True) as destination:
         run = destination.choose(run_name)
         with Lock(destination.store, exclusive=False).held(if_writable=True):
@@ -136,7 +143,7 @@ def verify(
     if verdict.lost.objects:
         say(f"{name_loss(verdict.lost)}; `{again}` sends again what the cluster still has")
     elif verdict.damaged:
-        say(f"all objects can be restored; `{again}` mends these files")
+        say(f"all objects can be restored; `{again}` repairs these files")
     if is_wrong_key:
         lost = "a restore with that file would lose access keys and encrypted objects"
         say(f"trilith: NoClusterKey: {shown(str(key_file))} lacks the cluster key of this run, so {lost}")
@@ -144,7 +151,9 @@ def verify(
         sys.exit(CommandExit.INCOMPLETE)
     if not as_json:
         click.echo(
-            "verified: every byte" if read else "verified: the metadata; all chunks exist, and --read reads them"
+            "verified: every byte"
+            if read
+            else "verified: the metadata, and that all chunks exist; use --read to verify the chunks' contents too"
         )
     return found
 
@@ -168,7 +177,7 @@ def remove(
 ) -> None:
     """Remove runs from the full backup in DESTINATION, and free the space that no other run needs.
 
-    Without a RUN or --keep, this only frees what interrupted commands have left.
+    Without a RUN or --keep, this only frees the space that interrupted commands have left behind.
     """
     require_linux()
     if names and keep:
@@ -179,7 +188,7 @@ def remove(
     newest = {run.metadata.cluster_id: run.name for run in runs}
     chosen = [name for cluster_id in newest for name in surplus(runs, cluster_id, keep)] if keep else sorted({*names})
     if chosen and not yes:
-        say(f"To be removed for good: {', '.join(chosen)}")
+        say(f"To be removed permanently: {', '.join(chosen)}")
         confirm("nothing was removed")
     with open_backup(text, directory, cluster_key_file) as destination:
         try:
@@ -197,7 +206,7 @@ def remove(
 
 
 def _forget(name: str, directory: str | None, cluster_ids: set[str]) -> None:
-    """Keep the status from naming a run that is gone."""
+    """Make the cluster forget its last backup to this destination, so that its status does not show a removed run."""
     try:
         if (config := config_of(directory)).cluster_id in cluster_ids:
             administer(config, lambda admin: admin.meta.commit(ForgetBackup(name)), quiet=True)
@@ -212,12 +221,12 @@ def _size(run: Run) -> str:
 def _print_removal(removal: Removal) -> None:
     click.echo(f"removed {plural(len(removal.removed), 'run')}, and freed {human_bytes(removal.freed_bytes)}")
     if removal.locked or removal.locked_bytes:
-        what = f"{plural(len(removal.locked), 'run')} and {human_bytes(removal.locked_bytes)} that no run needs"
-        say(f"the destination refuses to delete {what}, by object lock or for lack of the right")
+        what = f"{plural(len(removal.locked), 'run')} and {human_bytes(removal.locked_bytes)} of unreferenced data"
+        say(f"the destination refuses to delete {what}, because of object lock or missing permissions")
 
 
 def note_if_gone(text: str, directory: str | None) -> None:
-    """Tell the cluster, if one runs here, that a destination has no run."""
+    """If the backup destination has no runs, report that to the cluster that runs on this host. Errors are ignored."""
     with suppress(TrilithError, OSError):
         if is_remote(text):
             with open_backup(text, directory, None) as destination:
@@ -239,8 +248,11 @@ def open_backup(
     reports: bool = False,
     shows_progress: bool = True,
 ) -> Iterator[Destination]:
-    """An existing destination. A cluster is used if it is named, or needed for a target or for its key. With `reports`,
-    the next run and the cluster learn of the damage that the block has found."""
+    """Open an existing full backup, and yield its Destination.
+
+    A cluster is contacted only if `directory` is given, or if a target or the cluster key is needed. With `reports`,
+    any damage that the caller finds is recorded for the next run and reported to the cluster.
+    """
     quiet()
     if not is_remote(text) and not root_folder(text).is_dir():
         raise Refused("NoSuchRun", f"{text} has no full backup; its drive may not be mounted", detail={"status": "404"})
@@ -248,9 +260,11 @@ def open_backup(
     if directory is not None or text.startswith(TARGET):
         config = config_of(directory)
     elif (needs_key or is_remote(text)) and key_file is None:
-        with suppress(TrilithError, OSError):  # `open_destination` asks for the key
+        # Without a cluster, `open_destination` reports that the key file is needed.
+        with suppress(TrilithError, OSError):
             config = config_of(None)
-    if config is None and not is_remote(text) and os.geteuid() == 0:  # the files must stay usable for the schedule
+    # Scheduled backups must still be able to use the files, so do not create them as root.
+    if config is None and not is_remote(text) and os.geteuid() == 0:
         act_as_owner(root_folder(text))
     with (
         meter(quiet=not shows_progress) as progress,
@@ -260,4 +274,7 @@ def open_backup(
             yield destination
         finally:
             if reports and destination.damaged and not report_damage(destination, config):
-                say("warning: no cluster was told about the damage; with --dir, its status shows the damage at once")
+                say(
+                    "warning: the damage was not reported to a cluster; give --dir to make it appear in that "
+                    "cluster's status immediately"
+                )

@@ -28,15 +28,15 @@ _NEXT = 0
     is_flag=False,
     flag_value=_NEXT,
     metavar="[LEVEL]",
-    help="Raise it by one, or to LEVEL, which does nothing if that is reached.",
+    help="Raise the level by one, or to LEVEL. Does nothing if LEVEL is already reached.",
 )
 @dir_option()
 @json_option
 def level(wanted: int | None, directory: str | None, as_json: bool) -> None:
-    """Show the cluster's feature level, and the version of each member's program.
+    """Show the cluster's feature level, and the version that each member runs.
 
-    After an upgrade of all members, raise it with --raise, which is refused unless all of them respond and their
-    programs know the next level. If the outcome is unknown, repeat it with the LEVEL.
+    After you have upgraded all members, raise the level with --raise. This is refused unless all members respond and
+    support the next level. If the outcome is unknown, repeat the command with an explicit LEVEL.
     """
 
     async def act(operator: Operator) -> tuple[int, list[Member]]:
@@ -72,10 +72,10 @@ def _newest(members: Sequence[Member]) -> str:
 
 
 async def raise_to(client: MetaClient, level: int, members: Sequence[Member] = ()) -> None:
-    """Raise the cluster's feature level to `level`, which is the next one.
+    """Raise the cluster's feature level to `level`, which must be one above the current level.
 
-    Raises Refused (UnknownLevel) if a member is down or runs an older release, and names each such member in the
-    message. Also raises Unavailable and OutcomeUnknown.
+    Raises Refused (UnknownLevel) if a member is down or runs an older release; the message lists those members. Also
+    raises Unavailable and OutcomeUnknown.
     """
     try:
         await client.commit(RaiseLevel(level), deadline=trio.current_time() + CHANGE_S)
@@ -89,5 +89,8 @@ async def raise_to(client: MetaClient, level: int, members: Sequence[Member] = (
         message = f"level {LEVEL} is the highest of this release, so there is no level {level} to raise the cluster to"
         raise Refused(error.code, message) from error
     except OutcomeUnknown as error:
-        message = f"{error.message}. `trilith level --raise {level}` completes it, and does nothing if it was done"
+        message = (
+            f"{error.message}. Run `trilith level --raise {level}` to finish; "
+            "it does nothing if the level was already raised"
+        )
         raise OutcomeUnknown(error.code, message) from error

@@ -14,7 +14,7 @@ from cluster.config import FILE_NAME
 from metaraft.members.operator import Member, Operator
 
 _FORMER_OPTIONS = {"elsewhere": "other-host", "anew": "new-successor"}
-"""Hidden aliases of options of `replace`."""
+"""Maps the old names of options of `trilith member replace`, which remain as hidden aliases, to their current names."""
 
 
 @click.group(cls=Verbs)
@@ -45,12 +45,18 @@ def _print(member: Member) -> None:
 
 
 @member.command()
-@click.option("--socket", default="", metavar="tcp:HOST:PORT", help="Its address (default: a free one on this host).")
+@click.option(
+    "--socket",
+    default="",
+    metavar="tcp:HOST:PORT",
+    help="Address of the new member (default: a free one on this host).",
+)
 @dir_option()
 def add(socket: str, directory: str | None) -> None:
-    """Add a member on this host. New members begin to vote in pairs: one voter becomes three, and three become five.
+    """Add a metadata member on this host. New members become voters in pairs, so the number of voters grows from one to
+    three, and from three to five.
 
-    If the command was interrupted, run it again.
+    If the command is interrupted, run it again.
     """
     click.echo(f"{add_next_member(config_of(directory), socket, Printer())} is a member")
 
@@ -60,9 +66,9 @@ def add(socket: str, directory: str | None) -> None:
 @dir_option()
 @yes_option
 def remove(name: str, directory: str | None, yes: bool) -> None:
-    """Remove member NAME for good. Its folder is not deleted.
+    """Permanently remove the member NAME. Its folder is not deleted.
 
-    If the command was interrupted, run it again.
+    If the command is interrupted, run it again.
     """
     remove_member(config_of(directory), name, Printer(yes=yes))
     click.echo(f"{name} is removed")
@@ -74,7 +80,7 @@ def remove(name: str, directory: str | None, yes: bool) -> None:
 def move_leader(name: str, directory: str | None) -> None:
     """Make member NAME the leader."""
     move_leadership(config_of(directory), name)
-    click.echo(f"{name} leads")
+    click.echo(f"{name} is the leader")
 
 
 @member.command(context_settings={"token_normalize_func": lambda name: _FORMER_OPTIONS.get(name, name)})
@@ -88,15 +94,20 @@ def move_leader(name: str, directory: str | None) -> None:
     metavar="tcp:HOST:PORT",
     help="New address of the member.",
 )
-@click.option("--other-host", is_flag=True, help="The successor will run on another host, at --socket.")
-@click.option("--new-successor", is_flag=True, help="Abandon the successor of an unfinished replacement for a new one.")
+@click.option("--other-host", is_flag=True, help="Run the replacement member on another host, at --socket.")
+@click.option(
+    "--new-successor",
+    is_flag=True,
+    help="Abandon the new member of an unfinished replacement, and start over with another.",
+)
 @dir_option()
 @yes_option
 def replace(name: str, address: str, other_host: bool, new_successor: bool, directory: str | None, yes: bool) -> None:
-    """Replace metadata member NAME with an empty one while the cluster runs: after disk loss or corruption, or to
-    change hosts.
+    """Replace the metadata member NAME with an empty one while the cluster runs. Use this after a drive failure or
+    corruption, or to move the member to another host.
 
-    To resume an interrupted replacement, repeat the command; with --new-successor it continues with another successor.
+    To resume an interrupted replacement, repeat the command. With --new-successor, the replacement starts over with
+    another new member.
     """
     config = config_of(directory)
     replace_member(config, name, address, Printer(yes=yes), other_host=other_host, new_successor=new_successor)
@@ -112,10 +123,11 @@ def replace(name: str, address: str, other_host: bool, new_successor: bool, dire
     formerly="--listen",
     default="",
     metavar="tcp:HOST:PORT",
-    help="Its address, if not the one in cluster.toml.",
+    help="Address of the member, if it differs from cluster.toml.",
 )
 @dir_option()
 def prepare(name: str, incarnation: str, listen: str, directory: str | None) -> None:
-    """On its new host, create the folder of NAME's successor, with the INCARNATION from `replace --other-host`."""
+    """Create the folder of the member that replaces NAME. Run this on the new host, with the INCARNATION that
+    `trilith member replace --other-host` printed."""
     folder = prepare_member(config_of(directory), name, incarnation, listen)
     click.echo(f"created {folder}; start it: python -P -m metaraft --config {FILE_NAME} --node {name}")

@@ -1,4 +1,4 @@
-"""`trilith recover`, and its report: what it has found, and what cannot come back."""
+"""`trilith recover`, and its report of the metadata and disks that were found and the data that is lost."""
 
 import os
 import sys
@@ -38,12 +38,12 @@ from metaraft.rebuild.logs import LogPosition
 from metaraft.recovery.sources import MetadataSource
 
 _SHOWN_MAX = 10
-"""Objects of each kind that the text names."""
+"""The maximum number of unreadable objects that the text report lists for each reason."""
 
 _CONTENT = {
-    "backup": "can be filled in from the backup",
+    "backup": "can be restored from the backup",
     "other_disks": "cannot be read unless missing disks return",
-    "nowhere": "cannot come back, because no known disk has the content",
+    "nowhere": "cannot be recovered, because no known disk has their data",
 }
 
 _FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
@@ -58,14 +58,14 @@ _PORT = click.IntRange(0, 65535)
     multiple=True,
     metavar="FOLDER",
     callback=absolute_folders,
-    help="A disk of the old cluster, unless DIRECTORY knows it; once for each.",
+    help="A disk of the old cluster that is not in DIRECTORY's configuration. Repeat the option for each disk.",
 )
 @click.option(
     "--member-dir",
     multiple=True,
     metavar="FOLDER",
     callback=member_folders,
-    help="A folder for metadata members, which may have old ones; once for each drive.",
+    help="Folder for the metadata members, which may contain old members. Repeat the option for each drive.",
 )
 @click.option(
     "--new-drive",
@@ -73,31 +73,37 @@ _PORT = click.IntRange(0, 65535)
     multiple=True,
     metavar="FOLDER",
     callback=absolute_folders,
-    help="An empty folder in place of a server's lost one. The command then does all steps, and stops the cluster.",
+    help=(
+        "An empty folder that replaces a lost folder of `trilith server`. The command then performs all recovery "
+        "steps, and stops the cluster."
+    ),
 )
-@click.option("--backup", metavar="DEST", help="A backup file or a full backup, for what this host lacks.")
+@click.option(
+    "--backup", metavar="DEST", help="A backup file or a full backup that supplies what is missing on this host."
+)
 @click.option("--cluster-key-file", type=_FILE, help="The old cluster.key, unless DIRECTORY has it.")
 @click.option("--credentials-file", type=_FILE, help="The old credentials.json, if the cluster key is lost.")
-@click.option("--lose-encrypted", is_flag=True, help="Go on although encrypted objects will be unreadable.")
+@click.option("--lose-encrypted", is_flag=True, help="Continue even though encrypted objects will be unreadable.")
 @click.option(
-    "--from", "owner", metavar="SOURCE", help="Use the metadata with this cluster id or path, and not the newest."
+    "--from", "owner", metavar="SOURCE", help="Use the metadata with this cluster id or path, instead of the newest."
 )
-@click.option("--address", help="Where other hosts reach this one (default: as before).")
-@click.option("--port", type=_PORT, help="S3 and native objects (default: as before).")
-@click.option("--admin-port", type=_PORT, help="Operator API (default: as before; for a server, a free port).")
-@click.option("--force", is_flag=True, help="Go on although a majority of the members looks intact.")
+@click.option("--address", help="Address at which other hosts reach this host (default: as before).")
+@click.option("--port", type=_PORT, help="Object port, for the S3 and REST APIs (default: as before).")
+@click.option("--admin-port", type=_PORT, help="Operator port (default: as before; for `trilith server`, a free port).")
+@click.option("--force", is_flag=True, help="Continue even though a majority of the members looks intact.")
 @plan_option
 @yes_option
 @json_option
 def recover(directory: str, yes: bool, as_json: bool, **given: Any) -> None:
-    """Make a working cluster in DIRECTORY from what is left of a lost one, and start it.
+    """Rebuild a lost cluster in DIRECTORY from its surviving drives, and start it.
 
-    It takes the newest metadata among the members, the mirrors on the disks and a backup. If all are damaged, it
-    saves what verifies. It first shows what comes back, and asks. The old files are kept.
-    If it was interrupted, run it again.
+    The command uses the newest metadata among the members, the mirrors on the disks and a backup. If all copies are
+    damaged, it salvages the parts that pass verification. It first shows what can be recovered, and asks for
+    confirmation. The old files are kept. If the command is interrupted, run it again.
 
     \b
-    Exit codes: 0 all disks and objects are back; 8 some are missing, or a source is damaged.
+    Exit codes: 0 all disks and objects were recovered;
+    8 some are missing, or a source is damaged.
     """
 
     def ask() -> None:
@@ -122,16 +128,19 @@ def _start(folder: Path, plan: steps.Recovery, options: RecoveryOptions) -> int:
     if os.path.exists(plan.aside):
         click.echo(f"the old configuration and keys are in {plan.aside}")
     if supervisor_pid(folder) is None:
-        # The console of a server has the port of its command line, which no file records.
+        # `trilith server` takes its console port from the command line, and no file records it, so use any free port.
         is_any = options.admin_port is None and config.is_server and not config.s3.public_operator
         admin_port = 0 if is_any else options.admin_port
         code = start_and_report(HostSpec(folders=(folder,), port=options.port, admin_port=admin_port))
     for disk in sorted({*plan.disks} - {str(config.path(node.directory)) for node in config.chunkd}):
-        say(f"{disk} has gone since the report, so objects may be unreadable; mount it, and run `trilith disk add`")
+        say(
+            f"{disk} has disappeared since the report, so objects may be unreadable; mount it, "
+            "and run `trilith disk add`"
+        )
         code = code or CommandExit.INCOMPLETE
     if advice := advice_for(folder / Identity().tls, filter(None, [plan.shape.address])):
         say(advice)
-    if os.getpid() == 1:  # the container ends with this command, which would kill the cluster
+    if os.getpid() == 1:  # the container exits with this command, which would kill the cluster uncleanly
         stop_cluster(folder)
         click.echo("The cluster is stopped again. Start the container as usual, and run the next commands in it.")
     click.echo("\n".join(("Next:", *plan.advice)))
@@ -140,7 +149,8 @@ def _start(folder: Path, plan: steps.Recovery, options: RecoveryOptions) -> int:
 
 
 def print_findings(findings: Findings, *, as_json: bool) -> None:
-    """Print the report that precedes any change."""
+    """Print the recovery report, before anything is changed: the metadata sources, disks, unreadable objects and
+    warnings."""
     state, census = findings.state.snapshot, findings.census
     sources = [_source(one, findings) for one in findings.found.sources]
     warnings = [*_damage(findings), *_lost_changes(findings), *_lost_setup(findings), *findings.found.unreadable]
@@ -174,10 +184,15 @@ def print_findings(findings: Findings, *, as_json: bool) -> None:
             which = f"upload {one.upload_id}" if one.upload_id else f"version {one.version_id}"
             click.echo(f"    {one.bucket}/{shown(one.key)} {which}")
         if counts.total() > _SHOWN_MAX:
-            click.echo("    ...; --plan --json names up to 100,000")
+            click.echo("    ...; --plan --json lists up to 100,000")
     if (losses := findings.losses).counts:
         click.echo(
-            "\n  ".join(("No copy of the metadata is whole. The count above leaves out lost rows:", *losses.lines))
+            "\n  ".join(
+                (
+                    "No copy of the metadata is intact. The count above does not include these lost records:",
+                    *losses.lines,
+                )
+            )
         )
         if more := losses.counts.total() - len(losses.lines):
             click.echo(f"  and {more:,} more; the recovery writes all to {LOSSES_FILE}")
@@ -189,7 +204,7 @@ def _source(one: MetadataSource, findings: Findings) -> dict[str, str]:
     if one.cluster_id not in ("", state.cluster_id):
         note = f"not used; --from {one.cluster_id} chooses it"
     elif one.is_fork:
-        note = "not used: it has another history than the others; --from and its path choose it"
+        note = "not used: its history diverges from the other copies; choose it with --from and its path"
     elif findings.goes_back and one.kind == "backup":
         note = "chosen"
     else:
@@ -213,12 +228,12 @@ def _disks(findings: Findings) -> Iterator[tuple[str, str]]:
 def _damage(findings: Findings) -> Iterator[str]:
     for one in findings.found.sources:
         if one.damage:
-            yield f"The {one.kind} {one.path} is damaged, and may have had further objects: {one.damage}"
+            yield f"The {one.kind} {one.path} is damaged, and may have had additional objects: {one.damage}"
         if (packed := one.setup()) and unpack_setup(packed) is None:
-            yield f"The settings in {one.path} are damaged, or are those of a later release."
+            yield f"The settings in {one.path} are damaged, or were written by a later release."
     if unknown := findings.census.unknown_files:
         files = plural(unknown, "file on the disks belongs", "files on the disks belong")
-        yield f"{files} to no object of this state. Later writes and failed uploads leave such files."
+        yield f"{files} to no object in the recovered metadata. Such files come from later writes and failed uploads."
 
 
 def _lost_changes(findings: Findings) -> Iterator[str]:
@@ -229,33 +244,40 @@ def _lost_changes(findings: Findings) -> Iterator[str]:
     latest = max(own, key=lambda one: one.end).members
     slots = {one.owner.slot for one in own if one.owner and not one.damage and latest.votes(*one.owner[1:])}
     if findings.voters and len(slots) >= findings.voters.needed and max(one.end.entry for one in own) == state.index:
-        yield "A majority of the members is here. Unless these are old copies, no acknowledged change is lost."
+        yield "A majority of the members is on this host. Unless these are old copies, no acknowledged change is lost."
         return
     yield (
-        f"Changes after {iso_time(state.state_time_ms)} are lost, even if they were acknowledged. They may include a "
-        "withdrawn key or a legal hold."
+        f"Changes after {iso_time(state.state_time_ms)} are lost, even if they were acknowledged. "
+        "They may include a revoked key or a legal hold."
     )
     ahead = [one.path for one in own if one.kind != "member" and one.end.entry > state.index and not one.damage]
     for path in () if findings.goes_back else ahead:
-        yield f"{path} has changes that this state lacks, as after a return to an old image. --from chooses it."
+        yield (
+            f"{path} has changes that the selected metadata lacks, for example because a drive was rolled back to an "
+            "old image. --from chooses it."
+        )
     stopped = [one for one in own if one.mirror and not one.damage and one.mirror.stopped_cleanly()]
     if "member" in kinds and len(latest.assignments) != 1:
-        yield "The other members may have acknowledged changes without this one."
+        yield "The other members may have acknowledged changes that this member did not receive."
     elif not ahead and any(one in stopped for one in newest):
         if latest.assignments.keys() <= {one.mirror.slot for one in stopped if one.mirror}:
-            yield "The mirror ends with a clean stop. If the cluster has not run since, there are no such changes."
+            yield "The mirror ends with a clean stop. If the cluster has not run since then, no changes are lost."
         else:
-            yield "The mirror ends with a clean stop, but the mirror of a follower can lack the last second."
+            yield "The mirror ends with a clean stop, but the mirror of a follower can lack the last second of changes."
     elif "mirror" in kinds:
-        yield "A mirror lacks the last second before a crash, or more if its drive had failed."
+        yield "A mirror lacks the changes of the last second before a crash, or more if its drive had failed."
     if voters := findings.voters:
         yield from (f"{other_cluster(host)}." for host in sorted({voters.hosts[name] for name in voters.foreign}))
     if others := listed(findings.other_hosts):
         yield (
             f"Hosts that are only cut off look the same as lost ones ({others}). If a majority of the members can "
-            "start, start them instead, and nothing is lost. Otherwise keep clients away from those hosts."
+            "start, start them instead of recovering, and nothing is lost. Otherwise keep clients away from those "
+            "hosts."
         )
-        yield "If other hosts have disks left, run this with --plan there too, and recover where the time is latest."
+        yield (
+            "If other hosts still have disks, run this command with --plan there too, "
+            "and recover on the host with the newest metadata."
+        )
 
 
 def _lost_setup(findings: Findings) -> Iterator[str]:
@@ -268,12 +290,12 @@ def _lost_setup(findings: Findings) -> Iterator[str]:
     elif not findings.has_root:
         yield f"The root key will be new, unless you give {'--cluster-key-file or ' * bool(setup)}--credentials-file."
     if setup is None:
-        yield "No source has the settings, so they get their defaults."
+        yield "No copy of the settings was found, so they are reset to their defaults."
         return
     if findings.secrets is None:
         yield "The secrets of targets, the audit webhook and the certificate for clients need the old cluster key."
     for name in named_files(setup.config):
         if name not in files and not (findings.found.folder / name).exists():
-            yield f"The settings name the file {name}, which this host lacks."
+            yield f"The settings refer to the file {name}, which is missing on this host."
     if setup.host not in ("", new := findings.shape.address):
         yield f"This host had the address {setup.host}, and will {f'use {new}' if new else 'have none'}; see --address."

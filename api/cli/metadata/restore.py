@@ -45,27 +45,42 @@ from cluster.text import human_bytes, plural
 @click.argument("file", metavar="BACKUP")
 @directory_argument(required=True)
 @click.argument("further", metavar="[FOLDER]...", nargs=-1, shell_complete=click.Path().shell_complete)
-@click.option("--server", is_flag=True, help="Restore into the folders of `trilith server`, and then stop.")
+@click.option(
+    "--server", is_flag=True, help="Restore into the folders of `trilith server`, and stop the cluster afterwards."
+)
 @click.option(
     "--cluster-key-file",
     type=click.Path(path_type=Path, dir_okay=False),
-    help="The old cluster.key, under which users' keys and named keys are sealed. Without it they are lost.",
+    help=(
+        "The old cluster.key, which encrypts the users' secret keys and the KMS keys. Without it, those keys are lost."
+    ),
 )
-@click.option("--lose-encrypted", is_flag=True, help="Restore although encrypted objects will be unreadable.")
+@click.option("--lose-encrypted", is_flag=True, help="Restore even though encrypted objects will be unreadable.")
 @click.option(
     "--credentials-file",
     type=click.Path(path_type=Path, dir_okay=False),
-    help="The old credentials.json: root keeps its key, and what it owns its owner.",
+    help="The old credentials.json, so that root keeps its access key and still owns its buckets and objects.",
 )
 @run_option
-@click.option("--no-read", is_flag=True, help="Before creating the cluster, only check that all chunks exist.")
-@click.option("--lose-chunks", is_flag=True, help="Restore although the backup lacks the content of some objects.")
-@click.option("--hosts-first", is_flag=True, help="Stop before the content, so that further hosts can join.")
+@click.option(
+    "--no-read",
+    is_flag=True,
+    help="Before creating the cluster, only check that all chunks exist, without reading them.",
+)
+@click.option("--lose-chunks", is_flag=True, help="Restore even though the backup lacks the data of some objects.")
+@click.option(
+    "--hosts-first",
+    is_flag=True,
+    help="Stop before restoring the object data, so that additional hosts can join first.",
+)
 @address_option
 @disk_option
 @member_dir_option
 @public_options
-@shape_options("New disks in the cluster's folder (default 3, or as its codings need; none for a backup file).")
+@shape_options(
+    "Number of disks to create in the cluster folder (default 3, or as many as its erasure coding needs; "
+    "none for a backup file)."
+)
 @json_option
 def restore(
     file: str,
@@ -84,18 +99,21 @@ def restore(
 ) -> None:
     """Create a cluster in DIRECTORY from a BACKUP.
 
-    A full backup is a FOLDER or https://HOST/BUCKET[/PREFIX]. It is verified, and the cluster is started and gets all
-    content. The same command continues an interrupted restore. With --server, give the folders as to `trilith server`:
+    A full backup is a FOLDER or https://HOST/BUCKET[/PREFIX]. The command verifies the backup, starts the cluster and
+    restores all object data. To resume an interrupted restore, run the same command again. With --server, give the same
+    folders as for `trilith server`:
 
     \b
     trilith backup restore /backup --server '/mnt/drive{1...4}' --cluster-key-file cluster.key
 
-    A backup file has only the metadata; `trilith backup adopt` then adds the old disks.
+    A backup file contains only the metadata. After restoring it, add the old disks with `trilith backup adopt`.
     """
     if further and not server:
         raise click.UsageError("several folders need --server; otherwise give each disk by --disk")
     if server and (hosts_first or any(value not in (None, ()) and value is not False for value in options.values())):
-        raise click.UsageError("--server takes the layout from the folders, and `trilith server` has the other options")
+        raise click.UsageError(
+            "--server derives the layout from the folders; pass the other options to `trilith server` instead"
+        )
     if server and not is_destination(file) and Path(file).is_file():
         key = [f"--cluster-key-file={cluster_key_file}"] if cluster_key_file else []
         where = shlex.join((next(iter(expand_ranges(directory))), "--backup", file, "--from", file, *key))
@@ -129,12 +147,15 @@ def restore(
         with full.started() as config:
             if hosts_first:
                 where = shlex.quote(str(folder))
-                say(f"The cluster runs without its content. Let the other hosts join: trilith host add --dir {where}")
+                say(
+                    "The cluster is running, but its object data is not restored yet. Let the other hosts join: "
+                    f"trilith host add --dir {where}"
+                )
                 sys.exit(CommandExit.INCOMPLETE)
             _print_content(config, folder, full.fill(config), is_server=server, as_json=as_json)
         return
     path = readable(Path(file))
-    path.stat()  # a mistyped folder is reported as missing
+    path.stat()  # raises FileNotFoundError for a mistyped path, before the options are checked
     if run_name or no_read or lose_chunks or hosts_first or server or spec.disks:
         raise click.UsageError(
             "--run, --no-read, --lose-chunks, --hosts-first, --server and --disk are for a full backup"
@@ -151,7 +172,7 @@ def restore(
 
 
 def _print_content(config: Config, folder: Path, done: RestoredContent, *, is_server: bool, as_json: bool) -> None:
-    """Print the result of a full restore. Exits with INCOMPLETE unless every object has its content."""
+    """Print the result of a full restore. Exit with INCOMPLETE if the data of any object is missing."""
     run, filled, report, is_whole, default = done
     if as_json:
         print_json({"cluster_id": config.cluster_id, "run": run, "filled": filled, "check": report})
@@ -163,29 +184,38 @@ def _print_content(config: Config, folder: Path, done: RestoredContent, *, is_se
     for one in [one for one in report.objects if one.missing][:SHOWN_MAX]:
         say(f"lost: {name_of(one)}")
     if not is_whole:
-        say(f"{plural(report.objects_missing, 'object lacks', 'objects lack')} chunks; --lose-chunks accepts that")
+        say(
+            f"{plural(report.objects_missing, 'object lacks', 'objects lack')} chunks; "
+            "use --lose-chunks to accept the loss"
+        )
         sys.exit(CommandExit.INCOMPLETE)
     if short := report.thin + report.under_replicated:
-        say(f"{plural(short, 'chunk has', 'chunks have')} fewer disks than the bucket asks for")
+        say(f"{plural(short, 'chunk is', 'chunks are')} stored on fewer disks than the bucket requires")
     if report.thin:
-        say("such a bucket takes no writes until `trilith disk add` or `trilith bucket set NAME --copies N`")
+        say("such a bucket refuses writes until you run `trilith disk add` or `trilith bucket set NAME --copies N`")
     if default:
-        say(f"On these drives the buckets get {default}; their objects follow, at the latest after `trilith resume`")
+        say(
+            f"On these drives the buckets get {default}; existing objects are converted, "
+            "at the latest after `trilith resume`"
+        )
     elif config.copies == 1 < len(config.chunkd) and not config.coded:
         copies = min(3, len(config.chunkd))
         commands = f"`trilith settings set copies={copies}`, and `trilith bucket set NAME --copies {copies}` for each"
         say(f"As in the backup, buckets keep one copy. To survive the loss of a drive, run {commands}")
     if not is_server:
-        say(f"`trilith status {shlex.quote(str(folder))}` shows what the objects survive, and what is paused")
+        say(
+            f"`trilith status {shlex.quote(str(folder))}` shows which failures the cluster can survive, "
+            "and which work is paused"
+        )
 
 
 def _print_restored(made: Config, found: Verified, lost: list[Key], folder: Path) -> None:
     when = datetime.fromtimestamp(found.snapshot.state_time_ms / 1000, UTC).isoformat(timespec="seconds")
     click.echo(f"made cluster {made.cluster_id} in {folder}")
-    click.echo(f"of the metadata of cluster {found.snapshot.cluster_id} at index {found.snapshot.index}, {when}")
+    click.echo(f"from the metadata of cluster {found.snapshot.cluster_id} at index {found.snapshot.index}, {when}")
     say_lost_keys(lost)
     where = shlex.quote(str(folder))
-    click.echo(f"its disks are to be adopted, each by: trilith backup adopt FOLDER --dir {where}")
+    click.echo(f"adopt each of the disks below with: trilith backup adopt FOLDER --dir {where}")
     for disk in (disk for disk in found.disks if disk.state != "removed"):
         click.echo(f"  {disk.disk_id} of {shown(disk.node)}, zone {shown(disk.zone)}, {shown(disk.state)}")
     click.echo(f"then: trilith up {where} --detach; trilith backup check {where} --repair")
@@ -195,7 +225,9 @@ def _print_restored(made: Config, found: Verified, lost: list[Key], folder: Path
 @click.argument("folder", type=click.Path(path_type=Path, file_okay=False))
 @dir_option("the restored cluster")
 @click.option("--name", help="Name of the disk (default: its old one).")
-@click.option("--from", "owner", help="Id of the cluster that has it now, if that is not the one of the backup.")
+@click.option(
+    "--from", "owner", help="Id of the cluster that currently owns the disk, if that is not the backed-up cluster."
+)
 @json_option
 def adopt(folder: Path, directory: str | None, name: str | None, owner: str | None, as_json: bool) -> None:
     """Move the disk in FOLDER from the old cluster to the restored one, permanently."""
@@ -203,7 +235,11 @@ def adopt(folder: Path, directory: str | None, name: str | None, owner: str | No
     if as_json:
         print_json({"name": node.name, "directory": node.directory, **msgspec.structs.asdict(done)})
         return
-    was = "it was before" if done.cluster_id == config.cluster_id else f"it was cluster {done.cluster_id}'s"
-    click.echo(f"{node.name}: disk {done.disk_id} with {plural(done.chunks, 'chunk')} is this cluster's; {was}")
+    was = (
+        "it was already adopted"
+        if done.cluster_id == config.cluster_id
+        else f"it was adopted from cluster {done.cluster_id}"
+    )
+    click.echo(f"{node.name}: disk {done.disk_id} with {plural(done.chunks, 'chunk')} belongs to this cluster; {was}")
     if done.taken_back:
-        click.echo(f"{node.name}: {done.taken_back} of them had been deleted, and were brought back")
+        click.echo(f"{node.name}: {done.taken_back} of these chunks had been deleted, and were brought back")

@@ -14,15 +14,16 @@ from api.operator.status.report import listed
 
 @click.command()
 @plan_option
-@click.option("--force", is_flag=True, help="Do not look for objects that lack content, and give those up.")
+@click.option("--force", is_flag=True, help="Skip the check for objects with missing data, and accept their loss.")
 @yes_option
 @json_option
 @dir_option()
 def resume(plan: bool, force: bool, yes: bool, as_json: bool, directory: str | None) -> None:
-    """Start the work that is paused after a restore or a recovery.
+    """Resume the background work that is paused after a restore or a recovery.
 
-    Until then the cluster sends nothing to its targets, and deletes nothing on its disks. The command first shows what
-    will start. Do not resume a practice: it has the targets of the real cluster.
+    Until then, the cluster sends nothing to its targets and deletes nothing from its disks. The command first shows
+    what will start. Do not resume a cluster that you restored as a test, because it has the same targets as the real
+    cluster.
     """
     config = config_of(directory)
     found = administer(config, partial(plan_resume, checks=not force))
@@ -46,4 +47,9 @@ def _describe(plan: ResumePlan) -> str:
     for one in plan.work:
         buckets = f" of {listed(one.buckets)}" if one.buckets else ""
         lines.append(shown(f"  {one.kind}{buckets}{one.target and ' to '}{one.target}"))
-    return "\n".join([*lines, "garbage collection also deletes all content that only a newer state would know"])
+    return "\n".join(
+        [
+            *lines,
+            "garbage collection will also delete all data on the disks that the restored metadata does not reference",
+        ]
+    )

@@ -1,4 +1,4 @@
-"""`trilith backup add --every`, `schedules` and `unschedule`: full backups that the cluster makes by itself."""
+"""`trilith backup add --every`, `schedules` and `unschedule`: manage the cluster's automatic full backups."""
 
 from pathlib import Path
 
@@ -22,20 +22,21 @@ from metaraft.protocol.commands.backups import EVERY_S_MAX, BackupSchedule, SetB
 
 
 def check_schedule(config: Config, text: str, every_s: int) -> None:
-    """Refuse, before the first run, a schedule that the cluster could not follow."""
+    """Check that the cluster would be able to run this backup schedule. Called before the first run; raises UsageError
+    or Refused."""
     if every_s > EVERY_S_MAX:
-        raise click.UsageError(f"--every is at most {human_seconds(EVERY_S_MAX)}")
+        raise click.UsageError(f"--every must be at most {human_seconds(EVERY_S_MAX)}")
     if is_remote(text) and not text.startswith(TARGET):
         advice = f"define the bucket with `trilith target add`, and give {TARGET}NAME"
-        raise click.UsageError(f"a schedule cannot use the keys of this shell; {advice}")
+        raise click.UsageError(f"scheduled backups cannot use the credentials in this shell's environment; {advice}")
     if not is_remote(text):
         refuse_outside_sandbox(Path(config.home), Path(canonical(text)))
     if not config.steward:
-        raise Refused("NoSteward", "stewards make the scheduled backups, and this cluster has none")
+        raise Refused("NoSteward", "scheduled backups need a steward, and this cluster has none")
 
 
 def set_schedule(config: Config, destination: str, schedule: BackupSchedule) -> None:
-    """Store a schedule, and say what it does."""
+    """Store a backup schedule in the cluster, and print a summary of it."""
 
     async def act(admin: Admin) -> bool:
         await admin.meta.commit(SetBackupSchedule(destination, schedule))
@@ -43,7 +44,7 @@ def set_schedule(config: Config, destination: str, schedule: BackupSchedule) -> 
 
     begin = " after `trilith resume`" if administer(config, act, quiet=True) else ""
     kept = f"the newest {schedule.keep}" if schedule.keep else "all runs; --keep limits them"
-    say(f"the cluster repeats this every {human_seconds(schedule.every_s)}{begin}, and keeps {kept}")
+    say(f"the cluster repeats this backup every {human_seconds(schedule.every_s)}{begin}, and keeps {kept}")
 
 
 @click.command()
@@ -70,11 +71,11 @@ def _cells(one: ListedSchedule) -> tuple[str, ...]:
     return one.destination, every, keep, one.last_good or "none", one.next, one.state
 
 
-@click.command(short_help="End the schedule of a DESTINATION.")
+@click.command(short_help="Stop the scheduled backups to a DESTINATION.")
 @click.argument("destination")
 @dir_option()
 def unschedule(destination: str, directory: str | None) -> None:
-    """End the schedule of DESTINATION. Its backups stay, and a run that has started goes on."""
+    """Stop the scheduled backups to DESTINATION. Existing backups are kept, and a running backup continues."""
     command = SetBackupSchedule(canonical(destination), None)
     administer(config_of(directory), lambda admin: admin.meta.commit(command), quiet=True)
-    click.echo(f"no further backups to {shown(command.destination)} are scheduled")
+    click.echo(f"no more backups to {shown(command.destination)} are scheduled")

@@ -1,1 +1,1 @@
-"""The commands that take MinIO's command lines: `trilith server`, and the `mc` of the image."""
+"""The commands that accept MinIO's command lines: `trilith server`, and the `mc` replacement in the container image."""

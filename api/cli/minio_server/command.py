@@ -1,4 +1,5 @@
-"""`trilith server`, which takes the command line of `minio server`. `api.migration.minio.server` does the work."""
+"""`trilith server`, which accepts the command line of `minio server`. The implementation is in
+`api.migration.minio.server`."""
 
 import re
 from pathlib import Path
@@ -13,7 +14,7 @@ from api.migration.minio.server.arguments import Arguments
 from cluster.linux import require_linux
 
 _FLAGS = ("quiet", "json", "anonymous", "log-compress", "compat", "no-compat")
-"""Skipped without a word, also with a value such as `=true`."""
+"""MinIO's flags that are silently ignored, also when they have a value such as `=true`."""
 
 _NOT_USED = (
     *("ftp", "sftp", "listeners", "memlimit", "crossdomain-xml", "dns-cache-ttl", "max-idle-conns-per-host"),
@@ -26,7 +27,8 @@ _OPTION = re.compile(r"--?([SC]|[a-z][a-z-]+)(?:=(.*))?")
 
 
 class ServerCommand(click.Command):
-    """Takes each option with one dash or two, and skips MinIO's options that have no effect here."""
+    """A click command that accepts each option with one dash or two, and ignores the MinIO options that have no effect
+    in Trilith."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         kept, unused, words = list[str](), list[str](), iter(args)
@@ -48,7 +50,7 @@ class ServerCommand(click.Command):
 @click.command(cls=ServerCommand)
 @click.argument(
     "words", metavar="[FOLDER]...", nargs=-1, shell_complete=click.Path().shell_complete
-)  # a drive may hang
+)  # the paths are not checked here, because a failed drive may hang
 @click.option("--address", metavar="[HOST]:PORT", help="The object port (default :9000, on all addresses).")
 @click.option(
     "--console-address",
@@ -67,20 +69,20 @@ class ServerCommand(click.Command):
 @apply_option
 @copies_option
 @apis_option
-# These choose the form of MinIO's log. Trilith's logs are files of JSON lines without secrets in any case.
+# These flags select MinIO's log format, and are ignored. Trilith always logs JSON lines without secrets to files.
 @click.option("--quiet", "--json", "--anonymous", is_flag=True, hidden=True, expose_value=False)
 def server(**given: Any) -> None:
-    """Run a cluster in place of MinIO, with its arguments and variables, until Ctrl-C.
+    """Run a cluster as a replacement for MinIO, with MinIO's arguments and environment variables, until Ctrl-C.
 
     \b
     MINIO_ROOT_USER=shop MINIO_ROOT_PASSWORD=long-secret trilith server ./data
     trilith server '/mnt/drive{1...4}' --console-address :9001
 
-    Each FOLDER is one disk, so a single folder keeps one copy of each object. Other commands take any of the folders
-    as --dir. The start names each MINIO_ variable that it does not use.
+    Each FOLDER is one disk, so a single folder keeps one copy of each object. Other commands accept any of the folders
+    as --dir. At startup, the server lists each MINIO_ variable that it ignores.
 
-    If the folders have the data of MinIO, the first start copies that data into FOLDER/.trilith, and clients get 503
-    meanwhile. MinIO's files stay as they are.
+    If the folders contain MinIO's data, the first start copies that data into FOLDER/.trilith, and clients get 503
+    until the copy is done. MinIO's files are not changed.
     """
     require_linux()
     run_server(Arguments(**given))

@@ -1,7 +1,7 @@
-"""The commands of MinIO's client that init jobs and health checks run.
+"""Emulates the commands of MinIO's client `mc` that init jobs and health checks use.
 
-Commands on objects run the command of `trilith` that does the same, and print its output. Any option that is not
-declared here is refused.
+Each object command runs the equivalent `trilith` command and prints its output. Options that are not declared here are
+refused.
 """
 
 import os
@@ -28,7 +28,7 @@ from cluster.errors import suppress_refused
 @click.option("--insecure", is_flag=True, help="Accept any certificate.")
 @click.version_option(package_name="trilith")
 def mc(insecure: bool) -> None:
-    """The common commands of MinIO's client, beside `mc alias set` and `mc ready`."""
+    """Run the common commands of MinIO's client. `mc alias set` and `mc ready` are supported too."""
     click.get_current_context().meta[INSECURE] = insecure
 
 
@@ -43,7 +43,7 @@ _force = click.option("--force", is_flag=True)
 @click.option("--with-versioning", is_flag=True)
 @click.option("--region", default="us-east-1")
 def mb(targets: tuple[Remote, ...], ignore_existing: bool, with_lock: bool, with_versioning: bool, region: str) -> None:
-    """Make buckets, or folders in them."""
+    """Create buckets, or folders in them."""
     body = "" if region == "us-east-1" else _xml("CreateBucketConfiguration", "LocationConstraint", region)
     headers = {"x-amz-bucket-object-lock-enabled": "true"} if with_lock else {}
     for target in targets:
@@ -76,7 +76,7 @@ def rb(targets: tuple[Remote, ...], force: bool) -> None:
 @click.argument("target", type=place_of)
 @_recursive
 def cp(sources: tuple[Remote | str, ...], target: Remote | str, recursive: bool) -> None:
-    """Copy files and objects. A folder without a slash at its end is copied with its name."""
+    """Copy files and objects. A source folder without a trailing slash is copied as a subfolder of TARGET."""
     into = f"{str(target).removesuffix('/')}/"
     for source in sources:
         if recursive and _is_folder(source):
@@ -109,9 +109,11 @@ def _has_entries(place: Remote | str) -> bool:
 @click.option("--overwrite", is_flag=True)
 @click.option("--remove", is_flag=True)
 def mirror(source: Remote | str, target: Remote | str, overwrite: bool, remove: bool) -> None:
-    """Make TARGET equal to SOURCE."""
+    """Copy new and changed files from SOURCE to TARGET."""
     if not overwrite and _has_entries(target):
-        raise click.UsageError("this image's mc replaces changed files, so a target that has files needs --overwrite")
+        raise click.UsageError(
+            "the mc in this image always replaces changed files, so a non-empty target needs --overwrite"
+        )
     run_command("sync", source, target, remove and "--delete", on=(source, target))
 
 
@@ -120,7 +122,7 @@ def mirror(source: Remote | str, target: Remote | str, overwrite: bool, remove: 
 @_recursive
 @_force
 def rm(targets: tuple[Remote, ...], recursive: bool, force: bool) -> None:
-    """Remove objects, or all that begin with a prefix."""
+    """Remove objects, or all objects with a prefix."""
     if recursive and not force:
         raise click.UsageError("--recursive needs --force")
     for target in targets:
@@ -139,7 +141,7 @@ def ls(target: Remote, recursive: bool) -> None:
 @mc.command()
 @target_argument
 def find(target: Remote) -> None:
-    """List all objects below a name."""
+    """List all objects below a bucket or prefix."""
     run_command("ls", target, "--recursive", on=(target,))
 
 
@@ -162,7 +164,7 @@ def cat(target: Remote) -> None:
 @mc.command()
 @target_argument
 def pipe(target: Remote) -> None:
-    """Store standard input."""
+    """Upload standard input as an object."""
     run_command("put", "-", target, on=(target,))
 
 

@@ -1,6 +1,6 @@
-"""The commands of `mc admin` that init jobs run, also in the spellings of older releases.
+"""Emulates the `mc admin` commands that init jobs use, including their names in older `mc` releases.
 
-Charts read the policies of a user or a group from the line of `info` that begins with `Policy`.
+Helm charts read the policies of a user or a group from the line of the `info` output that begins with `Policy`.
 """
 
 import json
@@ -29,7 +29,8 @@ _json = click.option("--json", is_flag=True, expose_value=False)
 
 
 def call_admin(target: Remote, route: str, body: bytes | dict[str, object] = b"", /, **query: str) -> bytes:
-    """As `AdminClient.admin`, with the key of an alias."""
+    """Call a route of MinIO's admin API with the alias's credentials, and return the response body. See
+    `AdminClient.admin`."""
     with AdminClient(target.access, region="") as client:
         return client.admin(route, body, **query)
 
@@ -62,7 +63,7 @@ def set_config(target: Remote, words: tuple[str, ...]) -> None:
 @click.option("--wait", "-w", is_flag=True, expose_value=False)
 @_json
 def restart(target: Remote) -> None:
-    """New connections wait while the server restarts, so the next command needs no pause."""
+    """Restart the server. New connections wait during the restart, so the next command can follow immediately."""
     call_admin(target, "POST service", action="restart")
 
 
@@ -74,7 +75,7 @@ def restart(target: Remote) -> None:
 @click.argument("name", required=False)
 @click.argument("secret", required=False)
 def add_user(target: Remote, name: str | None, secret: str | None) -> None:
-    """A missing NAME or SECRET is the next line of standard input."""
+    """Add a user. If NAME or SECRET is missing, it is read from standard input, one per line."""
     name, secret = (given or sys.stdin.readline(_LINE_MAX).rstrip("\r\n") for given in (name, secret))
     call_admin(target, "PUT add-user", {"secretKey": secret, "status": "enabled"}, accessKey=name)
 
@@ -119,7 +120,7 @@ def show_group(target: Remote, name: str) -> None:
 
 
 def _switches(group: click.Group, verb: str, parameter: str) -> None:
-    """Add the command `enable` or `disable`."""
+    """Add the subcommand `verb`, which is `enable` or `disable`, to the user or group commands."""
 
     @group.command(verb)
     @target_argument

@@ -26,7 +26,7 @@ async def test_snapshots_are_taken_listed_compared_and_removed():
         assert (await trilith("bucket", "alias", "photos", "2h")).stdout == f"{alias}\n", "a label wins over a time"
         _, row, kept = (await trilith("bucket", "snapshots", "photos")).stdout.splitlines()
         assert re.split(" {2,}", row)[2:] == ["2", "10 B", "10 B", alias]
-        assert kept == "preserved by 1 snapshot: 2 former objects, 10 B"
+        assert kept == "preserved by 1 snapshot: 2 previous objects, 10 B"
         assert f"  {kept}\n" in (await trilith("bucket", "show", "photos")).stdout
         lines = (await trilith("bucket", "diff", "photos", "2h")).stdout.splitlines()
         assert lines == ["added    added\\x1b", "changed  changed", "deleted  deleted", "1 added, 1 changed, 1 deleted"]
@@ -77,7 +77,9 @@ async def test_a_key_is_erased_only_after_a_confirmation():
         assert "trilith rm" in (await trilith("bucket", "erase", "photos", "ann", "--yes", code=1)).stderr
         await trilith("rm", "photos/ann")
         assert "NotConfirmed" in (await trilith("bucket", "erase", "photos", "ann", code=1)).stderr
-        assert (await trilith("bucket", "erase", "photos", "ann", "--yes")).stdout == "erased 1 former version of ann\n"
+        assert (
+            await trilith("bucket", "erase", "photos", "ann", "--yes")
+        ).stdout == "erased 1 previous version of ann\n"
         assert "nothing to erase" in (await trilith("bucket", "erase", "photos", "ann", "--yes")).stdout
 
 

@@ -74,5 +74,5 @@ async def test_a_restore_undoes_a_decryption_and_warns_of_a_weaker_key(monkeypat
         for option in ("--plan", "--yes"):
             done = await trilith("bucket", "restore", "photos", "--to", "good", option)
             assert "2 replaced (8 B), 1 unchanged" in done.stdout
-            assert "1 object keeps a weaker encryption" in done.stderr
+            assert "1 object keeps weaker encryption" in done.stderr
         assert await encryption("photos/decrypted") == await encryption("photos/encrypted") == S3
