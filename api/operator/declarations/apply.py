@@ -1,8 +1,9 @@
-"""Makes a cluster match a file.
+"""Applies a declaration file, so that the cluster matches it.
 
-The whole file is first applied to a `Rehearsal`, so it meets the checks of the operations and of the state machine
-before anything is committed. Each part is read before and after its write there. Only the writes that made a difference
-are then repeated on the cluster, so no spelling in the file, such as `1024MiB` for `1GiB`, counts as a change.
+The whole file is first applied in a dry run (`Rehearsal`), so it passes the checks of the operations and of the state
+machine before anything is committed. In the dry run, each group of fields is read before and after it is written. Only
+the writes that made a difference are then repeated on the cluster, so a different spelling in the file, such as
+`1024MiB` for `1GiB`, does not count as a change.
 """
 
 import dataclasses
@@ -39,7 +40,7 @@ from metaraft.protocol.iam.queries import ListAccessKeys
 
 
 class _Entry(NamedTuple):
-    """One table of the file."""
+    """One table of a declaration file, such as `[bucket.NAME]`."""
 
     kind: Kind[Any]
     name: str
@@ -50,9 +51,9 @@ class _Entry(NamedTuple):
 
 
 async def apply(site: Site, declaration: Declaration, *, plan: bool) -> Applied:
-    """Apply a file, or with `plan` only find out what that would change.
+    """Apply a declaration to the cluster, and return the changes. With `plan`, only compute the changes.
 
-    Raises Refused (InvalidDeclaration, LevelTooLow) before any change. Other errors may leave a part of the changes.
+    Raises Refused (InvalidDeclaration, LevelTooLow) before any change. After other errors, some changes may be applied.
     """
     await site.meta.require_level(4, "`trilith apply`")
     planner = _Planner(dataclasses.replace(site, meta=Rehearsal(site.meta), warnings=[]))
@@ -65,16 +66,16 @@ async def apply(site: Site, declaration: Declaration, *, plan: bool) -> Applied:
             await write(site, entry.name, entry.table)
         except TrilithError as error:
             progress = (
-                f"{done} of {plural(len(planner.steps), 'step')} were done, and applying the file again does the rest"
+                f"{done} of {plural(len(planner.steps), 'step')} were done; apply the file again to complete the rest"
             )
             raise type(error)(error.code, f"{entry}: {error.message}; {progress}") from error
     if any(change.field.startswith(("copies", "coded", "compress", "encrypt")) for change in planner.found.changes):
-        await trio.sleep(CACHE_S)  # as `Buckets.set_encryption` does
+        await trio.sleep(CACHE_S)  # wait until cached bucket settings expire, as `Buckets.set_encryption` does
     return planner.found
 
 
 class _Planner:
-    """Applies a file to a dry run, and notes the `steps` that change something, and all `problems`."""
+    """Applies a declaration in a dry run, and records the `steps` that change something and all `problems`."""
 
     def __init__(self, site: Site) -> None:
         self._site = site
@@ -84,8 +85,11 @@ class _Planner:
         self.found = Applied()
 
     async def run(self, declaration: Declaration) -> None:
-        """Things are created before any is set up, because settings name other things. Keys come last, so that an
-        application finds everything set up once its key works."""
+        """Apply all tables of the declaration in the dry run.
+
+        All resources are created before any is configured, because settings refer to other resources. Access keys come
+        last, so that an application finds everything configured as soon as its key works.
+        """
 
         def entries(*kinds: Kind[Any]) -> list[_Entry]:
             return [_Entry(kind, *named) for kind in kinds for named in getattr(declaration, kind.name).items()]
@@ -102,7 +106,7 @@ class _Planner:
             self.found.undeclared += (f"key.{key.access_key}" for key in keys if key.access_key not in declaration.key)
 
     async def _create(self, entry: _Entry) -> bool:
-        """Create a thing unless it exists, and return whether it exists then."""
+        """Create the resource of a table unless it already exists. Return False if it could not be created."""
         kind, name, table = entry
         with self._noting_problems(str(entry)):
             with suppress_refused(kind.missing):
@@ -150,9 +154,15 @@ class _Planner:
 
 
 def _without_sources(given: Fields, present: Fields) -> Fields:
-    """The fields, with the present value for each that is `stored`. Raises Refused (InvalidArgument)."""
+    """Return the given fields, with each `{ stored = true }` replaced by the field's current value.
+
+    Raises Refused (InvalidArgument) if the cluster stores no such value, or if a field still refers to a file or
+    variable.
+    """
     for field, value in given.items():
         if isinstance(value, TextSource) and not (value == STORED and present.get(field)):
-            remedy = 'give it by { file = "PATH" } or { env = "NAME" }; `trilith export --secrets` writes such files'
-            raise Refused("InvalidArgument", f"this cluster has no stored {field} for it; {remedy}")
+            remedy = (
+                'specify it with { file = "PATH" } or { env = "NAME" }; `trilith export --secrets` writes such files'
+            )
+            raise Refused("InvalidArgument", f"this cluster has no stored {field} for this entry; {remedy}")
     return {field: present[field] if value == STORED else value for field, value in given.items()}

@@ -1,6 +1,7 @@
-"""The access rules in the table of a bucket: public access block, ownership, ACL, access mode and policy.
+"""Reads and writes the access rules in a bucket's table: public access block, ownership, ACL, access mode and policy.
 
-A block refuses only new public rules, so a bucket can have both. A table that has the block itself may declare that.
+A public access block rejects only new public rules, so a bucket can have both the block and older public rules. A table
+that sets `block_public` itself may declare that combination.
 """
 
 from dataclasses import replace
@@ -23,7 +24,7 @@ from metaraft.protocol.iam.model import Grant, Permission, PublicAccessBlock
 
 _FLAGS: tuple[Blocked, ...] = get_args(Blocked.__value__)
 _GROUPS = {"*": model.ALL_USERS, "*users": model.AUTHENTICATED_USERS, "*logs": model.LOG_DELIVERY}
-"""No user has a name with a star."""
+"""The names of the predefined ACL groups in a declaration. They cannot clash with user names, which have no star."""
 
 
 async def _rules(site: Site, name: str) -> Rules:
@@ -64,7 +65,7 @@ async def _write_acl(site: Site, name: str, table: BucketTable) -> None:
         grantee = _GROUPS.get(who) or await site.account(ROOT if who == "*root" else who)
         grants += (Grant(grantee, permission) for permission in permissions)
     if len(grants) > model.GRANTS_MAX:
-        raise Refused("InvalidArgument", f"an ACL has at most {model.GRANTS_MAX} grants")
+        raise Refused("InvalidArgument", f"an ACL can have at most {model.GRANTS_MAX} grants")
     accept_acl(replace(_for_new_rules(rules, table), ownership=ownership), tuple(grants))
     await site.commit(SetBucketSetting(name, model.BUCKET_ACL, encode_setting(tuple(grants))))
     await site.commit(SetBucketSetting(name, model.BUCKET_OWNERSHIP, encode_setting(ownership)))
@@ -94,16 +95,19 @@ async def _write_policy(site: Site, name: str, table: BucketTable) -> None:
 
 
 async def _check_mode(site: Site, name: str, table: BucketTable) -> None:
-    """Refuse an access mode that other rules defeat. An export can have such a rule beside a mode other than private,
-    so that gets only a warning."""
+    """Check that no other rule contradicts the declared access mode. Raises Refused (InvalidArgument) if one does.
+
+    If the table itself declares the contradicting rule and the mode is not private, only add a warning, because an
+    export can contain that combination.
+    """
     rules = await _rules(site, name)
     exposures = [one.by for one in report(rules, name).still_public if one.certain]
     if table.access in ("private", "authenticated-read") and exposures:
-        reason = f"it stays public by {' and '.join(exposures)}"
-        remedy = 'declare `policy` or `acl` without that; `policy = ""` and `acl = {}` remove them'
+        reason = f"it remains public through {' and '.join(exposures)}"
+        remedy = 'declare a `policy` or `acl` without that public access; `policy = ""` and `acl = {}` remove them'
         is_declared = table.access != "private" and bool(table.policy or table.acl)
     elif table.access not in (None, "private") and rules.block.restrict_buckets:
-        reason, remedy = "its block_public has `policies`", "declare `block_public` without that"
+        reason, remedy = "its block_public includes `policies`", "declare `block_public` without `policies`"
         is_declared = table.block_public is not None
     else:
         return
@@ -114,7 +118,7 @@ async def _check_mode(site: Site, name: str, table: BucketTable) -> None:
 
 
 def _with_document(before: Policy | None, document: str | None, name: str) -> Policy | None:
-    """A policy with another access mode. It stays bound to the same users."""
+    """Parse a new bucket policy `document`, and keep it bound to the same users as the policy `before`."""
     if document is None:
         return None
     return parse(document, "bucket", name).bind(() if before is None else before.incarnations)

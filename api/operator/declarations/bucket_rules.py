@@ -1,4 +1,4 @@
-"""The lists of rules in the table of a bucket, translated from and to the forms of S3."""
+"""Converts a bucket table's lifecycle, notification and replication rules from and to their S3 form."""
 
 from functools import partial
 
@@ -30,7 +30,7 @@ _BY_CLASS = "varies_by_storage_class"
 
 
 def _filter(prefix: str, tags: dict[str, str], **sizes: int) -> Fields:
-    """S3's element `Filter`."""
+    """Build the S3 `Filter` element for a prefix, tags and size limits."""
     pairs = [{"Key": key, "Value": value} for key, value in tags.items()]
     others: Fields = {"Prefix": prefix, **sizes} if prefix else {**sizes}
     if len(others) + len(pairs) > 1:
@@ -117,7 +117,7 @@ async def _write_lifecycle(site: Site, name: str, table: BucketTable) -> None:
     added = [rule for rule in (() if new is None else new.rules) if _from_lifecycle(rule) not in before]
     deletes = any(one.status == "Enabled" and (one.expiration or one.noncurrent_version_expiration) for one in added)
     if deletes and (await site.buckets.find(name, site.call())).usage.objects:
-        site.warnings.append(f"the new lifecycle rules of {name} also expire the objects that it has already")
+        site.warnings.append(f"the new lifecycle rules of {name} also expire the objects that the bucket already has")
 
 
 # ---- notifications
@@ -127,7 +127,7 @@ async def _read_notifications(site: Site, name: str) -> Fields:
     words = {event: word for word, event in EVENT_WORDS.items()}
     rules = [
         NotificationRule(
-            rule.arn if rule.is_for_minio else rule.target,  # such an ARN gives the filters MinIO's meaning
+            rule.arn if rule.is_for_minio else rule.target,  # keep a MinIO ARN: it selects MinIO's filter semantics
             "" if rule.id == default_rule_id(rule.target, rule.prefix, rule.suffix) else rule.id,
             tuple(words.get(event, event) for event in rule.events),
             rule.prefix,
@@ -170,7 +170,8 @@ async def _read_replication(site: Site, name: str) -> Fields:
             tags=rule.route.tags,
             existing=rule.route.existing,
             deletes=rule.route.markers,
-            # The stored route of a user who is no operator leaves out SSE-KMS, whatever the rule says.
+            # If a user who is not an administrator saved the rule, the stored route excludes SSE-KMS objects,
+            # regardless of the rule.
             kms=rule.route.kms and (rule.status != "Enabled" or rule.route in stored.routes),
             storage_class=rule.route.storage_class,
             kms_key=rule.route.kms_key,

@@ -1,4 +1,4 @@
-"""The tables `[bucket.NAME]`: the creation of a bucket, and how it stores and serves objects."""
+"""Reads and writes the `[bucket.NAME]` tables: the creation of a bucket, and how it stores and serves objects."""
 
 import sys
 
@@ -62,8 +62,11 @@ async def _note_chosen(site: Site, name: str) -> None:
 
 
 def _defaults(site: Site, _name: str) -> Fields:
-    """A value counts as a default only if it is the same in this cluster and in one without settings, so that an export
-    has it otherwise. The number of copies is the exception, because it suits the size of each cluster."""
+    """Return the default values of a bucket's fields, which an export omits.
+
+    A value counts as a default only if it is the default both in this cluster and in a cluster without settings. The
+    number of copies is the exception, because its default depends on the size of each cluster.
+    """
     config, has_acls = site.config, site.config.s3.new_buckets == "acls"
     return {
         "region": Regions(config.s3.region).of(None),
@@ -92,9 +95,9 @@ async def _read_scheme(site: Site, name: str) -> Fields:
 
 async def _write_scheme(site: Site, name: str, table: BucketTable) -> None:
     if (table.copies, table.coded) == (None, "auto") and not isinstance((await site.bucket(name)).scheme, Replicated):
-        return  # an additional disk must not make the same file rewrite every object
+        return  # keep the scheme: after a disk is added, reapplying "auto" must not rewrite every object
     scheme = await site.buckets.scheme(table.copies, table.coded, site.call())
-    assert scheme is not None, "a part is written only if the file has one of its fields"
+    assert scheme is not None, "a field group is written only if the file has one of its fields"
     await site.commit(SetScheme(name, scheme))
     await _note_chosen(site, name)
 
@@ -118,7 +121,9 @@ async def _read_lock(site: Site, name: str) -> Fields:
 async def _write_lock(site: Site, name: str, table: BucketTable) -> None:
     lock, default = table.lock, None
     if not lock:
-        raise Refused("InvalidBucketState", "object lock cannot be turned off; `true` ends the default retention")
+        raise Refused(
+            "InvalidBucketState", "object lock cannot be turned off; `lock = true` removes only the default retention"
+        )
     if isinstance(lock, Lock):
         default = DefaultRetention("GOVERNANCE" if lock.mode == "governance" else "COMPLIANCE", lock.days, lock.years)
     await site.buckets.set_lock(name, BucketLock(default), site.call())
@@ -137,9 +142,15 @@ async def _write_keeping(site: Site, name: str, table: BucketTable) -> None:
     schedules = tuple(Schedule(1000 * seconds_in(one.every), one.keep) for one in table.snapshots or ())
     taken = [listed.snapshot.every_ms for listed in found.snapshots]
     if history_ms < found.past.bucket.history_ms and found.past.kept.objects:
-        raise Refused("InvalidBucketState", "a shorter history deletes data; `trilith bucket set --history` does that")
+        raise Refused(
+            "InvalidBucketState",
+            "a shorter history deletes data, so it cannot be applied from a file; use `trilith bucket set --history`",
+        )
     if any(one.keep < taken.count(one.every_ms) for one in schedules if one not in found.past.schedules):
-        raise Refused("InvalidBucketState", "keeping fewer snapshots deletes data; `trilith bucket set` does that")
+        raise Refused(
+            "InvalidBucketState",
+            "keeping fewer snapshots deletes data, so it cannot be applied from a file; use `trilith bucket set`",
+        )
     await site.commit(SetHistory(name, history_ms))
     await site.commit(SetSchedules(name, schedules))
 
@@ -157,7 +168,9 @@ async def _read_encryption(site: Site, name: str) -> Fields:
 
 async def _write_encryption(site: Site, name: str, table: BucketTable) -> None:
     if table.encrypt and not table.encrypt_existing and (await site.bucket(name)).encrypts_existing:
-        raise Refused("InvalidBucketState", "encrypt_existing stays on for as long as the bucket encrypts")
+        raise Refused(
+            "InvalidBucketState", "encrypt_existing cannot be turned off while the bucket has default encryption"
+        )
     key = table.encrypt if isinstance(table.encrypt, str) else ""
     await site.buckets.require_key(key, site.call())
     new = BucketEncryption(
@@ -232,7 +245,7 @@ async def _read_cors(site: Site, name: str) -> Fields:
 
 async def _write_cors(site: Site, name: str, table: BucketTable) -> None:
     rules = tuple(CorsRule(**asdict(rule)) for rule in table.cors or ())
-    if rules:  # S3's checks read the XML
+    if rules:  # convert to XML and back, because the S3 validation works on XML
         rules = cors.parse_configuration(xml.parse(cors.write_configuration(rules), cors.SETTING.root))
     await CORS.put(site.buckets, name, rules or None, site.call())
 

@@ -1,6 +1,6 @@
-"""The metadata as it would be after some commands, none of which is committed.
+"""A dry run on the metadata: shows the state after some commands, without committing any of them.
 
-The leader runs each command and query with the real state machine, over the rows that the earlier commands have
+The leader runs each command and query with the real state machine, on top of the rows that the earlier commands have
 changed. This process holds those rows, and sends only the recently used ones. If the leader has read a key whose
 changed row was not sent, the call is repeated with that row. So a call costs the same after any number of commands.
 """
@@ -22,14 +22,14 @@ from metaraft.protocol.retry import error_of
 
 _RECENT_ROWS = 24
 _RECENT_ROW_BYTES_MAX = 2 * KIB
-"""How many rows are sent without a known need, and how large each may be."""
+"""The maximum size of a changed row that is sent speculatively with each call. `_RECENT_ROWS` limits their number."""
 
 _decode_result = msgspec.msgpack.Decoder(Result).decode
 _decode_answer = msgspec.msgpack.Decoder(QueryResult).decode
 
 
 class Rehearsal:
-    """Implements `AccessMetadata`, for one task."""
+    """An `AccessMetadata` that runs commands without committing them. Only one task may use it."""
 
     access_revision = 0
     access_changes = AccessChanges()

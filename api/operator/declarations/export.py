@@ -1,4 +1,4 @@
-"""Reads the file that describes a cluster."""
+"""Exports the buckets, users and other resources of a cluster as a declaration."""
 
 from typing import Any
 
@@ -16,12 +16,15 @@ KINDS: tuple[Kind[Any], ...] = (BUCKETS, USERS, KEYS, GROUPS, ROLES, POLICIES, T
 
 
 async def export(site: Site, *, with_secrets: bool = False) -> Exported:
-    """Everything that a file can declare, without the default values. Raises Refused (LevelTooLow), Unavailable."""
+    """Return a declaration of all declarable resources of the cluster, omitting default values.
+
+    Raises Refused (LevelTooLow) below feature level 4, and Unavailable if the metadata cannot be read.
+    """
     await site.meta.require_level(4, "`trilith export`")
     tables: dict[str, Fields] = {kind.name: {} for kind in KINDS}
     for kind in KINDS:
         for name in await kind.names(site):
-            with suppress_refused(kind.missing):  # it was removed meanwhile
+            with suppress_refused(kind.missing):  # skip a resource that was removed during the export
                 fields: Fields = {}
                 for part in kind.parts:
                     fields |= kind.without_defaults(site, name, await part.read(site, name))
@@ -32,12 +35,21 @@ async def export(site: Site, *, with_secrets: bool = False) -> Exported:
 
 
 def _prerequisites(declaration: Declaration) -> list[str]:
-    """What the file names and cannot declare, because it depends on the disks or the key service of a site."""
+    """Return a warning for each named key and storage class that the declaration uses.
+
+    A file cannot declare them, because they depend on the key service or the disks of a site.
+    """
     buckets = declaration.bucket.values()
     rules = [rule for bucket in buckets for rule in bucket.lifecycle or ()]
     keys = {bucket.encrypt for bucket in buckets if isinstance(bucket.encrypt, str)} - {DEFAULT_KEY}
     classes = {move.to for rule in rules for moves in (rule.move, rule.move_noncurrent) for move in moves}
     return [
-        *(f"another cluster first needs the key {name}; see `trilith kms add`" for name in sorted(keys)),
-        *(f"another cluster first needs the class {name}; see `trilith class add`" for name in sorted(classes)),
+        *(
+            f"to apply this file to another cluster, first create the key {name} there; see `trilith kms add`"
+            for name in sorted(keys)
+        ),
+        *(
+            f"to apply this file to another cluster, first create the class {name} there; see `trilith class add`"
+            for name in sorted(classes)
+        ),
     ]

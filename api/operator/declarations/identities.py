@@ -1,6 +1,7 @@
-"""The tables of users, groups, roles and named policies.
+"""Reads and writes the tables of users, groups, roles and managed policies.
 
-The name of a group, role or policy outside the root key's account is `ACCOUNT/NAME`. User names are unique anyway.
+The name of a group, role or policy outside the root key's account is `ACCOUNT/NAME`. User names are unique across
+accounts.
 """
 
 import secrets
@@ -35,10 +36,11 @@ from metaraft.protocol.iam.model import (
 from metaraft.protocol.iam.queries import EntityFound, GetEntity, GetPolicyDocument, ListEntities
 
 _BUILT_IN = "arn:aws:iam::aws:policy/"
-"""Before the name of a built-in policy, if the account has its own policy of that name."""
+"""The prefix that marks a built-in policy if the account has its own policy with the same name."""
 
 _TRUSTS_NOBODY = '{"Version":"2012-10-17","Statement":{"Effect":"Deny","Principal":"*","Action":"sts:AssumeRole"}}'
-"""The first trust policy of a role, because the declared one may name roles that do not exist yet."""
+"""The initial trust policy of a new role. The declared policy is set later, because it may refer to roles that do not
+exist yet."""
 
 
 async def _entity(kind: EntityKind, site: Site, name: str) -> Entity:
@@ -64,7 +66,7 @@ async def _names(kind: EntityKind, site: Site) -> list[str]:
 
 
 class _EntityPart(NamedTuple):
-    """A part whose functions get the entity as it is stored."""
+    """A field group whose read and write functions receive the stored IAM entity instead of its name."""
 
     read: Callable[[Site, Entity, EntityFound], Awaitable[Fields]]
     write: Callable[[Site, Entity, EntityFound, Any], Awaitable[None]] | None = None
@@ -77,7 +79,7 @@ class _EntityPart(NamedTuple):
         return Part(partial(call, self.read), None if self.write is None else partial(call, self.write))
 
 
-# ---- what several kinds have
+# ---- fields that several kinds of entities share
 
 
 async def _read_path(_site: Site, _entity: Entity, found: EntityFound) -> Fields:
@@ -114,7 +116,7 @@ async def _write_inline(site: Site, entity: Entity, found: EntityFound, table: G
         documents[POLICY_NAME] = await rights_document(site, table.rights)
         for place in table.rights:
             if (await site.bucket(place.partition("/")[0])).owner != entity.account:
-                raise Refused("InvalidArgument", f"{place!r} belongs to another account than {entity.name!r}")
+                raise Refused("InvalidArgument", f"{place!r} is not in the same account as {entity.name!r}")
     for name in sorted(set(found.inline) - documents.keys()):
         await site.commit(commands.SetInlinePolicy(entity, name, None))
     for name, document in documents.items():
@@ -123,7 +125,10 @@ async def _write_inline(site: Site, entity: Entity, found: EntityFound, table: G
 
 def _require_member(entity: Entity) -> None:
     if not entity.account:
-        message = f"{entity.name!r} may do everything in an account of its own; `trilith user set` ends that"
+        message = (
+            f"{entity.name!r} has an account of its own, in which it already has all permissions; "
+            "`trilith user set` moves the user out of that account"
+        )
         raise Refused("InvalidArgument", message)
 
 
@@ -139,7 +144,7 @@ async def _policy_name(site: Site, holder: Entity, policy: ManagedPolicy) -> str
 
 
 async def _named_policy(site: Site, holder: Entity, name: str) -> Entity:
-    """The account's policy of that name, or else the built-in one, which is stored at its first use."""
+    """Return the account's policy with this name, or else the built-in policy, which is stored on first use."""
     _require_member(holder)
     if (own := await _own_policy(site, holder.account, name)) is not None:
         return own
@@ -181,7 +186,11 @@ async def _create_user(site: Site, name: str, table: UserTable) -> None:
     path = check_path(table.path or "/")
     user = User(name, canonical_id, table.display_name or name, table.email or "", account=account, path=path)
     if table.id and (account or table.id == site.root):
-        raise Refused("InvalidArgument", "an id is for a user with an account of its own, and differs from root's")
+        raise Refused(
+            "InvalidArgument",
+            "`id` is allowed only for a user with an account of its own, and must differ from the id of the root "
+            "account",
+        )
     if (reason := invalid_user(user)) is not None:
         raise Refused("InvalidArgument", reason)
     await site.commit(commands.CreateUser(user))
@@ -216,7 +225,7 @@ async def _create_group(site: Site, name: str, table: GroupTable) -> None:
 
 async def _create_role(site: Site, name: str, table: RoleTable) -> None:
     if not table.trust:
-        raise Refused("InvalidArgument", "a new role needs `trust`, the policy that says who may assume it")
+        raise Refused("InvalidArgument", "a new role needs `trust`, the policy that specifies who may assume it")
     entity, path = await _entity("role", site, name), check_path(table.path or "/")
     await site.commit(commands.CreateRole(Role(new_id("role"), entity.account, entity.name, _TRUSTS_NOBODY, path)))
 
@@ -287,7 +296,8 @@ _TRUST = _EntityPart(_read_trust, _write_trust)
 _DOCUMENT = _EntityPart(_read_document, _write_document)
 _GRANTS = _EntityPart(_read_inline, _write_inline), _EntityPart(_read_attached, _write_attached)
 _RIGHTS = _EntityPart(_read_boundary, _write_boundary), _TAGS, *_GRANTS
-"""The parts that limit permissions come before the parts that grant them."""
+"""The field groups that define permissions. The groups that limit permissions come before the groups that grant
+them."""
 
 USERS = _kind("user", UserTable, _create_user, _EntityPart(_read_user), *quota_parts("user"), *_RIGHTS, _MEMBERSHIPS)
 GROUPS = _kind("group", GroupTable, _create_group, *_GRANTS)

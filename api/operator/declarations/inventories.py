@@ -1,5 +1,7 @@
-"""The inventories in the table of a bucket. A new or changed one makes its reports with the permissions of the root
-key."""
+"""Reads and writes the inventory configurations in a bucket's table.
+
+A new or changed inventory creates its reports with the permissions of the root key.
+"""
 
 import msgspec
 

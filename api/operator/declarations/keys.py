@@ -1,4 +1,4 @@
-"""The tables `[key.ACCESS_KEY]`."""
+"""Reads and writes the `[key.ACCESS_KEY]` tables."""
 
 from contextlib import suppress
 
@@ -16,7 +16,7 @@ from metaraft.protocol.iam.queries import GetIdentity
 
 
 async def _names(site: Site) -> list[str]:
-    """Without the keys of external users, whose permissions no file can describe."""
+    """List all access keys, except those of LDAP and OpenID users, whose permissions a file cannot describe."""
     return [key async for user, keys in site.users() if not is_stand_in(user.name) for key in sorted(keys)]
 
 
@@ -25,11 +25,13 @@ async def _stored(site: Site, name: str) -> AccessKey:
 
 
 async def _create(site: Site, name: str, table: KeyTable) -> None:
-    """One command stores the key with its restrictions, so that it never works without them."""
+    """Create an access key. One command stores the key with its restrictions, so it is never valid without them."""
     if not table.user or not table.secret:
         raise Refused("InvalidArgument", "a new key needs a user and a secret")
     if name in (site.root, site.root_key):
-        raise Refused("KeyExists", "this is the root key; `trilith key rotate-root` changes its secret")
+        raise Refused(
+            "KeyExists", "the root key cannot be declared in a file; `trilith key rotate-root` changes its secret"
+        )
     key = AccessKey(
         name,
         table.user,
@@ -60,8 +62,8 @@ async def _policy(site: Site, table: KeyTable) -> str:
     if table.rights is None:
         return (await site.parse_policy(table.policy, "identity")).text if table.policy else ""
     if table.policy is not None:
-        raise Refused("InvalidArgument", "a key has either rights or a policy")
-    # Which refuses no permissions: the key would have all of its user's.
+        raise Refused("InvalidArgument", "a key can have either `rights` or a `policy`, not both")
+    # `rights_document` rejects empty permissions, because the key would then have all permissions of its user.
     return await rights_document(site, table.rights)
 
 
@@ -83,7 +85,7 @@ async def _read_secret(site: Site, name: str) -> Fields:
     key = await _stored(site, name)
     with suppress(Corrupt):
         return {"secret": site.sealer.unseal(key.sealed_secret, name)}
-    site.warnings.append(f"the cluster key does not decrypt the stored secret of the key {name}")
+    site.warnings.append(f"the cluster key cannot decrypt the stored secret of the access key {name}")
     return {"secret": ""}
 
 

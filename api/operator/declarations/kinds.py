@@ -1,4 +1,4 @@
-"""How the tables of one kind, such as buckets, are read from a cluster and written to it."""
+"""Describes how the tables of one kind of resource, such as buckets, are read from a cluster and written to it."""
 
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
@@ -13,11 +13,11 @@ type Write[T] = Callable[[Site, str, T], Awaitable[None]]
 
 @dataclass(frozen=True, slots=True)
 class Part[T: Table]:
-    """Fields that are read and written together, by the name of their table.
+    """A group of fields of a resource that are read and written together. The functions take the resource's name.
 
-    `read` returns every field of the part, in one canonical spelling. `write` gets the file's table, in which the
-    missing fields of the part have their present values, unless it takes `only_given` fields. A part
-    without `write` is fixed at the creation. `check` refuses a table that is not true of the rehearsed result.
+    `read` returns every field of the group, in one canonical spelling. `write` receives the file's table, in which
+    omitted fields have their current values; with `only_given`, they stay unset. A group without `write` cannot be
+    changed after the resource is created. `check` rejects a table that does not match the result of the dry run.
     """
 
     read: Callable[[Site, str], Awaitable[Fields]]
@@ -28,8 +28,11 @@ class Part[T: Table]:
 
 @dataclass(frozen=True, slots=True)
 class Kind[T: Table]:
-    """The `parts` are written in their order. Reading the first raises Refused with the code `missing` if the thing
-    does not exist. `defaults` returns the values of a new thing that are not empty, false or `none`."""
+    """A kind of resource in a declaration, such as buckets, with the functions that list, create and configure it.
+
+    The `parts` are written in order. Reading the first part raises Refused with the code `missing` if the resource does
+    not exist. `defaults` returns those default values of a new resource that are not empty, false or `none`.
+    """
 
     name: str
     table: type[T]
@@ -40,7 +43,7 @@ class Kind[T: Table]:
     defaults: Callable[[Site, str], Fields]
 
     def without_defaults(self, site: Site, name: str, fields: Fields) -> Fields:
-        """The fields in which a thing differs from a new one."""
+        """Return the fields whose values differ from the defaults of a new resource."""
         defaults = self.defaults(site, name)
         return {
             field: value

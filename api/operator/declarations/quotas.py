@@ -18,7 +18,7 @@ from metaraft.protocol.quotas import QuotaKind
 
 
 def quota_parts(kind: QuotaKind) -> list[Part[Any]]:
-    """The parts for the tables of this kind."""
+    """Return the field groups for the quota and the rate limits of a bucket or a user."""
     return [
         Part(partial(_read_quota, kind), partial(_write_quota, kind)),
         Part(partial(_read_rates, kind), partial(_write_rates, kind)),

@@ -1,6 +1,7 @@
 """The routes of `trilith apply` and `trilith export` on the operator port.
 
-A file can give any right to anybody, so they need the root key. The rest of the package is imported at the first use.
+A declaration can grant any permission to anybody, so the routes need the root key. The rest of the package is imported
+on first use.
 """
 
 from typing import Any
@@ -21,13 +22,13 @@ from metaraft.protocol.client import AccessMetadata
 
 
 def declarations_blueprint(meta: AccessMetadata, config: Config, sealer: Sealer, root: str, root_key: str) -> Blueprint:
-    """The routes. `root` is the canonical id of the root key's account."""
+    """Return the routes that export, plan and apply declarations. `root` is the canonical id of the root account."""
     blueprint, one_at_a_time = Blueprint("declaration", __name__), trio.Lock()
 
     @blueprint.get("/declaration")
     @described(returns=dict[str, Any])
     async def export_declaration() -> ResponseReturnValue:
-        """The file of `trilith export` as JSON, without secrets."""
+        """Export the cluster's declaration as JSON, like `trilith export`, without secrets."""
         from api.operator.declarations.export import export
         from api.operator.declarations.site import Site
 
@@ -37,14 +38,14 @@ def declarations_blueprint(meta: AccessMetadata, config: Config, sealer: Sealer,
     @blueprint.post("/declaration")
     @described(body=dict[str, Any], returns=dict[str, Any])
     async def apply_declaration() -> ResponseReturnValue:
-        """Apply a file of `trilith apply`, given as JSON, and return the changes."""
+        """Apply a declaration in JSON form, like `trilith apply`, and return the changes."""
         begin("admin:ApplyDeclaration")
         return await run(plan=False)
 
     @blueprint.post("/declaration/plan")
     @described(body=dict[str, Any], returns=dict[str, Any])
     async def plan_declaration() -> ResponseReturnValue:
-        """Check such a file, and return what it would change."""
+        """Validate a declaration in JSON form, and return what applying it would change."""
         begin("admin:PlanDeclaration")
         return await run(plan=True)
 
@@ -65,6 +66,10 @@ def declarations_blueprint(meta: AccessMetadata, config: Config, sealer: Sealer,
             changed = dict.fromkeys(f"{change.kind}.{change.name}" for change in applied.changes)
             message.notes.resource = ",".join(changed)[:1000] or message.notes.resource
             return jsonify(applied), NO_STORE
-        raise Refused("TooLarge", f"the file took over {APPLY_S_MAX:.0f} s, and may be applied in part; split it")
+        raise Refused(
+            "TooLarge",
+            f"applying the file took over {APPLY_S_MAX:.0f} s, and it may be partly applied; "
+            "split it into smaller files",
+        )
 
     return blueprint

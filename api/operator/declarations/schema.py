@@ -1,4 +1,4 @@
-"""The tables of the file, which are also the JSON of its routes. `docs/apply.md` explains each key.
+"""The tables of a declaration file, which are also the JSON bodies of the routes. `docs/apply.md` explains each key.
 
 A field that is None is not in the file, and keeps the value that it has in the cluster.
 """
@@ -15,17 +15,17 @@ from metaraft.protocol.iam.model import Ownership, Permission
 from metaraft.protocol.targets import MessageFormat
 
 APPLY_S_MAX = 600.0
-"""How long the cluster may work on one file."""
+"""The maximum time that the cluster spends on applying one file."""
 
 SECRETS = frozenset({"secret", "password", "signing_secret", "session_token", "certificate"})
-"""The fields whose values no response has."""
+"""The names of the secret fields, whose values never appear in a response."""
 
 
 class Table(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
-    """A table of the file."""
+    """The base class of all tables in a declaration file."""
 
     def given(self) -> dict[str, Any]:
-        """The fields that are not None."""
+        """Return the fields that the file sets, that is, those that are not None."""
         return {name: value for name, value in msgspec.structs.asdict(self).items() if value is not None}
 
     def __repr__(self) -> str:
@@ -33,7 +33,10 @@ class Table(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaul
 
 
 class TextSource(Table, frozen=True):
-    """Where a text is: in a `file`, in a variable, or `stored` in the cluster. The command reads the first two."""
+    """A reference to a text in a `file`, in the environment variable `env`, or already `stored` in the cluster.
+
+    The `trilith` command resolves files and variables before it sends the declaration.
+    """
 
     file: str = ""
     env: str = ""
@@ -41,7 +44,7 @@ class TextSource(Table, frozen=True):
 
     def __post_init__(self) -> None:
         if bool(self.file) + bool(self.env) + self.stored != 1:
-            raise ValueError("give one of file, env and stored")
+            raise ValueError("specify exactly one of file, env and stored")
 
 
 STORED = TextSource(stored=True)
@@ -52,7 +55,7 @@ type Amount = int | str
 """A number, a size such as `10GiB`, or `none`."""
 
 type Blocked = Literal["new-acls", "acls", "new-policies", "policies"]
-"""The flags of S3's public access block, in their order."""
+"""The four flags of the S3 public access block, in the order in which S3 lists them."""
 
 
 class Lock(Table, frozen=True):
@@ -183,7 +186,7 @@ class PolicyTable(Table, frozen=True):
 
 
 class GroupTable(Table, frozen=True):
-    """A group. Users and roles have its fields too."""
+    """The table of a group. The tables of users and roles inherit its fields."""
 
     path: str | None = None
     rights: dict[str, tuple[Right, ...]] | None = None
@@ -241,7 +244,7 @@ class TargetTable(Table, frozen=True):
 
 
 class Declaration(Table, frozen=True):
-    """A whole file: the tables of each kind, by name."""
+    """A whole declaration file: the tables of each kind of resource, by name."""
 
     bucket: dict[str, BucketTable] = {}
     user: dict[str, UserTable] = {}
@@ -253,7 +256,10 @@ class Declaration(Table, frozen=True):
 
 
 class Change(msgspec.Struct, omit_defaults=True):
-    """A changed `field` of the table `kind.name`. Without a field, the thing itself is new. A secret has no values."""
+    """A change to one `field` of the table `kind.name`. An empty `field` means that the resource is new.
+
+    The values of a secret field are omitted.
+    """
 
     kind: str
     name: str
@@ -263,8 +269,10 @@ class Change(msgspec.Struct, omit_defaults=True):
 
 
 class Applied(msgspec.Struct):
-    """What was changed, or would be. `undeclared` names what the cluster has in the file's tables, and the file
-    lacks."""
+    """The changes that were applied, or would be.
+
+    `undeclared` lists the settings and access keys that declared resources have in the cluster, but not in the file.
+    """
 
     changes: list[Change] = []
     warnings: list[str] = []
@@ -272,14 +280,14 @@ class Applied(msgspec.Struct):
 
 
 class Exported(msgspec.Struct):
-    """The file of a cluster, and what another cluster needs besides."""
+    """An exported declaration, with warnings about what another cluster needs before it can be applied there."""
 
     declaration: Declaration
     warnings: list[str]
 
 
 def parse(values: dict[str, Any]) -> Declaration:
-    """The declaration in the values of TOML or JSON. Raises as `refuse_problems`."""
+    """Convert decoded TOML or JSON into a declaration. Raises Refused (InvalidDeclaration), listing the problems."""
     kinds = {field.name: get_args(field.type)[1] for field in msgspec.structs.fields(Declaration)}
     problems = [unknown_key(dict.fromkeys(values), Declaration, "")]
     for kind, shape in kinds.items():
@@ -287,13 +295,16 @@ def parse(values: dict[str, Any]) -> Declaration:
         if isinstance(tables, dict) and all(isinstance(table, dict) for table in tables.values()):
             problems += (_invalid(f"{kind}.{name}", table, shape) for name, table in tables.items())
         else:
-            problems.append(f"each {kind} is a table with its name, such as [{kind}.NAME]")
+            problems.append(f"each {kind} must be a table with its name, such as [{kind}.NAME]")
     refuse_problems([problem for problem in problems if problem])
     return msgspec.convert(values, Declaration)
 
 
 def refuse_problems(problems: list[str]) -> None:
-    """Raises Refused (InvalidDeclaration) unless the list is empty. The message has a line for each of the first 20."""
+    """Report the problems of a declaration, if there are any, by raising Refused (InvalidDeclaration).
+
+    The message has one line for each of the first 20 problems.
+    """
     if problems:
         more = [f"and {len(problems) - 20} more"] if len(problems) > 20 else []
         raise Refused("InvalidDeclaration", "\n".join(problems[:20] + more))
@@ -309,6 +320,6 @@ def _invalid(place: str, table: dict[str, Any], shape: type[Table]) -> str | Non
     except msgspec.ValidationError as error:
         reason, _, inner = str(error).replace(" | null", "").partition(" - at `$")
         if inner.startswith(".rights[...]"):
-            inner, reason = ".rights", f"{reason}; each bucket takes a list of: {', '.join(get_args(Right.__value__))}"
+            inner, reason = ".rights", f"{reason}; each bucket needs a list of: {', '.join(get_args(Right.__value__))}"
         return unknown_key(table, shape, f"{place}.") or f"{place}{inner.rstrip('`')}: {reason}"
     return None

@@ -1,4 +1,4 @@
-"""The cluster that a file is applied to or exported from, as its root key sees it."""
+"""Access with root permissions to the cluster that a declaration is applied to or exported from."""
 
 from collections.abc import AsyncIterator
 from contextlib import suppress
@@ -28,15 +28,18 @@ from metaraft.protocol.model import Bucket, Replicated
 from metaraft.protocol.queries.users import GetUser, ListUsers
 
 ROOT = ""
-"""The name of the root key's account. Every other account has the name of its user."""
+"""The name of the root key's account in a declaration. Every other account has the name of its user."""
 
 _ROOT_NUMBER = "${account}"
-"""Stands in policies for the number of the root key's account, which differs between clusters."""
+"""The placeholder in policies for the id of the root account, which differs between clusters."""
 
 
 @dataclass(frozen=True, slots=True)
 class Site:
-    """`root` is the canonical id of root's account, and `root_key` its access key. `meta` may be a dry run."""
+    """The cluster that a declaration is applied to or exported from.
+
+    `root` is the canonical id of the root account, and `root_key` its access key. `meta` may be a dry run.
+    """
 
     meta: AccessMetadata
     config: Config
@@ -56,7 +59,7 @@ class Site:
         return Buckets(self.meta, scheme, trio.current_time, key, config.coded, compress=config.compress)
 
     def call(self, account: str = "") -> Call:
-        """The context of one operation, which has its own deadline. The `account` owns what the operation creates."""
+        """Return the context for one operation, with a new deadline. `account` owns what the operation creates."""
         return Call(Principal(account or self.root, "root", "root"), self.calls.deadline(), "")
 
     async def read[A](self, query: Query[A]) -> A:
@@ -66,14 +69,14 @@ class Site:
         return await self.calls.commit(command)
 
     async def bucket(self, name: str) -> Bucket:
-        """Raises Refused (NoSuchBucket), also for the alias of a snapshot."""
+        """Return the bucket `name`. Raises Refused (NoSuchBucket) if it is missing, or is the alias of a snapshot."""
         found = (await self.buckets.find(name, self.call())).bucket
         if found.name != name:
-            raise Refused("NoSuchBucket", f"{name!r} is the alias of a snapshot")
+            raise Refused("NoSuchBucket", f"{name!r} is the alias of a snapshot, not a bucket")
         return found
 
     async def users(self) -> AsyncIterator[tuple[User, tuple[str, ...]]]:
-        """All users, each with its access keys."""
+        """Yield all users, each with its access keys."""
         after, more = "", True
         while more:
             page = await self.read(ListUsers(after, LIST_LIMIT_MAX))
@@ -83,7 +86,11 @@ class Site:
             more = page.more
 
     async def account(self, name: str) -> str:
-        """The canonical id of an account. Raises Refused (NoSuchEntity, InvalidArgument)."""
+        """Return the canonical id of the account `name`.
+
+        Raises Refused if there is no such user (NoSuchEntity), or if the user has no account of its own
+        (InvalidArgument).
+        """
         if name == ROOT:
             return self.root
         user = (await self.read(GetEntity(Entity("user", "", name)))).user
@@ -92,31 +99,37 @@ class Site:
         return user.canonical_id
 
     async def account_name(self, canonical_id: str) -> str | None:
-        """The name of an account; None if its user was removed."""
+        """Return the name of the account with this canonical id, or None if its user was removed."""
         with suppress_refused("NoSuchUser"):
             return ROOT if canonical_id == self.root else (await self.read(GetUser(canonical_id))).user.name
         return None
 
     async def parse_policy(self, text: Text | None, kind: Kind, bucket: str = "") -> Policy:
-        """A policy of the file, bound to the users and roles that it names. Raises Refused (MalformedPolicy)."""
+        """Parse a policy from the file, and bind it to the users and roles that it references.
+
+        Raises Refused (MalformedPolicy) if the policy is missing or invalid.
+        """
         if not text:
             raise Refused("MalformedPolicy", "the policy document is missing")
         document = str(text).replace(_ROOT_NUMBER, account_id(self.root))
-        with suppress(*UNDECODABLE):  # the parser names the line
+        with suppress(*UNDECODABLE):  # leave invalid JSON to the policy parser, which reports the line
             document = msgspec.json.format(document, indent=-1)  # white space counts against the size limit
         return await Accounts(self.meta, self.root).bind(
             await parse_new(self.meta, document, kind, bucket), self.call()
         )
 
     def written_policy(self, stored: str) -> str:
-        """A stored policy as the file has it."""
+        """Format a stored policy for a declaration file, with a placeholder for the id of the root account."""
         return stored and msgspec.json.format(stored).replace(account_id(self.root), _ROOT_NUMBER) + "\n"
 
     async def written_bound_policy(self, policy: Policy, kind: Kind, holder: str) -> str:
-        """The same for a policy with principals. If one of them was removed, the text ends in an empty line. It then
-        differs from a declared policy, which is stored again for the users and roles that have those names."""
+        """Format a stored policy that has principals for a declaration file.
+
+        If one of the principals was removed, the text ends in an empty line. It then differs from any declared policy,
+        so applying the file stores the policy again, bound to the users and roles that have those names.
+        """
         with suppress_refused("MalformedPolicy"):
             if (await self.parse_policy(policy.text, kind, holder)).incarnations == policy.incarnations:
                 return self.written_policy(policy.text)
-        self.warnings.append(f"the stored policy of {holder} was made for a user or a role that was removed since")
+        self.warnings.append(f"the stored policy of {holder} refers to a user or a role that was removed since")
         return self.written_policy(policy.text) + "\n"

@@ -1,4 +1,4 @@
-"""The tables `[target.NAME]`."""
+"""Reads and writes the `[target.NAME]` tables."""
 
 from api.core.events.notifications.definitions import url_of
 from api.core.events.notifications.schema import NewTarget, TargetChange
@@ -14,7 +14,8 @@ from metaraft.protocol.queries.targets import GetTarget, ListTargets
 from metaraft.protocol.targets import ALL_ACCOUNTS
 
 _RENAMED = {"login": "user", "password": "secret", "allow_loss": "losses"}
-"""The file has the names of the options of `trilith target add`; these differ in `TargetChange`."""
+"""Maps the keys of the file, which follow the options of `trilith target add`, to differently named fields of
+`TargetChange`."""
 
 
 async def _names(site: Site) -> list[str]:
@@ -22,10 +23,10 @@ async def _names(site: Site) -> list[str]:
 
 
 def _change(table: TargetTable) -> Fields:
-    """The fields of a `TargetChange`."""
+    """Convert a target's table to the keyword arguments of a `TargetChange`."""
     fields = {_RENAMED.get(name, name): value for name, value in table.given().items() if name != "block_writes"}
     if table.signing_secret == "":
-        raise Refused("InvalidArgument", "a signing secret cannot be empty; leave it out")
+        raise Refused("InvalidArgument", "signing_secret cannot be empty; omit the key instead")
     if "bandwidth" in fields:
         fields["bytes_per_s"] = limit_in(fields.pop("bandwidth"))
     if "addressing" in fields:

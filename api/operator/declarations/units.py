@@ -1,4 +1,4 @@
-"""Sizes and durations as the file has them. What is written is exact, so it reads back as the same number."""
+"""Parses and formats the sizes and durations of a declaration file. Formatting is exact, so a value round-trips."""
 
 from api.operator.declarations.schema import Amount
 from cluster.errors import Refused
@@ -6,24 +6,24 @@ from cluster.text import parse_seconds, parse_size
 
 
 def size_in(amount: Amount | None) -> int:
-    """The bytes of a size. Raises Refused (InvalidArgument)."""
+    """Parse a number or a size such as `16MiB` into bytes. Raises Refused (InvalidArgument) if it is invalid."""
     size = parse_size(str(amount))
     if size is None or size >= 2**63:
-        raise Refused("InvalidArgument", f"{amount!r} is not a number, or a size such as 16MiB")
+        raise Refused("InvalidArgument", f"{amount!r} is neither a number nor a size such as 16MiB")
     return size
 
 
 def limit_in(amount: Amount | None) -> int:
-    """The number of a limit, or 0 for no limit. Raises Refused (InvalidArgument)."""
+    """Parse a limit, and return 0 for `none`. Raises Refused (InvalidArgument) if it is invalid or zero."""
     if amount in (None, "none"):
         return 0
     if not (limit := size_in(amount)):
-        raise Refused("InvalidArgument", 'a limit is above 0; "none" removes it')
+        raise Refused("InvalidArgument", 'a limit must be above 0; use "none" to remove it')
     return limit
 
 
 def written_size(size: int) -> Amount:
-    """A size in the largest unit that divides it."""
+    """Format a size in the largest unit that divides it exactly."""
     for power, unit in ((40, "TiB"), (30, "GiB"), (20, "MiB"), (10, "KiB")):
         if size and not size % 2**power:
             return f"{size >> power}{unit}"
@@ -31,7 +31,7 @@ def written_size(size: int) -> Amount:
 
 
 def seconds_in(text: str | None) -> int:
-    """The seconds of a duration, or 0 for `none`. Raises Refused (InvalidArgument)."""
+    """Parse a duration into seconds, and return 0 for `none`. Raises Refused (InvalidArgument) if it is invalid."""
     seconds = 0.0 if text is None or text == "none" else parse_seconds(text)
     if seconds is None or not seconds.is_integer():
         raise Refused("InvalidArgument", f"{text!r} is not a duration such as 15m, 12h or 30d")
@@ -39,6 +39,6 @@ def seconds_in(text: str | None) -> int:
 
 
 def written_duration(seconds: int) -> str:
-    """A duration in the largest unit that divides it."""
+    """Format a duration in the largest unit that divides it exactly."""
     unit, size = next(pair for pair in (("d", 86_400), ("h", 3600), ("m", 60), ("s", 1)) if not seconds % pair[1])
     return f"{seconds // size}{unit}" if seconds else "none"

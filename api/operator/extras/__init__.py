@@ -1,10 +1,12 @@
-"""Extra processes, which an API process of `trilith server` starts under load and ends at rest.
+"""Extra API processes, which the API process of `trilith server` starts under load and stops when it is idle.
 
 * Only the **first** process listens. It passes each new connection of the object port to the process with the fewest
-  active connections. So no queue of connections ends with an extra process.
-* A process sheds a connection by `Connection: close` in a complete response. That works with TLS, and fails no request.
-* An extra process that is not needed **retires**: it gets no connections, sheds all, and ends after its last one.
+  active connections. So no accept queue is lost when an extra process exits.
+* A process sheds a connection by sending `Connection: close` in a complete response. That works with TLS, and fails no
+  request.
+* An extra process that is not needed **retires**: it receives no new connections, sheds all that it has, and exits
+  after the last one has closed.
 * All processes are one node, with one name, one log and one configuration. Only the first process reports to the
   cluster, and its metrics include the extra processes.
-* The extra processes stop with the first process, also if that is killed.
+* The extra processes stop with the first process, even if the first process is killed.
 """

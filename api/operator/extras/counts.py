@@ -1,7 +1,8 @@
-"""Moves the counts of an extra process to the first process, so that no metric decreases when an extra process ends.
+"""Transfers the metric counters of an extra process to the first process, so that no counter decreases when the extra
+process exits.
 
-The counts move with each report. An extra process that is killed loses its counts since its last report, because a
-message for each request would cost more than the extra process gains.
+The counters are transferred with each report. An extra process that is killed loses the counts since its last report,
+because a message for each request would cost more than the extra process gains.
 """
 
 from dataclasses import dataclass
@@ -15,14 +16,14 @@ from api.runtime.server.connection_limits import Connections
 
 @dataclass(frozen=True)
 class Counts:
-    """The parts of one process that count the requests of the object port."""
+    """The objects of one process that hold the metric counters of the object port."""
 
     requests: RequestCounters
     connections: Connections
     rates: RateLimiter
 
     def clear(self) -> None:
-        """Count from zero."""
+        """Reset all counters to zero."""
         own = self.requests
         own.received_bytes = own.sent_bytes = 0
         for table in (own.requests, own.durations, own.first_bytes, self.rates.refused, self.rates.delayed_s):
@@ -30,7 +31,7 @@ class Counts:
         self.connections.refused.clear()
 
     def add(self, other: ProcessMetrics) -> None:
-        """Add the counts of another process."""
+        """Add the counters of another process to the counters of this process."""
         own, more = self.requests, other.requests
         own.received_bytes += more.received_bytes
         own.sent_bytes += more.sent_bytes
@@ -48,7 +49,7 @@ class Counts:
 
 
 def add_gauges(total: ProcessMetrics, other: ProcessMetrics) -> None:
-    """Add the present use and the limits of another process."""
+    """Add the current usage and the limits of another process to `total`."""
     for own, more in ((total.ports["object"], other.ports["object"]), (total.buffers, other.buffers)):
         for name in own.__struct_fields__:
             if name != "refused":

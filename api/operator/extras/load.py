@@ -1,4 +1,4 @@
-"""Measures the load of this process. A server that was never busy imports nothing else of this package."""
+"""Measures the CPU load of this process. A server that was never busy imports no other module of this package."""
 
 import time
 
@@ -8,15 +8,20 @@ from api.runtime.server.connection_limits import Connections
 from cluster.installed import is_replaced
 
 BUSY_SHARE = 0.7
-"""More processes start when the event loops use this share of a core each. A machine without spare CPU time seldom
-gives them that much."""
+"""The share of a core that each event loop must use before more processes start.
+
+On a machine without spare CPU time, the event loops seldom reach this share.
+"""
 
 ROUND_S = 1.0
-"""The time over which the load is measured."""
+"""The length of one round, the interval over which the load is measured."""
 
 
 async def wait_until_busy(connections: Connections) -> float:
-    """Wait until several connections keep this process busy, and return its share of a core. This needs no timer."""
+    """Wait until several connections keep this process busy, and return the share of a core that it used.
+
+    The wait uses no timer of its own.
+    """
     while True:
         began, cpu_s = trio.current_time(), time.thread_time()
         while trio.current_time() < began + ROUND_S:

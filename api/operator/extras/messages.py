@@ -1,7 +1,7 @@
-"""The messages between the first process and an extra process, which run the same program.
+"""The messages between the first API process and an extra process, which always run the same release.
 
-Two pairs of Unix sockets connect them. One pair carries connections, and its end stops the extra process. The other
-pair carries a `Setup`, and then each `Report` with its `Reply`.
+Two Unix socket pairs connect them. One pair carries client connections, and closing it stops the extra process. The
+other pair carries a `Setup`, and then each `Report` with its `Reply`.
 """
 
 import msgspec
@@ -13,17 +13,17 @@ from cluster.identity import Credentials
 from cluster.rpc.streams import Connection
 
 REPORT_S = 0.25
-"""The interval of reports. The metrics lack the counts since the last report if an extra process is killed."""
+"""The interval between two reports. If an extra process is killed, its counts since the last report are lost."""
 
 OF_PORT, OF_PUBLIC_PORT = b"o", b"p"
-"""The byte that is sent with connections."""
+"""The byte sent with passed connections. It identifies their origin: the object port or the public port."""
 
 PASSED_MAX = 64
-"""Connections in one message. Linux allows 253 (unix(7))."""
+"""The maximum number of connections passed in one message. Linux allows 253 (unix(7))."""
 
 
 class Setup(msgspec.Struct, frozen=True):
-    """What the first process has started with. The files may have changed since."""
+    """The configuration and keys with which the first process started. The files may have changed since then."""
 
     config: Config
     node: ApiConfig
@@ -35,7 +35,7 @@ class Setup(msgspec.Struct, frozen=True):
 
 
 class Report(msgspec.Struct, frozen=True):
-    """The state of an extra process. The CPU times and the counters in `metrics` count from the previous report."""
+    """The periodic report of an extra process. Its CPU times and counters cover the time since the previous report."""
 
     metrics: ProcessMetrics
     workers: bytes
@@ -49,20 +49,23 @@ class Report(msgspec.Struct, frozen=True):
 
 
 class Reply(msgspec.Struct, frozen=True):
-    """`surplus` is the number of connections to shed, if that is new. `metrics` cover all processes."""
+    """The first process's reply to a report.
+
+    `surplus` is the number of connections to shed, or None if it is unchanged. `metrics` cover all processes.
+    """
 
     surplus: float | None
     metrics: ProcessMetrics | None
 
 
 async def send(link: Connection, message: Setup | Report | Reply) -> None:
-    """Raises BrokenResourceError."""
+    """Send a length-prefixed message. Raises BrokenResourceError if the connection is broken."""
     body = msgspec.msgpack.encode(message)
     await link.send_all(len(body).to_bytes(4) + body)
 
 
 async def receive[T](link: Connection, kind: type[T]) -> T:
-    """Raises BrokenResourceError, also if the other process has ended."""
+    """Receive a length-prefixed message. Raises BrokenResourceError if the connection breaks or the peer has exited."""
     size = int.from_bytes(await _receive_exactly(link, 4))
     return msgspec.msgpack.decode(await _receive_exactly(link, size), type=kind)
 
@@ -71,6 +74,6 @@ async def _receive_exactly(link: Connection, size: int) -> bytes:
     data = b""
     while len(data) < size:
         if not (piece := await link.receive_some(size - len(data), at_once=True)):
-            raise trio.BrokenResourceError("the other process has ended")
+            raise trio.BrokenResourceError("the other API process has exited")
         data += piece
     return data

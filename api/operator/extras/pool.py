@@ -1,4 +1,4 @@
-"""The side of the first process: starts and ends the extra processes, and passes connections to them."""
+"""Runs in the first API process: starts and stops the extra processes, and passes connections to them."""
 
 import math
 import socket
@@ -36,16 +36,22 @@ from cluster.rpc.streams import Connection
 from cluster.tasks import cancel_after, open_tasks
 
 PAUSE_S = 10.0
-"""No process starts for this long after one has failed. Each additional failure in a row adds as much."""
+"""The backoff before another process is started after one has failed. It grows linearly with consecutive failures."""
 
 _SILENT_ROUNDS_MAX = 60
-"""A process that does not report for this many rounds is killed. Rounds do not pass while the whole host is paused."""
+"""The number of rounds without a report after which an extra process is killed.
+
+No rounds are counted while the whole host is paused.
+"""
 
 _EMPTY_ROUNDS = 3
-"""A retired process outlasts its last connection by this many rounds, for its last replicas and traces."""
+"""The number of rounds that a retired process keeps running after its last connection has closed.
+
+It uses this time to finish writing replicas and to deliver traces.
+"""
 
 _STOP_SHARE = 0.8
-"""Share of `shutdown_s` after which an extra process is killed."""
+"""The share of `shutdown_s` after which an extra process that is stopping is killed."""
 
 _log = get_logger("extras")
 
@@ -53,27 +59,27 @@ _log = get_logger("extras")
 @dataclass(eq=False)
 class _Extra:
     number: int
-    scope: trio.CancelScope = field(default_factory=trio.CancelScope)  # its cancellation kills the process
+    scope: trio.CancelScope = field(default_factory=trio.CancelScope)  # cancelling this scope kills the process
     ended: trio.Event = field(default_factory=trio.Event)
     pid: int = 0
-    channel: socket.socket | None = None  # for connections
+    channel: socket.socket | None = None  # the socket over which client connections are passed
     report: Report | None = None
     workers: WorkerStates = field(default_factory=WorkerStates)
-    active: int = 0  # at the start of the round, plus the connections that it has got since
-    surplus: float | None = None  # for the next reply
+    active: int = 0  # active connections at the start of the round, plus those passed since
+    surplus: float | None = None  # the number of connections to shed, sent with the next reply
     silent_rounds: int = 0
     empty_rounds: int = 0
     stopping: trio.Event = field(default_factory=trio.Event)
 
     def take(self, arrivals: list[Arrival], *, is_public: bool) -> bool:
-        """Pass connections to the process and close them here, or return False."""
-        self.active += len(arrivals)  # also after a failure, so that the other processes get their turn
+        """Pass connections to the extra process and close them in this one. Return False if it cannot accept them."""
+        self.active += len(arrivals)  # counted even if passing fails, so that other processes are tried next
         if self.channel is None or self.report is None or (is_public and not self.report.has_public_certificate):
             return False
         origin = OF_PUBLIC_PORT if is_public else OF_PORT
         try:
             socket.send_fds(self.channel, [origin], [client.fileno() for client, _ in arrivals])
-        except OSError:  # the process has ended, or is far behind
+        except OSError:  # the process has exited, or its socket buffer is full
             return False
         for client, _ in arrivals:
             client.close()
@@ -82,7 +88,7 @@ class _Extra:
 
 @dataclass(eq=False)
 class Pool(trio.abc.AsyncResource):
-    """The extra processes. The arguments are parts of the first process."""
+    """The pool of extra API processes. The constructor's arguments are components of the first process."""
 
     config: Config
     node: ApiConfig
@@ -102,11 +108,14 @@ class Pool(trio.abc.AsyncResource):
         self._takers: list[_Extra] = []
         self._shown: list[WorkerState] = []
         self._active = self._failures = 0
-        self._cpu_s = self._loop_cpu_s = 0.0  # of all extra processes so far
+        self._cpu_s = self._loop_cpu_s = 0.0  # total CPU time of all extra processes so far
         self._paused_until = -math.inf
 
     async def run(self, cores: float) -> None:
-        """Follow the load until cancelled, which kills the extra processes. This process has just used `cores`."""
+        """Scale the pool with the load until cancelled, which kills the extra processes.
+
+        `cores` is the number of cores that this process has just used.
+        """
         self._connections.pass_on = self._pass_on
         async with trio.open_nursery() as nursery:
             while True:
@@ -121,7 +130,7 @@ class Pool(trio.abc.AsyncResource):
                 cores = await wait_until_busy(self._connections)
 
     async def aclose(self) -> None:
-        """Let the extra processes complete their open requests, and wait for their end."""
+        """Let the extra processes complete their open requests, and wait until they have exited."""
         self._paused_until = math.inf
         for extra in self._extras:
             self._stop(extra)
@@ -129,7 +138,7 @@ class Pool(trio.abc.AsyncResource):
             await self._extras[0].ended.wait()
 
     def metrics(self) -> ProcessMetrics:
-        """The metrics of all processes together."""
+        """Return the combined metrics of the first process and all extra processes."""
         total = self.own_metrics()
         total.extra_cpu_s = self._cpu_s
         for extra in self._extras:
@@ -139,7 +148,10 @@ class Pool(trio.abc.AsyncResource):
         return total
 
     def _pass_on(self, arrivals: list[Arrival], is_public: bool) -> list[Arrival]:
-        """Each message wakes a process. So the runs of connections grow with the connections of this round."""
+        """Distribute new connections among the processes, and return those that this process keeps.
+
+        Each message wakes a process, so the batch size grows with the number of connections in this round.
+        """
         kept: list[Arrival] = []
         while arrivals:
             size = min(PASSED_MAX, 1 + self._active // 8)
@@ -159,7 +171,8 @@ class Pool(trio.abc.AsyncResource):
                 extra.scope.cancel()
         running = [extra for extra in self._extras if not extra.stopping.is_set()]
         active = self._active + sum(extra.active for extra in running)
-        most = 1 if closed_port(self.workers, "object") else self._most  # only this process would fail health checks
+        # Extra processes would pass the health checks that must fail while the port is closed.
+        most = 1 if closed_port(self.workers, "object") else self._most
         self._wanted = min(most, demand.wanted(min(self._wanted, 1 + len(running)), cores, active))
         for _ in range(self._wanted - 1 - len(self._extras)):
             self._maybe_start(nursery)
@@ -194,7 +207,7 @@ class Pool(trio.abc.AsyncResource):
         self._takers = [other for other in self._takers if other is not extra]
 
     def _show_in_status(self) -> None:
-        """Add the extra processes to the facts of this process, and their troubles to its workers."""
+        """Add the extra processes' load, and their failing or stuck workers, to the status of this process."""
         ports = [extra.report.metrics.ports["object"] for extra in self._extras if extra.report]
         self.process.extras = [(port.requests, port.connections) for port in ports]
         own = self.workers
@@ -218,15 +231,18 @@ class Pool(trio.abc.AsyncResource):
         else:
             self._failures += 1
             self._paused_until = max(self._paused_until, trio.current_time() + PAUSE_S * self._failures)
-            _log.warning("extra_process_failed", extra=extra.number, reason=f"it {describe_exit(end)}")
-            if extra.report:  # it may have taken uploads
+            _log.warning("extra_process_failed", extra=extra.number, reason=f"the process {describe_exit(end)}")
+            if extra.report:  # the process was serving, so it may have accepted uploads
                 self.on_crash()
         self._stop(extra)
         self._extras.remove(extra)
         extra.ended.set()
 
     async def _run_process(self, extra: _Extra) -> int:
-        """Returns the exit code. Raises OSError."""
+        """Start an extra process, handle its reports until it exits, and return its exit code.
+
+        Raises OSError if the process cannot be started.
+        """
         with ExitStack() as stack:
             extra.channel, their_channel = map(stack.enter_context, socket.socketpair())
             ours, theirs = map(stack.enter_context, socket.socketpair())

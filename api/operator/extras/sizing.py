@@ -1,4 +1,4 @@
-"""Decides how many processes serve, and how many connections each of them sheds."""
+"""Decides how many API processes run, and how many connections each of them sheds."""
 
 import math
 from collections.abc import Sequence
@@ -10,20 +10,23 @@ from cluster.local.api_processes import DEFAULT_APIS_MAX
 from cluster.memory import memory_budget
 
 CALM_SHARE = 0.5
-"""A process is needed for each such share of a core that the event loops use together."""
+"""The target load per process, as a share of a core. The total load divided by it is the number of processes needed."""
 
 CALM_ROUNDS = 30
-"""A process retires after this many rounds in which it was not needed (a start costs a second of CPU time)."""
+"""The number of rounds for which a process must be unneeded before it retires. A start costs a second of CPU time."""
 
 PROCESS_BYTES = 96 * MIB
-"""An extra process without its buffers and caches (measured: 55 MiB)."""
+"""The memory of an extra process without its buffers and caches (measured: 55 MiB)."""
 
 _BUDGET_BYTES_MIN = 512 * MIB
-"""With this budget the buffers of a process have their full size, so the first process need not shrink its buffers."""
+"""The minimum memory budget per process.
+
+With this budget, the buffers of a process have their full size, so the first process need not shrink its buffers.
+"""
 
 
 def processes_max(limits: Limits, budget_bytes: float) -> int:
-    """How many processes the cores and the memory allow, if they divide this budget. Includes the first process."""
+    """Return how many processes, including the first, the cores and the shared memory budget allow."""
     each = PROCESS_BYTES + max(_BUDGET_BYTES_MIN, 2 * memory_budget.transfer_memory_bytes_max(limits))
     by_memory = min((budget_bytes + PROCESS_BYTES) / each, machine.memory_bytes() / max(GIB, each))
     by_daemons = limits.rpc_connections_max / (2 * limits.chunk_connections_max)
@@ -31,18 +34,19 @@ def processes_max(limits: Limits, budget_bytes: float) -> int:
 
 
 def budget_of_each(budget_bytes: float, processes: int) -> float:
-    """The part of a budget for each of this many processes."""
+    """Return the memory budget of each process if `processes` processes share `budget_bytes`."""
     return (budget_bytes - (processes - 1) * PROCESS_BYTES) / processes
 
 
 class Demand:
-    """The number of processes that the recent rounds have needed. Pure."""
+    """Tracks how many processes the recent rounds have needed. Does no I/O."""
 
     def __init__(self) -> None:
         self._needed: list[int] = []
 
     def wanted(self, serving: int, cores: float, active: int) -> int:
-        """End a round in which `serving` processes have used `cores` for `active` connections."""
+        """Return the number of processes to run after a round in which `serving` processes used `cores` cores for
+        `active` connections."""
         needed = max(1, min(active, math.ceil(cores / CALM_SHARE), 2 * serving))
         self._needed = [*self._needed, needed][-CALM_ROUNDS:]
         if needed > serving and cores >= BUSY_SHARE * serving:
@@ -51,6 +55,9 @@ class Demand:
 
 
 def surpluses(active: Sequence[int]) -> list[int]:
-    """How many of its active connections each process sheds. A small difference is not worth new connections."""
+    """Return how many of its active connections each process must shed to balance the load.
+
+    A small imbalance is ignored, because clients would have to reconnect.
+    """
     even = math.ceil(sum(active) / len(active))
     return [one - even if one > 1.25 * even else 0 for one in active]

@@ -1,6 +1,6 @@
-"""Lists a backup or brings objects back, for a request. That gets a process of its own (`api.host.backup.requested`).
+"""Lists a backup or restores objects from it for the operator API, in a separate process (`api.host.backup.requested`).
 
-Only recorded destinations are opened, so a caller cannot name other folders of the host.
+Only recorded backup destinations are opened, so a caller cannot read other folders of the host.
 """
 
 import sys
@@ -17,7 +17,11 @@ from metaraft.protocol.queries.backups import BackupsFound, ListBackups
 
 
 async def list_run(admin: Admin, turn: trio.Lock, request: BackupLs) -> BackupListing:
-    """Requests take a `turn`, because each needs much memory. Raises Refused, Unavailable (BackupUnread)."""
+    """List one page of a backup run. The lock `turn` serializes such requests, because each needs much memory.
+
+    Raises Refused if the destination or the path is not in a backup, and Unavailable (BackupUnread) if the process
+    fails.
+    """
     command = await _command(admin, "ls", request)
     try:
         async with turn:
@@ -28,8 +32,12 @@ async def list_run(admin: Admin, turn: trio.Lock, request: BackupLs) -> BackupLi
 
 
 async def run_restore(admin: Admin, request: BackupGet, key: str) -> Extracted:
-    """Start a restore, unless the same one runs or has had this idempotency key, and wait for its end. A cancel does
-    not stop the restore. Raises Refused, Unavailable (BackupUnread)."""
+    """Start a restore, and wait for its result.
+
+    If the same restore is already running, or had this idempotency `key`, wait for that restore instead. Cancellation
+    does not stop the restore. Raises Refused if the request is invalid or another restore is running, and Unavailable
+    (BackupUnread) if the process fails.
+    """
     work, command = RequestedWork(admin.config, RESTORE), await _command(admin, "get", request)
 
     def start() -> Started:
@@ -38,7 +46,9 @@ async def run_restore(admin: Admin, request: BackupGet, key: str) -> Extracted:
         except BlockingIOError:
             if (started := work.latest()) is not None and _request_of(started) == request:
                 return started
-            raise Refused("RestoreRunning", "this host already brings other objects back; wait, or stop that") from None
+            raise Refused(
+                "RestoreRunning", "another restore is already running on this host; wait for it, or stop it"
+            ) from None
         except OSError as error:
             raise Unavailable("BackupUnread", f"the restore cannot be started: {error}") from error
 
@@ -46,7 +56,7 @@ async def run_restore(admin: Admin, request: BackupGet, key: str) -> Extracted:
 
 
 def latest_restore(config: Config) -> LatestRestore:
-    """The latest restore that this host was asked for. Blocking."""
+    """Return the state of the latest restore that was requested on this host. Blocks; call it in a thread."""
     work = RequestedWork(config, RESTORE)
     if (started := work.latest()) is None:
         return LatestRestore()
@@ -65,7 +75,7 @@ async def _command(admin: Admin, verb: str, request: BackupLs | BackupGet) -> li
     records = (await admin.meta.read_or(ListBackups(), BackupsFound())).records
     good = next((one.good for one in records if one.destination == request.destination), None)
     if good is None or not good.full or "://" in request.destination:
-        raise Refused("BadDestination", "the cluster has no full backup in a folder or a target of this name")
+        raise Refused("BadDestination", "the cluster has no record of a full backup in this folder or target")
     words = admin.config.base, verb, msgspec.json.encode(request).decode(), good.host
     return [sys.executable, "-P", "-X", "utf8", "-m", "api.host.backup.requested", *words]
 
@@ -74,13 +84,14 @@ def _result[T](ended: Ended, shape: type[T]) -> T:
     if ended.is_replaced:
         raise Refused("BackupUnread", "a later restore has replaced the result of this restore")
     if not ended.code:
-        raise Refused("BackupUnread", "the restore was stopped before its end; repeat it to continue")
+        raise Refused("BackupUnread", "the restore was stopped before it finished; repeat it to continue")
     try:
         if ended.code == "0":
             return msgspec.json.decode(ended.report, type=shape)
         code, message = msgspec.json.decode(ended.report, type=tuple[str, str])
     except UNDECODABLE as error:
-        failed = f"the process that reads the backup ended with code {ended.code}"
+        failed = f"the process that reads the backup exited with code {ended.code}"
         raise Unavailable("BackupUnread", ": ".join((failed, *ended.notes[-1:]))) from error
-    # The code may be another store's, such as AccessDenied, and must not pass for this port's own.
+    # Replace other error codes, because they may come from another store (such as AccessDenied) and must not be
+    # mistaken for errors of the operator API.
     raise Refused(code if code in ("BadDestination", "NotInBackup") else "BackupUnread", message)

@@ -1,4 +1,4 @@
-"""Hosts, disks, checks and backups on the operator port."""
+"""Operator API routes for hosts, disks, checks and backups."""
 
 import shlex
 from collections.abc import Awaitable, Callable
@@ -45,21 +45,21 @@ from metaraft.protocol.client import MetaClient
 def maintenance_blueprint(
     config: Config, meta: MetaClient, nodes: Nodes, status: Callable[[], Awaitable[StatusFacts]]
 ) -> Blueprint:
-    """The routes."""
+    """Return the routes for hosts, disks, checks and backups."""
     blueprint, admin, slow = Blueprint("maintenance", __name__), Admin(config, meta, nodes), SlowWork()
     changes_disk = partial(described, action="trilith:ManageDisks", returns=(DiskOutcome, LateFailure))
 
     @blueprint.get("/hosts")
     @described(action="trilith:ReadStatus", returns=HostList)
     async def list_hosts() -> ResponseReturnValue:
-        """All hosts, with their state and the names of their disks and processes."""
+        """List all hosts, with their state and the names of their disks and processes."""
         begin("trilith:ListHosts")
         return jsonify(HostList((await status()).hosts)), NO_STORE
 
     @blueprint.get("/disks")
     @described("list_disks", action="trilith:ReadStatus", returns=DiskList)
     async def get_disks() -> ResponseReturnValue:
-        """All disks in use."""
+        """List all disks in use."""
         begin("trilith:ListDisks")
         await nodes.polls.poll_all()
         return jsonify(await list_disks(meta, nodes)), NO_STORE
@@ -73,19 +73,20 @@ def maintenance_blueprint(
     @blueprint.post("/disks/<name:name>/drain")
     @changes_disk(body=DiskDrain)
     async def drain_disk(name: str) -> ResponseReturnValue:
-        """Begin to move all chunks of a disk to the other disks, or cancel that."""
+        """Start moving all chunks of a disk to the other disks, or cancel the drain."""
         return change(begin("trilith:DrainDisk"), name, await read_body(DiskDrain, config.limits))
 
     @blueprint.post("/disks/<name:name>/remove")
     @changes_disk(body=DiskRemoval)
     async def remove_disk(name: str) -> ResponseReturnValue:
-        """Remove a disk that is drained or lost. Its process is then ended in a shell on its host."""
+        """Remove a disk that is drained or lost. Its chunk daemon must then be stopped from a shell on its host."""
         return change(begin("trilith:RemoveDisk"), name, await read_body(DiskRemoval, config.limits))
 
     @blueprint.post("/checks")
     @described(action="trilith:RunChecks", body=CheckRequest, returns=(CheckOutcome, LateFailure))
     async def check_cluster() -> ResponseReturnValue:
-        """Compare objects, replicas and disks. A repetition with the same Idempotency-Key waits for the same check."""
+        """Compare the metadata with the replicas on the disks. A retry with the same Idempotency-Key joins that
+        check."""
         call, body = begin("trilith:RunCheck"), await read_body(CheckRequest, config.limits)
         await _authorize_again(admin, call)
         return slow.respond(partial(run_check, config, body, call.idempotency or call.trace_id))
@@ -93,21 +94,21 @@ def maintenance_blueprint(
     @blueprint.get("/checks")
     @described(action="trilith:RunChecks", returns=LatestCheck)
     async def get_latest_check() -> ResponseReturnValue:
-        """The latest check that this host was asked for, which goes on without its connection."""
+        """Return the latest check that was requested on this host. A check continues if its client disconnects."""
         begin("trilith:GetCheck")
         return jsonify(await trio.to_thread.run_sync(latest_check, config)), NO_STORE
 
     @blueprint.delete("/checks")
     @described(action="trilith:RunChecks")
     async def stop_running_check() -> ResponseReturnValue:
-        """Stop the check that this host runs."""
+        """Stop the check that is running on this host."""
         begin("trilith:StopCheck")
         await trio.to_thread.run_sync(RequestedWork(config, CHECK).stop)
         return "", 204
 
     def change(call: Call, name: str, body: DiskRequest) -> ResponseReturnValue:
         from api.operator.admin.disks.requests import (
-            carry_out,  # it imports the repair, which an API process does not need
+            carry_out,  # imported late: it loads the repair code, which an API process rarely needs
         )
 
         async def work() -> DiskOutcome:
@@ -129,7 +130,7 @@ def _add_backup_routes(blueprint: Blueprint, admin: Admin, slow: SlowWork) -> No
     @blueprint.get("/backups/schedules")
     @described(action="trilith:ReadStatus", returns=ScheduleList)
     async def list_backup_schedules() -> ResponseReturnValue:
-        """The schedules of full backups. The status has the progress and the errors of their runs."""
+        """List the schedules of full backups. The status shows the progress and the errors of their runs."""
         begin("trilith:ListBackupSchedules")
         return jsonify(await list_schedules(admin)), NO_STORE
 
@@ -144,7 +145,7 @@ def _add_backup_routes(blueprint: Blueprint, admin: Admin, slow: SlowWork) -> No
     @blueprint.post("/backups/get")
     @described(action="trilith:RestoreObjects", body=BackupGet, returns=(Extracted, LateFailure))
     async def get_from_backup() -> ResponseReturnValue:
-        """Bring a key, a prefix or a bucket back from a full backup. A repetition waits for the same restore."""
+        """Restore a key, a prefix or a bucket from a full backup. A retry waits for the same restore."""
         call, body = begin("trilith:RestoreObjects"), await read_body(BackupGet, config.limits)
         await _authorize_again(admin, call)
         return slow.respond(partial(run_restore, admin, body, call.idempotency or call.trace_id))
@@ -152,31 +153,31 @@ def _add_backup_routes(blueprint: Blueprint, admin: Admin, slow: SlowWork) -> No
     @blueprint.get("/backups/get")
     @described(action="trilith:RestoreObjects", returns=LatestRestore)
     async def get_latest_restore() -> ResponseReturnValue:
-        """The latest restore that this host was asked for, which goes on without its connection."""
+        """Return the latest restore that was requested on this host. A restore continues if its client disconnects."""
         begin("trilith:GetRestore")
         return jsonify(await trio.to_thread.run_sync(latest_restore, config)), NO_STORE
 
     @blueprint.delete("/backups/get")
     @described(action="trilith:RestoreObjects")
     async def stop_running_restore() -> ResponseReturnValue:
-        """Stop the restore that this host runs. The objects that are back stay."""
+        """Stop the restore that is running on this host. Objects that were already restored are kept."""
         begin("trilith:StopRestore")
         await trio.to_thread.run_sync(RequestedWork(config, RESTORE).stop)
         return "", 204
 
 
 async def _authorize_again(admin: Admin, call: Call) -> None:
-    """The caller may have lost the right while the body arrived or the plan was made."""
+    """Authorize the request again, because its permission may have been revoked during the upload or the planning."""
     call.deadline = admin.meta.deadline()
     await call.authority.renew(call)
 
 
 def _left_on_host(facts: StatusFacts, name: str) -> tuple[str, ...]:
-    """What is left to do after the removal of a disk. `facts` are from before the removal."""
+    """Return the manual steps that remain after the removal of a disk. `facts` is the status before the removal."""
     host = next((one for one in facts.hosts if name in one.disks), None)
     place = host.name if host and host.name else "its host"
     command = shlex.join(("trilith", "disk", "remove", name, *(("--dir", host.folder) if host and host.folder else ())))
     return (
-        f"ending its process needs a shell on {place}: run `{command}` there, before you unmount the drive",
-        "keep its folder until the status is ok",
+        f"to stop its chunk daemon, open a shell on {place} and run `{command}` before you unmount the drive",
+        "keep the disk's folder until the status is ok",
     )

@@ -1,8 +1,8 @@
-"""Responds with the result of work that may take hours.
+"""Keeps a response alive while its result, which may take hours, is being computed.
 
-While the work runs, the body gets a space every `SPACE_S`, so that no client or proxy gives up. JSON allows that. An
-error before the first space is an ordinary error response. After it the status is already 200, and the body is
-`{"error": ...}` instead of the result. The work is cancelled when the client goes away.
+While the work runs, a space is sent every `SPACE_S`, so that no client or proxy times out. JSON allows leading spaces.
+An error before the first space is an ordinary error response. After that, the status is already 200, and the body is
+`{"error": ...}` instead of the result. The work is cancelled when the client disconnects.
 """
 
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
@@ -22,37 +22,39 @@ from cluster.tasks import leaves
 SPACE_S = 10.0
 
 RUNNING_MAX = 4
-"""Such requests in one API process (each may scan the metadata)."""
+"""The maximum number of concurrent slow requests in one API process. Each may scan the metadata."""
 
 type Work = Callable[[], Awaitable[msgspec.Struct]]
 
 
 class SlowWork:
-    """The slow requests of one process."""
+    """Runs the long-running requests of one API process, and limits their number."""
 
     def __init__(self) -> None:
         self._running = 0
 
     def respond(self, work: Work) -> OperatorResponse:
-        """The response, which runs `work` while it is sent. Quart's `request` is gone by then."""
+        """Return a response that runs `work` while its body is streamed. `work` cannot use Quart's `request`."""
         headers = (("content-type", "application/json"), ("x-accel-buffering", "no"), *NO_STORE.items())
         return to_quart(Response(200, headers, stream=partial(self._stream, work)))
 
     @asynccontextmanager
     async def _stream(self, work: Work) -> AsyncIterator[AsyncIterator[bytes]]:
         if self._running >= RUNNING_MAX:
-            raise Unavailable("SlowDown", f"{RUNNING_MAX} checks and changes of disks are in progress; try again later")
+            raise Unavailable(
+                "SlowDown", f"{RUNNING_MAX} checks, restores or disk changes are already in progress; try again later"
+            )
         self._running += 1
         run = _Run()
         try:
             async with trio.open_nursery() as nursery, aclosing(run.pieces()) as pieces:
                 nursery.start_soon(run.do, work)
                 yield pieces
-        except ExceptionGroup as errors:  # the port decides by the type of the error
+        except ExceptionGroup as errors:  # unwrap the group, because the port handles errors by their type
             raise next(leaves(errors)) from None
         finally:
             self._running -= 1
-        if run.error is not None:  # the client has it already; this brings it into the logs and the metrics
+        if run.error is not None:  # already sent to the client; raised again for the logs and the metrics
             raise run.error
 
 

@@ -1,4 +1,4 @@
-"""Converts what is known about API processes and their host to metric families.
+"""Converts the measurements of the API processes and their host to Prometheus metric families.
 
 Names follow https://prometheus.io/docs/practices/naming/. Labels contain names of nodes, operations and error codes,
 never text that a client sent.
@@ -17,29 +17,49 @@ _BOUNDS = (*map(str, DURATIONS_S), "+Inf")
 
 _PORTS: tuple[Row[Port], ...] = (
     ("trilith_http_requests_in_progress", "Requests in progress.", lambda port: port.requests),
-    ("trilith_http_requests_in_progress_max", "Above it requests get SlowDown.", lambda port: port.requests_max),
-    ("trilith_http_requests_waiting", "Requests that wait for a place.", lambda port: port.waiting),
+    (
+        "trilith_http_requests_in_progress_max",
+        "Limit of requests in progress, above which requests get SlowDown.",
+        lambda port: port.requests_max,
+    ),
+    (
+        "trilith_http_requests_waiting",
+        "Requests that wait because too many are in progress.",
+        lambda port: port.waiting,
+    ),
     ("trilith_http_connections", "Open connections of clients.", lambda port: port.connections),
-    ("trilith_http_connections_max", "Above it connections are refused.", lambda port: port.connections_max),
-    ("trilith_http_stalled_connections", "Connections whose clients do not read.", lambda port: port.stalled),
+    (
+        "trilith_http_connections_max",
+        "Limit of open connections, above which new ones are refused.",
+        lambda port: port.connections_max,
+    ),
+    ("trilith_http_stalled_connections", "Connections whose clients have stopped reading.", lambda port: port.stalled),
 )
 
 _BODIES: tuple[Row[Requests], ...] = (
-    ("trilith_http_received_bytes_total", "Bytes of request bodies.", lambda requests: requests.received_bytes),
-    ("trilith_http_sent_bytes_total", "Bytes of response bodies.", lambda requests: requests.sent_bytes),
+    (
+        "trilith_http_received_bytes_total",
+        "Bytes received in request bodies.",
+        lambda requests: requests.received_bytes,
+    ),
+    ("trilith_http_sent_bytes_total", "Bytes sent in response bodies.", lambda requests: requests.sent_bytes),
 )
 
 _BUFFERS: tuple[Row[ProcessMetrics], ...] = (
-    ("trilith_buffer_bytes", "Transfer memory in use.", lambda process: process.buffers.lent_bytes),
-    ("trilith_buffer_bytes_max", "Transfer memory that may be used.", lambda process: process.buffers.bytes_max),
+    ("trilith_buffer_bytes", "Memory in use for transfer buffers.", lambda process: process.buffers.lent_bytes),
+    (
+        "trilith_buffer_bytes_max",
+        "Limit of the memory for transfer buffers.",
+        lambda process: process.buffers.bytes_max,
+    ),
     ("trilith_buffer_waiting_tasks", "Transfers that wait for memory.", lambda process: process.buffers.waiting),
 )
 
 _RESOURCES: tuple[Row[ProcessFacts], ...] = (
     ("trilith_process_resident_memory_bytes", "Resident memory.", lambda process: process.resident_bytes),
-    ("trilith_process_cpu_seconds_total", "CPU time of user and system.", lambda process: process.cpu_s),
+    ("trilith_process_cpu_seconds_total", "User and system CPU time.", lambda process: process.cpu_s),
     ("trilith_process_open_fds", "Open file descriptors.", lambda process: process.open_files),
-    ("trilith_process_max_fds", "File descriptors that may be open.", lambda process: process.open_files_max),
+    ("trilith_process_max_fds", "Limit of open file descriptors.", lambda process: process.open_files_max),
     ("trilith_process_start_time_seconds", "Start of the process, Unix time.", lambda process: process.started_s),
 )
 
@@ -47,8 +67,10 @@ _RESOURCES: tuple[Row[ProcessFacts], ...] = (
 def gauges[T](
     labels: tuple[str, ...], table: Iterable[Row[T]], items: Collection[tuple[tuple[str, ...], T]]
 ) -> Iterator[Metric]:
-    """One gauge for each row of `table`, or a counter if the name ends in `_total`. Each of `items` is the values of
-    the labels, and the item to measure."""
+    """Yield one gauge for each row of `table`, or a counter if the metric's name ends in `_total`.
+
+    Each element of `items` is a pair of label values and the object to measure.
+    """
     for name, text, value_of in table:
         family = (CounterMetricFamily if name.endswith("_total") else GaugeMetricFamily)(name, text, labels=labels)
         for values, item in items:
@@ -59,45 +81,61 @@ def gauges[T](
 
 
 def of_processes(found: Mapping[str, ProcessMetrics | None]) -> Iterator[Metric]:
-    """The metrics of the API processes. `found` has None for a process that does not respond."""
+    """Yield the metrics of the API processes. `found` has None for a process that does not respond."""
     responds = {(name,): one is not None for name, one in found.items()}
-    yield from _series("trilith_api_up", "Whether it responds; otherwise its metrics are missing.", (), responds)
+    yield from _series(
+        "trilith_api_up", "Whether the API process responds. If not, its other metrics are missing.", (), responds
+    )
     processes = [process for process in found.values() if process is not None]
     versions = {(one.name, one.version): 1 for one in processes}
-    yield from _series("trilith_build_info", "Version of the program.", ("version",), versions)
+    yield from _series("trilith_build_info", "Version of Trilith.", ("version",), versions)
     extras = {(one.name,): len(one.extra_pids) for one in processes}
-    yield from _series("trilith_api_extra_processes", "Processes that it has started under load.", (), extras)
+    yield from _series(
+        "trilith_api_extra_processes", "Extra processes that the API process has started under load.", (), extras
+    )
     yield from of_requests({process.name: process.requests for process in processes})
     ports = [((process.name, name), port) for process in processes for name, port in process.ports.items()]
     yield from gauges(("process", "port"), _PORTS, ports)
     refused = {(*labels, error): count for labels, port in ports for error, count in port.refused.items()}
-    yield from _series("trilith_http_refused_total", "Refused unread.", ("port", "error"), refused)
+    yield from _series(
+        "trilith_http_refused_total",
+        "Requests that were rejected before they reached a handler.",
+        ("port", "error"),
+        refused,
+    )
     yield from gauges(("process",), _BUFFERS, [((process.name,), process) for process in processes])
     limited = {(one.name, *row[:3]): row[3] for one in processes for row in one.limited}
-    yield from _series("trilith_rate_limit_refused_total", "Requests over a limit.", ("kind", "name", "limit"), limited)
+    yield from _series(
+        "trilith_rate_limit_refused_total", "Requests rejected by a rate limit.", ("kind", "name", "limit"), limited
+    )
     delays = {(one.name, kind, name): value for one in processes for kind, name, value in one.delayed_s}
-    yield from _series("trilith_rate_limit_delay_seconds_total", "Waits of transfers.", ("kind", "name"), delays)
+    yield from _series(
+        "trilith_rate_limit_delay_seconds_total",
+        "Time for which transfers were delayed by a rate limit.",
+        ("kind", "name"),
+        delays,
+    )
     latencies = {(one.name, disk): value for one in processes for disk, value in one.latencies_s.items()}
     yield from _series("trilith_disk_latency_seconds", "Time to the first byte of recent reads.", ("disk",), latencies)
     events = {(one.name, kind): count for one in processes for kind, count in one.events.items()}
-    yield from _series("trilith_events_total", "Cluster events that it has observed.", ("kind",), events)
+    yield from _series("trilith_events_total", "Cluster events that the API process has observed.", ("kind",), events)
 
 
 def _series[K: tuple[str, ...]](
     name: str, text: str, labels: tuple[str, ...], values: Mapping[K, float]
 ) -> Iterator[Metric]:
-    """One metric, whose first label is the process."""
+    """Build one metric family whose first label is `process`."""
     return gauges(("process", *labels), [(name, text, float)], values.items())
 
 
 def of_requests(processes: Mapping[str, Requests]) -> Iterator[Metric]:
-    """The metrics of the requests that have ended, by the name of the process."""
+    """Yield the metrics of finished requests. `processes` is keyed by the name of the process."""
     ended = {
         (name, operation, str(status), error): count
         for name, requests in processes.items()
         for operation, status, error, count in requests.ended
     }
-    yield from _series("trilith_http_requests_total", "Requests that ended.", ("operation", "status", "error"), ended)
+    yield from _series("trilith_http_requests_total", "Finished requests.", ("operation", "status", "error"), ended)
     yield from gauges(("process",), _BODIES, [((name,), requests) for name, requests in processes.items()])
     durations = {name: requests.durations for name, requests in processes.items()}
     yield _histograms("trilith_http_request_duration_seconds", "Time to the end of the response.", durations)
@@ -115,5 +153,5 @@ def _histograms(name: str, text: str, processes: Mapping[str, Mapping[str, Durat
 
 
 def of_host(processes: Iterable[ProcessFacts]) -> Iterator[Metric]:
-    """The metrics of this host."""
+    """Yield the resource metrics of the processes on this host."""
     yield from gauges(("process",), _RESOURCES, [((process.name,), process) for process in processes])

@@ -2,7 +2,7 @@
 
 The request needs an administrator's key, or a token that permits nothing else: `Authorization: Bearer TOKEN`, or HTTP
 Basic with the token as password. The token is either the one in `metrics.token_file`, or one derived from a cluster
-key, which is valid on all hosts. The files are read for each request, so a new token is valid at once.
+key, which is valid on all hosts. The files are read for each request, so a new token is valid immediately.
 
 The format is Prometheus' text format, or OpenMetrics if the client accepts it. A thread renders the response, because
 that takes some milliseconds.
@@ -33,13 +33,13 @@ _log = get_logger("metrics")
 
 
 def metrics_blueprint(metrics: "Metrics") -> Blueprint:
-    """The route of the metrics."""
+    """Return the route `/metrics`."""
     blueprint = Blueprint("metrics", __name__)
 
     @blueprint.route("/metrics", methods=["GET", "HEAD"])
     @described(action="trilith:ReadStatus", returns=str)
     async def get_metrics() -> ResponseReturnValue:
-        """The metrics for Prometheus. The metrics token permits this call too."""
+        """Return the metrics for Prometheus. The metrics token can be used instead of an access key."""
         body, content_type = await metrics.read(request.message)
         return body, {"content-type": content_type, **NO_STORE}
 
@@ -58,7 +58,8 @@ class Metrics:
         self._logged = ""
 
     async def has_token(self, message: Request) -> bool:
-        """Whether a request asks for the metrics with a valid token. If so, records operation and user for the logs."""
+        """Return whether a request for `/metrics` has a valid token. If so, record its operation and user for the
+        logs."""
         if message.path != b"/metrics":
             return False
         try:
@@ -72,12 +73,12 @@ class Metrics:
     def _is_token(self, given: str) -> bool:
         tokens = [self._token()]
         if given.startswith(PREFIX):
-            with contextlib.suppress(Refused):  # `api.key_files` logs it
+            with contextlib.suppress(Refused):  # `api.key_files` already logs a missing cluster key
                 tokens += derived_tokens(self._config)
         return any(token != "" and hmac.compare_digest(given.encode(), token.encode()) for token in tokens)
 
     def _token(self) -> str:
-        """The token in the file; empty if there is none that can be used."""
+        """Read the token from `metrics.token_file`. Return the empty string if the file is missing or unusable."""
         reason = ""
         try:
             return read_token(self._token_file)
@@ -92,7 +93,7 @@ class Metrics:
             self._logged = reason
 
     async def read(self, message: Request) -> tuple[bytes, str]:
-        """The metrics in the format that the request accepts, and the content type of that format."""
+        """Return the metrics in the format that the request accepts, and the content type of that format."""
         processes: dict[str, ProcessMetrics | None] = {}
 
         async def ask_siblings() -> None:
@@ -114,7 +115,7 @@ class Metrics:
         from api.operator.metrics import families, host
 
         class Found(Collector):
-            def collect(_self) -> Iterator[Metric]:  # noqa: N805 - the handler is `self`
+            def collect(_self) -> Iterator[Metric]:  # noqa: N805 - `self` is the enclosing Metrics object
                 yield from families.of_processes(processes)
                 yield from families.of_host(host.processes(self._config, self._name, processes[self._name]))
                 for table in tables:

@@ -21,7 +21,7 @@ _OPEN_FILES = "Max open files"
 
 @dataclass(frozen=True, slots=True)
 class ProcessFacts:
-    """The resources of a process."""
+    """The CPU time, memory and file descriptors that a process uses."""
 
     name: str
     cpu_s: float
@@ -32,7 +32,7 @@ class ProcessFacts:
 
 
 def processes(config: Config, own_name: str, own: ProcessMetrics | None) -> Iterator[ProcessFacts]:
-    """The processes of the cluster on this host. The extra processes in `own` count as a part of this node.
+    """Yield the resource usage of each node on this host. The extra processes in `own` are added to this node.
 
     A process that `trilith up` did not start has no pid file and is left out, unless it is this process.
     """
@@ -43,7 +43,7 @@ def processes(config: Config, own_name: str, own: ProcessMetrics | None) -> Iter
             try:
                 facts = _process(node.name, Path("/proc", str(pid)))
             except (OSError, ValueError):
-                continue  # the process has just ended
+                continue  # the process has just exited
             if node.name != own_name:
                 yield facts
             elif own is not None:
@@ -60,7 +60,8 @@ def _with_extras(facts: ProcessFacts, own: ProcessMetrics) -> ProcessFacts:
 
 @cache
 def _booted_s() -> int:
-    """When the machine was started. Cached, because the kernel sums all interrupts for each read of this file."""
+    """Return the boot time of the machine. Cached, because the kernel sums all interrupts for each read of
+    /proc/stat."""
     return int(Path("/proc/stat").read_bytes().partition(b"\nbtime ")[2].split()[0])
 
 

@@ -1,4 +1,4 @@
-"""What one API process counts, as a value that its siblings can read."""
+"""The metrics of one API process, in a form that can be sent to the other API processes on its port."""
 
 from typing import Self
 
@@ -8,19 +8,19 @@ from api.runtime.http.counters import Histogram, RequestCounters
 
 
 class Durations(msgspec.Struct):
-    """A histogram: see `api.runtime.http.counters`."""
+    """A serializable histogram of durations. See `api.runtime.http.counters`."""
 
     counts: list[int]
     seconds: float
 
     @classmethod
     def of(cls, histogram: Histogram) -> Self:
-        """A copy."""
+        """Return a snapshot of a live histogram."""
         return cls(histogram.counts[:], histogram.seconds)
 
 
 class Requests(msgspec.Struct):
-    """Requests that have ended: their number by operation, status and error code, and histograms by operation."""
+    """The finished requests of a process: their number by operation, status and error code, and their durations."""
 
     ended: list[tuple[str, int, str, int]]
     durations: dict[str, Durations]
@@ -30,7 +30,7 @@ class Requests(msgspec.Struct):
 
     @classmethod
     def of(cls, counters: RequestCounters) -> Self:
-        """A copy."""
+        """Return a snapshot of the live request counters."""
         return cls(
             [(*key, count) for key, count in counters.requests.items()],
             {operation: Durations.of(one) for operation, one in counters.durations.items()},
@@ -41,7 +41,8 @@ class Requests(msgspec.Struct):
 
 
 class Port(msgspec.Struct):
-    """A port at this moment. `refused`: requests that reached no handler, by error code."""
+    """The current load and the limits of a port. `refused` counts the requests that reached no handler, by error
+    code."""
 
     requests: int
     requests_max: int
@@ -53,7 +54,7 @@ class Port(msgspec.Struct):
 
 
 class Buffers(msgspec.Struct):
-    """The memory for transfers. `waiting`: how many tasks wait for some."""
+    """The usage of the transfer buffers. `waiting` is the number of tasks that wait for a buffer."""
 
     lent_bytes: int
     bytes_max: int
@@ -61,8 +62,11 @@ class Buffers(msgspec.Struct):
 
 
 class ProcessMetrics(msgspec.Struct):
-    """The metrics of one process. `latencies_s`: the average time to the first byte of its recent reads, by disk.
-    `events`: how many events of the cluster it has observed, by kind; a sibling of an older version sends none."""
+    """The metrics of one API process.
+
+    `latencies_s` is the average time to the first byte of its recent reads, by disk. `events` counts the cluster events
+    that it has observed, by kind. A process of an older release sends no `events`.
+    """
 
     name: str
     version: str
@@ -76,6 +80,6 @@ class ProcessMetrics(msgspec.Struct):
     delayed_s: list[tuple[str, str, float]] = []
     """The time that transfers have waited for a rate limit, by kind and name."""
     extra_pids: list[int] = []
-    """Its extra processes (`api.operator.extras`), which all other fields include."""
+    """The pids of the process's extra processes (`api.operator.extras`). All other fields include these processes."""
     extra_cpu_s: float = 0.0
-    """The CPU time of its present and previous extra processes."""
+    """The total CPU time of the process's current and previous extra processes."""

@@ -1,4 +1,4 @@
-"""Reads the metrics of this process from its parts."""
+"""Collects the metrics of this process from its components."""
 
 from collections.abc import Callable, Mapping
 
@@ -22,7 +22,8 @@ def metrics_reader(
     events: History,
     rates: RateLimiter,
 ) -> Callable[[], ProcessMetrics]:
-    """A function that returns the present metrics. `ports` is keyed by name, and the caller may add ports later."""
+    """Return a function that reads the current metrics. `ports` is keyed by name, and the caller may add ports
+    later."""
     program = __version__
 
     def read() -> ProcessMetrics:

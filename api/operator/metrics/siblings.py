@@ -1,9 +1,9 @@
-"""The metrics of all API processes that share an operator port.
+"""Collects the metrics of all API processes that share an operator port.
 
-The kernel gives each connection to any one of these processes, so successive scrapes reach different processes.
-Therefore each process serves its metrics to the others on a Unix socket. A response has the metrics of all, labelled by
-process, so sums are right and no counter seems to decrease. A process that does not respond is reported as down, and
-its series are missing. When it responds again, its series resume with its own counts.
+The kernel passes each connection to any one of these processes, so successive scrapes reach different processes. Each
+process therefore serves its metrics to the others on a Unix socket. A response has the metrics of all processes,
+labelled by process, so sums are correct and no counter appears to decrease. A process that does not respond is reported
+as down, and its series are missing. When it responds again, its series resume with its own counts.
 """
 
 import socket
@@ -25,16 +25,17 @@ from cluster.log import get_logger
 from cluster.rpc.sockets import Listener, dial, open_listener
 
 TIMEOUT_S = 2.0
-"""A sibling that takes longer counts as down (Prometheus waits for ten seconds)."""
+"""The timeout for reading another API process's metrics, after which it counts as down. Prometheus waits ten
+seconds."""
 
 BYTES_MAX = 4 * MIB
-"""The largest response that is read from a sibling. A usual one has some tens of kilobytes."""
+"""The maximum size of another API process's metrics. The usual size is some tens of kilobytes."""
 
 _ACCEPT_PAUSE_S = 0.1
-"""Pause after the process ran out of file descriptors."""
+"""The pause before accepting connections again after the process ran out of file descriptors."""
 
 type ReadMetrics = Callable[[], Awaitable[dict[str, ProcessMetrics | None]]]
-"""As `Siblings.all`."""
+"""A function that returns the metrics of all API processes by name, like `Siblings.all`."""
 
 _log = get_logger("metrics")
 _encode = msgspec.msgpack.Encoder().encode
@@ -42,7 +43,8 @@ _decode = msgspec.msgpack.Decoder(ProcessMetrics).decode
 
 
 class Siblings:
-    """The processes that share the operator port with this one. `read` returns the metrics of this one."""
+    """Exchanges metrics with the other API processes on the same operator port. `read` returns this process's
+    metrics."""
 
     def __init__(self, config: Config, me: NodeIdentity, read: Callable[[], ProcessMetrics]) -> None:
         self._config = config
@@ -51,7 +53,7 @@ class Siblings:
         self._names: tuple[str, ...] | None = None
 
     async def run(self) -> None:
-        """Serve the metrics of this process to the others until cancelled. Without others it does nothing."""
+        """Serve the metrics of this process to the other API processes until cancelled. Returns if there are none."""
         if not await self._others():
             return
         try:
@@ -74,11 +76,12 @@ class Siblings:
         try:
             with trio.move_on_after(TIMEOUT_S), closing(await listener.authenticate(sock)) as connection:
                 await connection.send_all(_encode(self.read()))
-        except BaseException as error:  # noqa: BLE001 - raises what must pass
+        except BaseException as error:  # noqa: BLE001 - `contain` re-raises the errors that must propagate
             contain(error, expected=(TrilithError, trio.BrokenResourceError))
 
     async def all(self) -> dict[str, ProcessMetrics | None]:
-        """The metrics of all processes by name, this one first; None for those that do not respond."""
+        """Return the metrics of all API processes by name, starting with this one. Unresponsive processes map to
+        None."""
         found: dict[str, ProcessMetrics | None] = {self._me.name: self.read()}
         async with trio.open_nursery() as nursery:
             for name in await self._others():
@@ -101,7 +104,10 @@ class Siblings:
                 _log.info("sibling_without_metrics", sibling=name, reason=str(error))
 
     def _address(self, name: str) -> UnixAddress:
-        """The socket of a process, beside those of the members. Raises Refused (BadAddress) if its path is too long."""
+        """Return the address of a process's metrics socket, which is in the same folder as the members' sockets.
+
+        Raises Refused (BadAddress) if the path is too long.
+        """
         member = address(self._config.member[0].listen, self._config.base)
         folder = Path(member.path).parent if isinstance(member, UnixAddress) else self._config.path(self._config.run)
         found = address(f"unix:{folder}/{name}.metrics")
@@ -114,7 +120,7 @@ class Siblings:
         return self._names
 
     def _find_others(self) -> tuple[str, ...]:
-        """The other API processes of this host with the same listener. May block on a DNS lookup."""
+        """Return the names of the other API processes on this host with the same listen address. May block on DNS."""
         listens = {node.name: node.operator_listen for node in self._config.api}
         same = [name for name, listen in listens.items() if listen == listens[self._me.name] and name != self._me.name]
         if not same:

@@ -11,12 +11,18 @@ from cluster.config import Config
 from cluster.identity import read_cluster_keys
 
 PREFIX = "cluster-"
-"""Marks a derived token. A token without this prefix was chosen or is random, and must never be overwritten."""
+"""The prefix of a token that is derived from the cluster key.
+
+A token without this prefix was set by an administrator or is random, and must never be overwritten.
+"""
 
 _CONTEXT = "trilith 2026 metrics token v1"
 
 
 def derived_tokens(config: Config) -> list[str]:
-    """The token of each cluster key, that of the current one first. Blocking. Raises Refused (NoClusterKey)."""
+    """Derive a metrics token from each cluster key, starting with the current key. Blocks; call it in a thread.
+
+    Raises Refused (NoClusterKey) if the key file cannot be read.
+    """
     keys = read_cluster_keys(config.path(config.identity.cluster_key))
     return [PREFIX + blake3(key, derive_key_context=_CONTEXT).hexdigest() for key in keys.all]

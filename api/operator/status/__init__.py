@@ -1,1 +1,1 @@
-"""The status of the cluster. Each subject has a module, whose `read` fills a `Report`; `handler` lists them."""
+"""The cluster status. Each section has a module whose `read` function fills a `Report`; `handler` lists the modules."""

@@ -1,4 +1,4 @@
-"""Backups in the status: the last good one of each destination, runs in progress, and schedules that fail."""
+"""The backup section of the status: the last successful backup to each destination, running backups, and failures."""
 
 import time
 
@@ -11,35 +11,54 @@ from metaraft.protocol.model import SpaceInfo
 from metaraft.protocol.queries.backups import BackupsFound, ListBackups
 
 LATE_S = 300
-"""A scheduled run that no host has started for this long is overdue (all hosts have tried by then)."""
+"""The delay after which a scheduled backup that no host has started is overdue. All hosts have tried by then."""
 
 RESTARTS = 5
-"""Interruptions in a row that are no problem (a run may move to each host of a rolling upgrade)."""
+"""The number of consecutive interruptions of a backup that is tolerated.
+
+During a rolling upgrade, a backup may move from host to host and be interrupted on each.
+"""
 
 _ALL: tuple[Row[list[BackupFacts]], ...] = (
     ("trilith_backup_exists", "Whether a full backup is recorded.", lambda found: any(one.full for one in found)),
 )
 _EACH: tuple[Row[BackupFacts], ...] = (
-    ("trilith_backup_age_seconds", "Time since the start of the last good backup.", lambda one: one.age_s),
-    ("trilith_backup_full", "Whether that backup has the contents of objects.", lambda one: one.full),
-    ("trilith_backup_outdated", "Whether it has only metadata that rewrites have outdated.", lambda one: one.outdated),
-    ("trilith_backup_lost_chunks", "Chunks that it lacks, because no disk had them.", lambda one: one.lost_chunks),
-    ("trilith_backup_mended_files", "Damaged files that it has mended.", lambda one: one.mended_files),
-    ("trilith_backup_damaged_runs", "Earlier runs that cannot be restored in full.", lambda one: one.damaged_runs),
-    ("trilith_backup_interval_seconds", "The interval of the schedule.", lambda one: one.every_s),
-    ("trilith_backup_failures", "Failed runs since the last good one.", lambda one: one.failures),
+    ("trilith_backup_age_seconds", "Time since the start of the last successful backup.", lambda one: one.age_s),
+    ("trilith_backup_full", "Whether the last successful backup includes the data of objects.", lambda one: one.full),
+    (
+        "trilith_backup_outdated",
+        "Whether the last backup has only metadata, and objects were rewritten since.",
+        lambda one: one.outdated,
+    ),
+    (
+        "trilith_backup_lost_chunks",
+        "Chunks missing from the last backup, because no disk had them.",
+        lambda one: one.lost_chunks,
+    ),
+    (
+        "trilith_backup_mended_files",
+        "Damaged backup files that the last backup repaired.",
+        lambda one: one.mended_files,
+    ),
+    (
+        "trilith_backup_damaged_runs",
+        "Earlier backup runs that cannot be restored in full.",
+        lambda one: one.damaged_runs,
+    ),
+    ("trilith_backup_interval_seconds", "The interval of the backup schedule.", lambda one: one.every_s),
+    ("trilith_backup_failures", "Failed backups since the last successful one.", lambda one: one.failures),
     ("trilith_backup_progress_ratio", "The share of a running backup that is done.", lambda one: one.progress),
 )
 
 
 async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
-    """Report each destination. Below level 4 nothing is known about backups."""
+    """Report the backups to each destination. Below feature level 4, backups are not recorded."""
     found = await survey.calls.read_or(ListBackups(), BackupsFound())
     if not found.is_recorded:
         return
     now_ms = found.now_ms
     if any(one.role == "leader" and one.drive_fault for one in survey.facts.members):
-        now_ms = max(now_ms, int(1000 * time.time()))  # the clock of read-only metadata stands still
+        now_ms = max(now_ms, int(1000 * time.time()))  # the cluster's clock stops while the metadata is read-only
     survey.facts.backups = facts = [_facts(record, now_ms) for record in found.records]
     report.measure(_ALL, [facts])
     report.measure(_EACH, facts, destination="destination")
@@ -48,7 +67,7 @@ async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
         host = host_with_backup(survey, record.good)
         if (run := record.running) is not None:
             sent = f": {human_bytes(run.progress.sent_bytes)} sent" if run.progress.sent_bytes else ""
-            report.add("fact", f"a backup to {record.destination} runs on {run.host}{sent}")
+            report.add("fact", f"a backup to {record.destination} is running on {run.host}{sent}")
         if record.good is not None and (record.good.revision == newest or record.schedule is not None):
             _report_good(record.destination, record.good, None if space.paused else record.schedule, host, report)
         if not space.paused:
@@ -56,7 +75,10 @@ async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
 
 
 def host_with_backup(survey: Survey, good: BackupRun | None) -> str | None:
-    """Where commands for a backup run, because its folder may be on one host alone. None stands for any host."""
+    """Return the host on which to run commands for a backup, or None for any host.
+
+    The backup's folder may exist only on the host that wrote it.
+    """
     return next(
         (one.name for one in survey.facts.hosts if good and one.name == good.host and one.state != "down"), None
     )
@@ -85,27 +107,31 @@ def _report_good(
         text = f"the last backup, {destination}, has only metadata, and cannot restore the objects rewritten since"
         report.add("advice", text, "backup", "add", "NEW_FOLDER", "--full", since_ms=run.outdated_ms)
     if run.message:
-        text = f"the upkeep of the backup in {destination} is not finished: {run.message}"
+        text = f"the maintenance of the backup in {destination} did not finish: {run.message}"
         keep = ("--keep", str(schedule.keep)) if schedule and schedule.keep else ()
         report.add(severity, text, "backup", "add", destination, "--full", *keep, host=host, since_ms=run.ended_ms)
     if mended := run.progress.mended_files:
-        text = f"the last backup to {destination} has mended {plural(mended, 'damaged file')}; its drive may be failing"
+        text = f"the last backup to {destination} repaired {plural(mended, 'damaged file')}; its drive may be failing"
         report.add("advice", text, since_ms=run.ended_ms)
     if damaged := run.progress.damaged_runs:
         text = f"the last backup to {destination} has found {plural(damaged, 'earlier run')} incomplete"
         report.add("advice", text, "backup", "list", destination, host=host, since_ms=run.ended_ms)
     if lost := run.progress.lost_chunks:
-        text = f"the last backup to {destination} lacks {plural(lost, 'chunk')} that no disk could serve"
+        text = f"the last backup to {destination} lacks {plural(lost, 'chunk')} that could not be read from any disk"
         report.add(severity, text, "backup", "add", destination, "--full", host=host, since_ms=run.ended_ms)
 
 
 def _report_missing(record: BackupRecord, newest: int, now_ms: int, host: str | None, report: Report) -> None:
-    """Report a run that has failed or is overdue. Without a schedule, any later good backup settles a failure,
-    and a failure is a problem only where a full backup has succeeded before."""
+    """Report a backup that has failed or is overdue.
+
+    Without a schedule, any later successful backup clears a failure, and a failure is a problem only for a destination
+    to which a full backup has succeeded before.
+    """
     destination, failed, due_ms = record.destination, record.failed, record.due_ms
     words = ("backup", "add", destination, "--full")
     if failed is not None and (due_ms is not None or failed.revision > newest):
-        # A restart interrupts a run, and a rolling upgrade must not wait until the next run is complete.
+        # A restart interrupts a backup. That must not degrade the state, or a rolling upgrade would have to wait for
+        # the next complete backup.
         is_retried = record.running is not None or now_ms < (due_ms or 0) + 1000 * LATE_S
         if due_ms is None:
             is_harmless = failed.code == "Interrupted" or record.good is None or not record.good.full

@@ -1,4 +1,4 @@
-"""Snapshots and histories in the status: what they preserve, and whether the schedules are followed."""
+"""The status section for bucket snapshots and histories: what they preserve, and whether snapshots are on schedule."""
 
 import time
 from collections.abc import Sequence
@@ -12,20 +12,32 @@ from metaraft.protocol.model import SpaceInfo
 from metaraft.protocol.queries.bucket_snapshots import ListSnapshotSummaries, SnapshotSummary
 
 LATE_S = 60
-"""A schedule that is this late is stuck (a new steward takes over in seconds)."""
+"""The delay after which a scheduled snapshot counts as stuck. A new steward takes over within seconds."""
 
 _SNAPSHOTS: tuple[Row[PastFacts], ...] = (
     ("trilith_snapshots", "Snapshots of all buckets.", lambda one: one.snapshots),
     ("trilith_snapshots_late_seconds", "How long a scheduled snapshot has been due.", lambda one: one.late_s),
     ("trilith_past_buckets", "Buckets with snapshots, a schedule or a history.", lambda one: one.buckets),
-    ("trilith_past_freeing_buckets", "Of these, those with former versions to be freed.", lambda one: one.freeing),
-    ("trilith_past_kept_objects", "Replaced and deleted versions that they preserve.", lambda one: one.kept_objects),
-    ("trilith_past_kept_bytes", "Bytes of these versions.", lambda one: one.kept_bytes),
+    (
+        "trilith_past_freeing_buckets",
+        "Buckets with preserved versions that are waiting to be freed.",
+        lambda one: one.freeing,
+    ),
+    (
+        "trilith_past_kept_objects",
+        "Replaced and deleted versions that snapshots and histories preserve.",
+        lambda one: one.kept_objects,
+    ),
+    (
+        "trilith_past_kept_bytes",
+        "Bytes of the versions that snapshots and histories preserve.",
+        lambda one: one.kept_bytes,
+    ),
 )
 
 
 async def read(survey: Survey, _space: SpaceInfo, report: Report) -> None:
-    """Report each late schedule, and the sums over all buckets."""
+    """Report each overdue snapshot, and the totals of snapshots and histories over all buckets."""
     buckets = [one for page in await survey.calls.all_pages(ListSnapshotSummaries(0)) for one in page.pasts]
     now_ms = int(time.time() * 1000)
     survey.facts.past = facts = snapshot_facts(buckets, now_ms)
@@ -42,7 +54,7 @@ async def read(survey: Survey, _space: SpaceInfo, report: Report) -> None:
 
 
 def snapshot_facts(buckets: Sequence[SnapshotSummary], now_ms: int) -> PastFacts:
-    """The sums over all buckets."""
+    """Return the totals of snapshots and histories over all buckets."""
     largest = max(buckets, key=lambda one: one.kept.bytes, default=None)
     latest = max(buckets, key=lambda one: _late_s(one, now_ms), default=None)
     late_s = 0 if latest is None else _late_s(latest, now_ms)

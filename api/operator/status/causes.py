@@ -1,9 +1,10 @@
-"""Makes one finding of a failed drive or a lost host, with its consequences as details. Pure.
+"""Merges the findings that a failed drive or a lost host causes into one finding with details. Does no I/O.
 
-* The finding says whether clients are served and whether data is at risk, and then has the only remedy.
-* A consequence is a problem of a node on that drive or host, or one that any such loss has, such as missing replicas.
-* With several causes, an outage stays a finding of its own, because no single cause explains it.
-* A change of a server's drives is a cause too, but takes only the consequences that no failure has taken.
+* The merged finding states whether clients are served and whether data is at risk, and ends with the only remedy.
+* A consequence is a problem of a node on that drive or host, or a problem that any such loss causes, such as missing
+  replicas.
+* With several causes, an outage remains a separate finding, because no single cause explains it.
+* A change of a server's drives is a cause too, but it absorbs only the consequences that no failure has absorbed.
 """
 
 from collections.abc import Sequence
@@ -14,14 +15,14 @@ from msgspec.structs import replace
 from api.operator.schema import Finding
 from api.operator.status.report import Noted, Survey, listed
 
-NOT_YET = "No drive may be lost yet"
+NOT_YET = "The loss of a drive cannot be tolerated yet"
 
 DETAILS_MAX = 8
 _DETAIL_CHARACTERS_MAX = 200
 
 
 def fold(survey: Survey, noted: Sequence[Noted]) -> list[Finding]:
-    """The findings, without those that have become the details of a cause."""
+    """Return the findings, with each consequence folded into the details of the finding for its cause."""
     causes = sorted((one for one in noted if one.cause is not None), key=lambda one: one.finding.progress)
     for one in [*causes]:  # a member and a disk may both report their common drive
         if any(other is not one and _is_on(one, other) for other in causes):
@@ -43,7 +44,10 @@ def fold(survey: Survey, noted: Sequence[Noted]) -> list[Finding]:
 
 
 def _may_follow(effect: Finding, failures: int) -> bool:
-    """Without a failure, only what passes by itself is a detail, because progress sends no alert."""
+    """Return whether a finding can be a consequence of the current causes, of which `failures` are failures.
+
+    If no cause is a failure, only temporary problems and facts qualify, because a progress finding sends no alert.
+    """
     if not failures:
         return effect.passing or effect.severity == "fact"
     return effect.severity in ("degraded", "advice") or (failures == 1 and effect.is_problem)
@@ -72,7 +76,7 @@ def _merged(survey: Survey, noted: Noted, effects: Sequence[Finding], *, is_bloc
 
 
 def _consequence(survey: Survey, *, is_blocked: bool) -> str:
-    """Whether clients are served, and whether data is at risk."""
+    """Return a sentence that states whether clients are served, and whether data is at risk."""
     facts, short = survey.facts, survey.facts.under_replicated
     if survey.space is None:
         return "Clients are not served, and the state of the data is not known"
@@ -81,17 +85,17 @@ def _consequence(survey: Survey, *, is_blocked: bool) -> str:
     if "replicas" in facts.unknown:
         return f"{service}, and the state of the data is not known"
     if short is not None and (short.unreachable or short.lost):
-        return f"{service}, but some objects are out of reach"
+        return f"{service}, but some objects are unreachable"
     if survey.is_at_risk or (working < 2 and len(facts.chunkds) < 3):
-        return f"{service}, {'and' if is_blocked else 'but'} data is at risk: a further failure can lose objects"
+        return f"{service}, {'and' if is_blocked else 'but'} data is at risk: another failure can lose objects"
     return f"{service}, and no data is at risk"
 
 
 def _safety(survey: Survey) -> str:
-    """The sentence that says whether a server may lose a drive while it is filling a new one, growing or shrinking.
+    """Return a sentence that states whether a server can tolerate the loss of a drive while its drives are changing.
 
-    A drive may be lost if all members vote, all disks work, and all chunks have the replicas of the final layout. The
-    sentence is empty for a server with fewer than three disks, which never keeps serving without one.
+    The loss is tolerated if all members vote, all disks work, and all chunks have the replicas of the final layout. The
+    sentence is empty for a server with fewer than three disks, which can never keep serving without one of them.
     """
     facts, space = survey.facts, survey.space
     if len(facts.chunkds) < 3:
@@ -105,4 +109,4 @@ def _safety(survey: Survey) -> str:
         and layout.survives_drive
         and not layout.single_copy_buckets
     )
-    return "Any one drive may be lost already" if is_safe else NOT_YET
+    return "The loss of any one drive can already be tolerated" if is_safe else NOT_YET

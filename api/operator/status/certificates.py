@@ -1,4 +1,4 @@
-"""The expiry of this host's certificates in the status."""
+"""The status section for the expiry of this host's TLS certificates."""
 
 import time
 from collections.abc import Iterator
@@ -12,11 +12,11 @@ from cluster.config import Config
 from cluster.local.public import CERTIFICATE, has_authority
 
 WARNING_S = 14 * 86400
-"""Advice begins this long before a certificate expires, as the alert does."""
+"""How long before a certificate expires the status starts to warn. The Prometheus alert uses the same time."""
 
 _EXPIRY: Row[Certificate] = (
     "trilith_certificate_expiry_timestamp_seconds",
-    "When it expires, Unix time.",
+    "When the certificate expires, Unix time.",
     lambda one: one.expires_s,
 )
 
@@ -33,10 +33,13 @@ def read(survey: Survey, report: Report) -> None:
 
 
 def load(config: Config) -> list[Certificate]:
-    """Read the certificates. Those whose name ends in `https` are for clients, the others for nodes. Blocking."""
+    """Read this host's certificates. Blocks; call it in a thread.
+
+    Certificates whose name ends in `https` are for clients, and the others are for nodes.
+    """
     folder = config.path(config.identity.tls)
     renewal = ["set", "CERTIFICATE", "KEY"]
-    with suppress(OSError, ValueError):  # a damaged authority cannot renew
+    with suppress(OSError, ValueError):  # a damaged CA cannot renew the certificate
         if has_authority(folder):
             renewal = ["renew"]
     found = [*_loaded("public https", folder / CERTIFICATE, "certificate", *renewal), *_loaded("ca", folder / "ca.pem")]
@@ -51,8 +54,9 @@ def load(config: Config) -> list[Certificate]:
 def _loaded(name: str, file: Path, *renewal: str) -> Iterator[Certificate]:
     try:
         pem = file.read_bytes()
-        from cryptography import x509  # imported late: it takes megabytes, and one machine needs no certificate
+        # Imported late: it uses megabytes of memory, and a single machine needs no certificates.
+        from cryptography import x509
 
         yield Certificate(name, file, x509.load_pem_x509_certificate(pem).not_valid_after_utc.timestamp(), renewal)
     except (OSError, ValueError):
-        return  # not on this host, or being replaced
+        return  # the file is not on this host, or is being replaced

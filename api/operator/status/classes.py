@@ -1,4 +1,4 @@
-"""The storage classes in the status: their content, their room, and whether they have enough disks."""
+"""The status section for storage classes: their content, their free space, and whether they have enough disks."""
 
 from collections.abc import Collection
 
@@ -17,21 +17,30 @@ from metaraft.protocol.rewrites import file_bytes
 from metaraft.protocol.zones import ZONES_MIN, Zones
 
 _CLASSES: tuple[Row[ClassFacts], ...] = (
-    ("trilith_class_objects", "Versions in this storage class.", lambda one: one.objects),
-    ("trilith_class_content_bytes", "The size of those versions.", lambda one: one.content_bytes),
-    ("trilith_class_used_bytes", "Space that is used on its disks.", lambda one: one.used_bytes),
-    ("trilith_class_usable_bytes", "Room for new objects in it.", lambda one: one.usable_bytes),
-    ("trilith_class_survives_disks", "How many of its disks may be lost.", lambda one: one.survives_disks),
-    ("trilith_class_carried", "Whether its disks and zones are enough for it.", lambda one: one.shortage is None),
+    ("trilith_class_objects", "Object versions in the storage class.", lambda one: one.objects),
+    ("trilith_class_content_bytes", "Size of the object versions in the storage class.", lambda one: one.content_bytes),
+    ("trilith_class_used_bytes", "Used space on the disks of the storage class.", lambda one: one.used_bytes),
+    ("trilith_class_usable_bytes", "Free space for new objects in the storage class.", lambda one: one.usable_bytes),
+    (
+        "trilith_class_survives_disks",
+        "Number of disk failures that the storage class survives.",
+        lambda one: one.survives_disks,
+    ),
+    (
+        "trilith_class_carried",
+        "Whether the storage class has enough disks and zones.",
+        lambda one: one.shortage is None,
+    ),
 )
 
 
 async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
-    """Report STANDARD and the other classes, with those that lack disks or take no writes."""
+    """Report STANDARD and the other storage classes, and a problem for each class that lacks disks or rejects
+    writes."""
     facts, statuses, others = survey.facts, survey.statuses, space.classes.values()
     try:
         total = (await survey.calls.read(GetUsage())).usage
-    except Refused:  # a leader of the first release has neither a total nor classes
+    except Refused:  # a leader of the first release supports neither total usage nor classes
         return
     standard = DefinedClass(
         StorageClass(STANDARD, Replicated(survey.config.copies)),
@@ -48,7 +57,7 @@ async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
         taking = {one.disk_id for one in taking_disks(space.disks, scheme.pool)}
         up = {one.disk_id: one.state for one in statuses if one.disk_id in taking}
         if error := too_few(Zones.of(space.disks), scheme_for(scheme, 0), up):
-            report.add("degraded", f"the class {name} takes no writes: {error.message}")
+            report.add("degraded", f"the class {name} does not accept writes: {error.message}")
     report.measure(_CLASSES, facts.classes, **{"class": "name"})
 
 

@@ -1,1 +1,1 @@
-"""The client's side of a declaration: it reads and writes the TOML file, and sends the file to the operator port."""
+"""The client side of declarations: reads and writes the TOML file, and sends it to the operator port."""

@@ -1,4 +1,4 @@
-"""Applies FILE to the starting cluster in FOLDER, whose operator port is at URL. `api.host.run` runs it."""
+"""Applies FILE to the starting cluster in FOLDER, whose operator port is at URL. `api.host.run` runs this module."""
 
 import sys
 from pathlib import Path

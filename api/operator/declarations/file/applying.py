@@ -1,4 +1,5 @@
-"""Applies a file at the operator port, and prints the changes. `trilith apply` and a starting host do that."""
+"""Sends a declaration file to the operator port, and prints the changes. Used by `trilith apply` and at host
+startup."""
 
 import difflib
 import sys
@@ -20,7 +21,8 @@ _TIMEOUT_S = APPLY_S_MAX + 30
 
 
 def apply_file(file: str, find_port: Callable[[], Access], *, plan: bool = False, as_json: bool = False) -> None:
-    """Read a file, apply it at the operator port, and print the outcome. Exits if the file is refused."""
+    """Read a declaration file, apply it through the operator port, and print the result. Exits if the file is
+    invalid."""
     try:
         declaration, path = read_declaration(file), "/declaration/plan" if plan else "/declaration"
         with patient_client(find_port()) as client:
@@ -28,7 +30,7 @@ def apply_file(file: str, find_port: Callable[[], Access], *, plan: bool = False
                 applied = decode(client.send_json("POST", path, declaration), Applied)
             except KeyboardInterrupt:
                 if not plan:
-                    say("interrupted, but the cluster may go on to apply the file; --plan shows what is left")
+                    say("interrupted, but the cluster may continue to apply the file; --plan shows what is left")
                 raise
     except Refused as error:
         if error.code != "InvalidDeclaration" or as_json:
@@ -42,7 +44,7 @@ def apply_file(file: str, find_port: Callable[[], Access], *, plan: bool = False
 
 @contextmanager
 def patient_client(access: Access) -> Iterator[Client]:
-    """A client of the operator port that waits as long as a declaration may take."""
+    """Open a client of the operator port with a timeout that is long enough for applying a declaration."""
     try:
         with Client(access, timeout_s=_TIMEOUT_S) as client:
             yield client
@@ -63,12 +65,12 @@ def _print(applied: Applied, *, plan: bool) -> None:
     for warning in applied.warnings:
         say(f"warning: {shown(warning)}")
     if applied.undeclared:
-        say(f"note: the file does not name these, so they stay: {shown(', '.join(applied.undeclared))}")
+        say(f"note: these are not in the file, and were left unchanged: {shown(', '.join(applied.undeclared))}")
     print_line(_summary(applied, plan=plan))
 
 
 def _summary(applied: Applied, *, plan: bool) -> str:
-    """One line that counts the things that were added and changed."""
+    """Return one line with the numbers of added and changed resources."""
     added = sum(not change.field for change in applied.changes)
     changed = len({(change.kind, change.name) for change in applied.changes}) - added
     if not applied.changes:
@@ -88,7 +90,7 @@ def _lines(change: Change) -> Iterator[str]:
 
 
 def _as_lines(value: Any) -> list[str]:
-    """A policy has its own lines, and a list of rules has a line for each rule."""
+    """Format a value as lines for a diff. A policy keeps its own lines, and a list of rules gets one line per rule."""
     if isinstance(value, str) and "\n" in value:
         return value.splitlines()
     if isinstance(value, list) and len(value) > 1 and isinstance(value[0], dict):

@@ -1,4 +1,4 @@
-"""Reads the TOML file of `trilith apply`, with the files and variables that it names."""
+"""Reads the TOML file of `trilith apply`, and resolves its references to files and environment variables."""
 
 import os
 import re
@@ -18,16 +18,19 @@ from cluster.typed_files import name_of, read_required, read_secret, read_text
 
 _SIGNING_IN = SECRETS | {"url", "login"}
 _PLACE = re.compile(r"env:\w+\Z|file:[./]|/run/secrets/|\{ *(env|file) *=")
-"""How other programs say where a secret is."""
+"""Matches the syntax with which other programs reference a secret, so that it is not mistaken for the secret itself."""
 
 
 def read_declaration(file: str) -> Declaration:
-    """The declaration in a file, or on standard input (-). Raises Refused (InvalidDeclaration, EmptyFile), OSError."""
+    """Read and validate the declaration in a file, or on standard input if `file` is `-`.
+
+    Raises Refused if the file is invalid (InvalidDeclaration) or empty (EmptyFile), and OSError if it cannot be read.
+    """
     text, problems = read_required(read_text, file, "declaration"), list[str]()
     try:
-        values = msgspec.to_builtins(tomllib.loads(text))  # which turns dates into text
+        values = msgspec.to_builtins(tomllib.loads(text))  # `to_builtins` turns TOML dates into strings
     except (tomllib.TOMLDecodeError, RecursionError) as error:
-        raise Refused("InvalidDeclaration", f"{name_of(file)} is not TOML: {error}") from None
+        raise Refused("InvalidDeclaration", f"{name_of(file)} is not valid TOML: {error}") from None
 
     def resolved(value: Any, *path: str) -> Any:
         if isinstance(value, TextSource) and not value.stored:
@@ -37,7 +40,9 @@ def read_declaration(file: str) -> Declaration:
                 problems.append(f"{'.'.join(path)}: {error}")
         elif isinstance(value, str) and path[2] in _SIGNING_IN and (has_placeholder(value) or _PLACE.match(value)):
             remedy = 'write { env = "NAME" } or { file = "PATH" }, without quotes around the braces'
-            problems.append(f"{'.'.join(path)}: this text itself would be the {path[2]}; {remedy}")
+            problems.append(
+                f"{'.'.join(path)}: this looks like a reference, but would be used literally as the {path[2]}; {remedy}"
+            )
         elif isinstance(value, Table):
             return msgspec.structs.replace(value, **resolved(value.given(), *path))
         elif isinstance(value, dict):
@@ -52,7 +57,7 @@ def read_declaration(file: str) -> Declaration:
 
 
 def _warnings(value: Any, *path: str) -> Iterator[str]:
-    """Warnings about the values of a valid file."""
+    """Yield warnings about values in a valid file that are probably mistakes."""
     if isinstance(value, dict):
         for name, inner in value.items():
             yield from _warnings(name if path[2:] == ("rights",) else inner, *path, name)
@@ -65,7 +70,7 @@ def _warnings(value: Any, *path: str) -> Iterator[str]:
 
 def _warning(text: str, path: tuple[str, ...]) -> str:
     if has_placeholder(text):
-        return "it has a variable, which is not replaced"
+        return "the value contains a variable, but variables are not expanded"
     match path[2:]:
         case ("rights", _):
             return rights_warning(text)
@@ -83,12 +88,16 @@ def _warning(text: str, path: tuple[str, ...]) -> str:
 
 
 def _text_of(source: TextSource, folder: Path, *, is_line: bool) -> str:
-    """Raises ValueError for an empty text, which would remove a password or a policy; OSError."""
+    """Read a text from the file or the environment variable that `source` specifies.
+
+    Raises ValueError if the text is empty, because that would remove a password or a policy, and OSError if the file
+    cannot be read.
+    """
     if source.env:
         if not (text := os.environ.get(source.env, "").strip()):
-            raise ValueError(f"the variable {source.env} is not set, or is empty")
+            raise ValueError(f"the environment variable {source.env} is not set, or is empty")
         if text != text.encode(errors="replace").decode():
-            raise ValueError(f"the variable {source.env} is not UTF-8")
+            raise ValueError(f"the environment variable {source.env} is not valid UTF-8")
     elif not (text := (read_secret if is_line else read_text)(folder / source.file).strip()):
         raise ValueError(f"{folder / source.file} is empty")
     return text

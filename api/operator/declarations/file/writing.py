@@ -17,7 +17,7 @@ _BARE_KEY = re.compile(r"[A-Za-z0-9_-]+")
 
 
 def toml_of(declaration: Declaration) -> str:
-    """The file, with a table for each thing and for each of its rules."""
+    """Format a declaration as TOML, with a table for each resource and for each of its rules."""
     sections = [_HEAD]
     for kind, tables in msgspec.to_builtins(declaration).items():
         for name, fields in tables.items():
@@ -31,7 +31,7 @@ def toml_of(declaration: Declaration) -> str:
 
 
 def one_line(value: Any) -> str:
-    """A value as TOML on one line. Characters that could control a terminal are escaped."""
+    """Format a value as TOML on one line. Terminal control characters are escaped."""
     if isinstance(value, dict):
         pairs = ", ".join(f"{_key(key)} = {one_line(inner)}" for key, inner in value.items())
         return f"{{ {pairs} }}" if pairs else "{}"
@@ -41,8 +41,8 @@ def one_line(value: Any) -> str:
 
 
 def with_secrets_in(folder: Path, declaration: Declaration) -> Declaration:
-    """Write each secret to a private file in a folder, and return the declaration that names these files."""
-    from cluster.local.sudo import deliver, is_output_of_root  # only for Linux
+    """Write each secret to a private file in `folder`, and return a declaration that references these files."""
+    from cluster.local.sudo import deliver, is_output_of_root  # imported here because the module works only on Linux
 
     if not (is_for_root := is_output_of_root(folder)):
         folder.mkdir(mode=0o700, exist_ok=True)
