@@ -1,6 +1,6 @@
-"""Foundation: configuration, errors, limits, identity, disk access.
+"""The foundation of all processes: configuration, errors, limits, identity and disk access.
 
-Each process of a cluster pays in memory for every module that it imports. So modules that only a few processes use are
+Every imported module costs memory in each process of a cluster. Modules that only a few processes use are therefore
 imported on first use.
 """
 
@@ -15,15 +15,17 @@ class _Later(ModuleType):
     """A placeholder for a module. The module is imported when one of its names is first used."""
 
     def __getattr__(self, name: str) -> Any:
-        if sys.modules.get(self.__name__) is self:  # `import_with` has not ended
+        if sys.modules.get(self.__name__) is self:  # the placeholder is still installed by `import_with`
             del sys.modules[self.__name__]
         value = vars(self)[name] = getattr(importlib.import_module(self.__name__), name)
         return value
 
 
 class UnusedModule(ModuleType):
-    """Stands in for a module from which a library imports names for features that this program never uses. Each name is
-    an empty class, so a use fails with TypeError or AttributeError."""
+    """A stub for a module that a library imports only for features that Trilith never uses.
+
+    Every attribute is an empty class, so using one fails with TypeError or AttributeError.
+    """
 
     def __getattr__(self, name: str) -> type:
         if name.startswith("__"):
@@ -32,13 +34,16 @@ class UnusedModule(ModuleType):
 
 
 def import_lazily(name: str) -> ModuleType:
-    """A module that is imported when it is first used."""
+    """Return a placeholder that imports the module `name` on first use."""
     return _Later(name)
 
 
 def import_with(others: Mapping[str, ModuleType | None], name: str) -> None:
-    """Import the module `name`, and substitute `others` for the modules of those names that it imports. The substitute
-    None makes a module appear as not installed. Modules that are already imported are not substituted."""
+    """Import the module `name`, replacing some of its dependencies with the substitutes in `others`.
+
+    `others` maps module names to substitutes. A substitute of None makes the module appear not to be installed. Modules
+    that are already imported are not replaced.
+    """
     replaced = {other: module for other, module in others.items() if other not in sys.modules}
     sys.modules.update(replaced)  # type: ignore[arg-type] # None makes an import fail
     try:
@@ -49,4 +54,4 @@ def import_with(others: Mapping[str, ModuleType | None], name: str) -> None:
                 sys.modules.pop(other, None)
 
 
-sys.modules.setdefault("idna", import_lazily("idna"))  # trio imports it, and needs it only for unusual host names
+sys.modules.setdefault("idna", import_lazily("idna"))  # trio imports idna but needs it only for unusual host names

@@ -1,10 +1,10 @@
 """`cluster.toml`, the bootstrap configuration of a cluster: processes, addresses, data folders, limits and timings.
 
-Settings that an operator changes while the cluster runs are in the replicated log and take precedence. All roles use
-the same file, on each host of the cluster. Relative paths are relative to its folder.
+Settings that an operator changes while the cluster runs are stored in the replicated log and take precedence over this
+file. All roles on all hosts use the same file. Relative paths are relative to the file's folder.
 
-An address is `unix:PATH` or `tcp:HOST:PORT` (`listen` with port 0: any free one). `dial` is the address that other
-nodes use; by default it is that of `listen`.
+An address is `unix:PATH` or `tcp:HOST:PORT`. In `listen`, port 0 selects any free port. `dial` is the address to which
+other nodes connect, and defaults to `listen`.
 """
 
 import ipaddress
@@ -28,33 +28,37 @@ from cluster.text import decode_text, parse_seconds, parse_size
 from cluster.work_folder import HOME_LINK, RUN_NAME, home_of, is_work_folder
 
 FORMAT = 1
-"""Version of the file's format; files of other versions are refused."""
+"""The format version of `cluster.toml`. Files with another version are refused."""
 
 CODING = re.compile(r"auto|([0-9]{1,2})\+([0-9]{1,2})")
-"""How people name a coding: data fragments and parity fragments, or `auto`."""
+"""The syntax of an erasure coding setting: `DATA+PARITY` fragment counts, or `auto`."""
 
 FILE_NAME = "cluster.toml"
 
 PLAN_SUFFIX = ".replacing"
-"""A file with this suffix lies beside the folder of a member that is being replaced or added."""
+"""The suffix of the plan file that is stored next to a member's folder while the member is being replaced or added."""
 
 MISSING = "missing"
-"""`trilith server` sets the folder of a node to `missing/NAME` while no given folder that responds has the node."""
+"""The placeholder directory for nodes whose folder is unavailable.
 
-AUDIT_TOKEN_USER = "$authorization"  # noqa: S105 - a name
-"""The password of this user in `audit.webhook` is sent as the whole Authorization header."""
+`trilith server` sets a node's folder to `missing/NAME` while none of the responding folders on its command line
+contains that node.
+"""
+
+AUDIT_TOKEN_USER = "$authorization"  # noqa: S105 - a user name, not a secret
+"""A special user name for `audit.webhook`. Its password is sent as the entire Authorization header."""
 
 DOMAIN = re.compile(r"[a-z0-9]([a-z0-9._-]{0,251}[a-z0-9])?")
 KEY_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,127}")
-"""The name of a named key."""
+"""The syntax of the name of an encryption key."""
 
 _REGION = re.compile(r"[A-Za-z0-9_-]{1,63}")
 _ORIGIN = re.compile(r"https?://([A-Za-z0-9.-]+|\[[0-9A-Fa-f:.]+\])(:[0-9]{1,5})?/?")
 _NODE_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9-]{0,62}")
-"""Node names are used in file names, certificates and the log."""
+"""The syntax of a node name. It is restrictive because node names appear in file names, certificates and the log."""
 
 _RESERVED_NAMES = frozenset({"supervisor"})
-"""The supervisor's own pid file and log have this name."""
+"""Names that no node may have, because the supervisor uses them for its own pid file and log."""
 
 
 class UnixAddress(msgspec.Struct, frozen=True):
@@ -80,8 +84,11 @@ type Address = UnixAddress | TcpAddress
 
 
 class MemberConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """One metadata member. `slot` is its place in the quorum, from 1. `incarnation` has 32 hex digits if the cluster
-    was created with this member, and is empty otherwise."""
+    """The configuration of one metadata member.
+
+    `slot` is the member's position in the quorum, starting at 1. `incarnation` is an id of 32 hex digits if the cluster
+    was created with this member, and is empty otherwise.
+    """
 
     name: str
     slot: int
@@ -93,7 +100,7 @@ class MemberConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_o
 
 
 class ChunkdConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """One chunk daemon and its disk. `zone` is the failure zone, by default the host."""
+    """The configuration of one chunk daemon and its disk. `zone` is the failure domain, which defaults to the host."""
 
     name: str
     disk_id: str
@@ -106,9 +113,9 @@ class ChunkdConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_o
 
 
 class ApiConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """One API process: its HTTP listeners as `host:port`. Processes of one host may share ports (SO_REUSEPORT).
+    """The configuration of one API process. Its HTTP listeners have the form `host:port`.
 
-    `tls_cert` and `tls_key` make the object port speak HTTPS.
+    The processes of one host may share ports (SO_REUSEPORT). `tls_cert` and `tls_key` enable HTTPS on the object port.
     """
 
     name: str
@@ -121,7 +128,7 @@ class ApiConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only
 
 
 class StewardConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """One steward, the background worker. It has no listener. Several stewards divide the work."""
+    """The configuration of one steward, which runs background tasks and has no listener. Stewards share the work."""
 
     name: str
     host: str = "localhost"
@@ -137,16 +144,19 @@ _ROLES = {MemberConfig: MEMBER, ChunkdConfig: CHUNK_DAEMON, ApiConfig: "api", St
 
 
 def role_of(node: NodeConfig) -> str:
-    """The role of a node, which is the name of the module that runs the node. Certificates and HELLO carry it."""
+    """Return a node's role, which is the name of the module that runs the node.
+
+    The role is included in the node's certificate and in its HELLO frame.
+    """
     return _ROLES[type(node)]
 
 
 class Identity(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """Paths of key files.
+    """The paths of the key files.
 
-    `tls` is the folder with `ca.pem`, and with `NAME.pem` and `NAME.key` for each node of this host (TCP only). Each
-    host with an API has the other two files, with mode 0600. `credentials` has the root key (JSON: access_key,
-    secret_key). `cluster_key` has the key that encrypts users' secrets and named keys (64 hex digits).
+    `tls` is the folder with `ca.pem`, and with `NAME.pem` and `NAME.key` for each node of this host (TCP only). Every
+    host with an API process also has the other two files, with mode 0600. `credentials` contains the root key (JSON:
+    access_key, secret_key). `cluster_key` contains the key that encrypts users' secrets and named keys (64 hex digits).
     """
 
     tls: str = "tls"
@@ -155,23 +165,26 @@ class Identity(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=
 
 
 class S3Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True, omit_defaults=True):
-    """Settings of the S3 dialect.
+    """Settings of the S3 API.
 
-    * A host name below one of the `domains` names a bucket (`BUCKET.s3.localhost`).
-    * `websites` are the host names of websites: `*.DOMAIN` with a bucket for the star, or the name of a bucket.
+    * A subdomain of one of the `domains` addresses a bucket (`BUCKET.s3.localhost`).
+    * `websites` lists the host names of websites: either `*.DOMAIN`, where the star stands for a bucket, or the name of
+      a bucket.
     * `region` is the region of all buckets. Without it, each bucket has the region that its owner chose.
     * `sigv2` allows Signature Version 2. By default boto3, the AWS CLI and programs built on them use that version to
       presign URLs and forms.
-    * `trusted_proxies` lists the addresses and networks whose `X-Forwarded-For` gives the address of a client.
+    * `trusted_proxies` lists the addresses and networks that may specify a client's address in `X-Forwarded-For`.
     * `public_url` is the URL at which browsers reach the object port.
-    * `public_listen` is an address at which the object port also serves, with TLS (`api.runtime.server.public_port`).
-    * `public_operator` opens the operator port, with the console, in the same way.
-    * `new_buckets` is `acls` if new buckets accept ACLs, also public ones. With `policies`, only policies grant access.
-    * `new_bucket_encryption` names the key that encrypts the objects of new buckets; `default` means SSE-S3.
-    * `like_minio` chooses the behaviour of MinIO where it differs from AWS.
-    * `cors_origins` are the origins that a bucket without CORS rules allows: by default none, or all with `like_minio`.
-    * `console_url` is the URL at which browsers reach the operator port. It may have a path that a proxy removes.
-    * `console_redirect` leads browsers from the object port to the console, with `like_minio`.
+    * `public_listen` is an additional address of the object port, with TLS (`api.runtime.server.public_port`).
+    * `public_operator` exposes the operator port, including the console, in the same way.
+    * `new_buckets` is `acls` if new buckets accept ACLs, including public ones. With `policies`, only policies grant
+      access.
+    * `new_bucket_encryption` is the key that encrypts the objects of new buckets; `default` means SSE-S3.
+    * `like_minio` selects MinIO's behaviour where it differs from that of AWS.
+    * `cors_origins` lists the origins that a bucket without CORS rules allows: by default none, or all with
+      `like_minio`.
+    * `console_url` is the URL at which browsers reach the operator port. It may include a path that a proxy removes.
+    * `console_redirect` redirects browsers from the object port to the console, if `like_minio` is set.
     """
 
     domains: tuple[str, ...] = ("s3.localhost",)
@@ -191,9 +204,11 @@ class S3Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=
 
 
 class AuditConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True, omit_defaults=True):
-    """The audit log of the API processes. They write JSON lines to `directory`, and post them to `webhook`. The webhook
-    is an HTTP URL, which may have a user and a password for Basic authentication. With `reads`, allowed reads are
-    logged too."""
+    """Settings of the audit log, which the API processes write as JSON lines to `directory` and post to `webhook`.
+
+    The webhook is an HTTP URL, which may include a user and a password for Basic authentication. With `reads`,
+    allowed reads are logged too.
+    """
 
     enabled: bool = True
     directory: str = "audit"
@@ -202,34 +217,40 @@ class AuditConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
 
 
 class AlertsConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True, omit_defaults=True):
-    """The URL that gets the problems of the status (`api.operator.alerts`), in the form of the audit log's
-    `webhook`."""
+    """Settings of alerts (`api.operator.alerts`).
+
+    `webhook` is the URL to which the problems that `trilith status` reports are posted. It has the same form as the
+    webhook of the audit log.
+    """
 
     webhook: str = ""
 
 
 class MetricsConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True, omit_defaults=True):
-    """Settings of `GET /metrics`. The token in `token_file` allows reading the metrics and nothing else; the file may
-    be missing. `buckets` lists the buckets whose size is reported by name. With `public`, MinIO's paths for metrics
-    need no token."""
+    """Settings of `GET /metrics`.
 
-    token_file: str = "metrics.token"  # noqa: S105 - a path
+    The optional `token_file` contains a token that only allows reading the metrics. `buckets` lists the buckets whose
+    size is reported individually. With `public`, the MinIO-compatible metrics paths need no token.
+    """
+
+    token_file: str = "metrics.token"  # noqa: S105 - a path, not a secret
     buckets: tuple[str, ...] = ()
     public: bool = False
 
 
 class MirrorConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True, omit_defaults=True):
-    """Whether members keep mirrors of the metadata on data drives. If not, they remove the existing ones."""
+    """Whether members keep mirrors of the metadata on data drives. If disabled, members remove existing mirrors."""
 
     enabled: bool = True
 
 
 class TakeoverConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True, omit_defaults=True):
-    """The record of a cluster that was created on the folders of MinIO (`cluster.local.takeover`).
+    """The state of a takeover, for a cluster that was created on MinIO's folders (`cluster.local.takeover`).
 
-    `fingerprint` stands for MinIO's data, and `stamps` for MinIO's last activity. `finished` is the time at which all
-    was copied. `losses` counts what the operator has agreed to leave out, and `notes` counts the other differences.
-    The names are for the status. A takeover that `moves` removes MinIO's files of each key that it has copied.
+    `fingerprint` identifies MinIO's data, and `stamps` identify MinIO's last activity. `finished` is the time at which
+    the copy was complete. `losses` counts the items that the operator agreed to leave out, and `notes` counts the other
+    differences. `first_losses` and `first_buckets` are examples for the status. If `moves` is set, the takeover removes
+    MinIO's files of each key after copying the key.
     """
 
     fingerprint: str
@@ -243,21 +264,27 @@ class TakeoverConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw
 
 
 class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """The whole file. `copies` is the number of replicas of each chunk."""
+    """The entire content of `cluster.toml`. `copies` is the number of replicas of each chunk."""
 
     format: int
     cluster_id: str
     founding_level: int = 1
-    """Feature level at which the metadata log begins. A member that replays the log from the first entry starts at this
-    level. The default is the level of clusters that are older than this key. The current level is in the log."""
+    """The feature level at which the metadata log begins.
+
+    A member that replays the log from the first entry starts at this level. The default is the level of clusters that
+    were created before this setting existed. The current level is stored in the log.
+    """
     founders: tuple[str, ...] = ()
-    """The incarnations that the cluster was created with, from slot 1 on. A member that replays the log from the first
-    entry starts with them. The key is needed once the sections `member` are not those of the creation."""
+    """The incarnation ids of the members that the cluster was created with, in slot order.
+
+    A member that replays the log from the first entry starts with this membership. The setting is required once the
+    `member` sections differ from the original members.
+    """
     copies: int = 3
     coded: str = ""
-    """The coding of new buckets, like `4+2` or `auto`. If it is empty, they get `copies`."""
+    """The erasure coding of new buckets, such as `4+2` or `auto`. If empty, new buckets store `copies` replicas."""
     compress: bool = False
-    """Whether new buckets compress their plain objects."""
+    """Whether new buckets compress their unencrypted objects."""
     run: str = "run"
     member: tuple[MemberConfig, ...] = ()
     chunkd: tuple[ChunkdConfig, ...] = ()
@@ -274,24 +301,28 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     mirror: MirrorConfig = MirrorConfig()
     limits: Limits = Limits()
     timings: Timings = Timings()
-    takeover: TakeoverConfig | msgspec.UnsetType = msgspec.UNSET  # earlier releases refuse the key
+    # Omitted when unset, because earlier releases refuse this key.
+    takeover: TakeoverConfig | msgspec.UnsetType = msgspec.UNSET
     base: str = ""
-    """Folder of the file, set by `load`; never written."""
+    """The folder that contains `cluster.toml`. Set by `load`, and never written to the file."""
 
     def path(self, text: str) -> Path:
-        """A path from the file as an absolute path."""
+        """Resolve a path from `cluster.toml` to an absolute path."""
         return self.place(text).resolve()
 
     def place(self, text: str) -> Path:
-        """As `path`, but links stay, so no drive is read. A work folder has only the settings, keys and sockets."""
+        """Return the absolute form of a path from `cluster.toml` without resolving symbolic links, so no drive is read.
+
+        A work folder contains only settings, keys and sockets, so other paths lead through its link to the cluster
+        folder.
+        """
         own = Path(self.base, text)
         if not is_work_folder(self.base) or text.partition("/")[0] in (*OWN_FILES, "tls", RUN_NAME, self.run):
             return own
         return own if os.path.isabs(text) or os.path.isfile(own) else Path(self.base, HOME_LINK, text)
 
     def host_file(self, name: str) -> Path:
-        """The path of a file of `HOST_FILES`. The section `identity` may put the keys and the folder `tls`
-        elsewhere."""
+        """Return the path of a file listed in `HOST_FILES`. The `identity` section may relocate the keys and `tls`."""
         if name.startswith("tls/"):
             return self.path(self.identity.tls) / name.removeprefix("tls/")
         if name.startswith("credentials.json"):
@@ -300,49 +331,58 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
 
     @property
     def is_server(self) -> bool:
-        """Whether this host has the layout of `trilith server`. Reads the folder `base`."""
+        """Whether this host has the folder layout of `trilith server`. Checks for marker files in `base`."""
         return is_server_folder(self.base)
 
     @property
     def home(self) -> str:
-        """The cluster's folder on a drive, for messages and large files. `base` may be a work folder."""
+        """The persistent cluster folder, for messages and large files. Differs from `base` if that is a work folder."""
         return home_of(self.base)
 
     @property
     def is_taking_over(self) -> bool:
-        """Whether the cluster still lacks a part of MinIO's data."""
+        """Whether a takeover from MinIO has started but has not copied all data yet."""
         return bool(self.takeover and not self.takeover.finished)
 
     def shown(self, text: str) -> Path:
-        """A path from the file for messages, which must not name a work folder."""
+        """Return a path from `cluster.toml` as messages show it: under the cluster folder, never under a work
+        folder."""
         return Path(self.home, text)
 
     def log_file(self, name: str) -> Path:
-        """The file with a node's log and other output."""
+        """Return the path of the file that receives a node's log and other output."""
         return Path(self.home, self.run, f"{name}.log")
 
     @property
     def first_incarnations(self) -> dict[int, str]:
-        """The incarnations that the cluster was created with, by slot."""
+        """The incarnation ids of the members that the cluster was created with, by slot."""
         return dict(enumerate(self.founders, 1)) or {member.slot: member.incarnation for member in self.member}
 
     @property
     def has_secrets(self) -> bool:
-        """Whether the file has a password for sign-in or the URL for alerts, so that only its owner may read it."""
+        """Whether `cluster.toml` contains a sign-in secret or the alerts URL, in which case only its owner may read
+        it."""
         return bool(self.ldap.bind_password or self.alerts.webhook) or any(each.client_secret for each in self.oidc)
 
     @property
     def sign_in_warning(self) -> str:
-        """The risk that the operator has accepted by a setting for sign-in without verified TLS, or else the empty
-        string."""
+        """A warning if OIDC or LDAP sign-in is configured without verified TLS, or the empty string otherwise."""
         if any(each.discovery_url and not JWKS_URL.fullmatch(each.discovery_url) for each in self.oidc):
-            return "oidc.discovery_url has no https://, so whoever is on the network to the issuer can forge a sign-in"
+            return (
+                "oidc.discovery_url does not use https://, so anyone on the network path to the issuer can forge a "
+                "sign-in"
+            )
         if self.ldap.urls and self.ldap.tls != "verified":
-            return f"ldap.tls is {self.ldap.tls}, so whoever is on the network to the directory can read the passwords"
+            return (
+                f"ldap.tls is {self.ldap.tls}, so anyone on the network path to the LDAP server can read the passwords"
+            )
         return ""
 
     def issuers(self) -> tuple[OidcConfig, ...]:
-        """The sections `oidc`, with complete paths. Links are not resolved: Kubernetes replaces a file by its link."""
+        """Return the `oidc` sections with absolute file paths.
+
+        Symbolic links are not resolved, because Kubernetes updates a mounted file by changing its link.
+        """
         return tuple(
             msgspec.structs.replace(
                 each,
@@ -359,20 +399,26 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
         return (*self.member, *self.chunkd, *self.api, *self.steward)
 
     def role(self, name: str) -> "NodeConfig":
-        """The section of the process with this name. Raises Refused (UnknownNode) with the known names."""
+        """Return the configuration of the node with this name.
+
+        Raises Refused (UnknownNode) if there is no such node; the message lists the existing names.
+        """
         nodes = self.nodes
         for node in nodes:
             if node.name == name:
                 return node
         known = ", ".join(node.name for node in nodes)
-        raise Refused("UnknownNode", f"no node is called {name!r} in {FILE_NAME}; there are: {known}")
+        raise Refused("UnknownNode", f"no node is called {name!r} in {FILE_NAME}; the nodes are: {known}")
 
 
 def refuse_missing(node: MemberConfig | ChunkdConfig) -> None:
-    """Raises Refused (BadFolder) if a node has no folder in which it could run or be replaced."""
+    """Check that a node has a folder in which it can run or be replaced. Raises Refused (BadFolder) otherwise."""
     if node.directory == f"{MISSING}/{node.name}":
-        advice = "give it to `trilith server`, or an empty drive in its place"
-        raise Refused("BadFolder", f"the folder of {node.name} hangs, has another history or was not given; {advice}")
+        advice = "pass that folder to `trilith server`, or pass an empty drive instead"
+        raise Refused(
+            "BadFolder",
+            f"the folder of {node.name} does not respond, has diverged from the cluster or was not specified; {advice}",
+        )
 
 
 def address(text: str, base: str = "") -> Address:
@@ -384,7 +430,7 @@ def address(text: str, base: str = "") -> Address:
         size = len((rest if rest.startswith(f"{RUN_NAME}/") else path).encode())
         if size > UNIX_PATH_BYTES_MAX:
             raise Refused(
-                "BadAddress", f"socket path {path!r} has {size} bytes; at most {UNIX_PATH_BYTES_MAX} are possible"
+                "BadAddress", f"socket path {path!r} is {size} bytes long; the limit is {UNIX_PATH_BYTES_MAX}"
             )
         return UnixAddress(path)
     host, _, port = rest.rpartition(":")
@@ -394,18 +440,24 @@ def address(text: str, base: str = "") -> Address:
 
 
 def load(file: Path) -> Config:
-    """Read and check a configuration. Raises Refused (BadConfig) naming the key and what is allowed."""
+    """Read and validate a configuration file.
+
+    Raises Refused (BadConfig) if the file is missing or invalid; the message states the key and its allowed values.
+    """
     try:
         raw = parse_toml(file.read_bytes(), file)
     except FileNotFoundError:
-        raise Refused("BadConfig", f"there is no {file}; `trilith init` creates one") from None
+        raise Refused("BadConfig", f"there is no {file}; run `trilith init` to create a cluster") from None
     if raw.get("format") != FORMAT:
-        raise Refused("BadConfig", f"{file}: format is {raw.get('format')!r}; this version reads {FORMAT}")
+        raise Refused(
+            "BadConfig",
+            f"{file}: format is {raw.get('format')!r}; this version of Trilith supports only format {FORMAT}",
+        )
     return checked(raw | {"base": str(file.resolve().parent)}, file)
 
 
 def parse_toml(content: bytes, file: Path) -> dict[str, Any]:
-    """The values in the content of a file. Raises Refused (BadConfig)."""
+    """Parse the content of a TOML file. Raises Refused (BadConfig) if the content is not valid TOML."""
     try:
         return tomllib.loads(decode_text(content))
     except (tomllib.TOMLDecodeError, UnicodeDecodeError) as error:
@@ -413,7 +465,7 @@ def parse_toml(content: bytes, file: Path) -> dict[str, Any]:
 
 
 def checked(raw: dict[str, Any], file: Path) -> Config:
-    """The configuration with these values, which come from `file`. Raises as `load`."""
+    """Convert the values read from `file` to a validated configuration. Raises Refused (BadConfig) if invalid."""
     reason = _use_present_names(raw) or unknown_key(raw, Config, "") or _use_numbers(raw)
     try:
         config = msgspec.convert(raw, Config)
@@ -426,7 +478,7 @@ def checked(raw: dict[str, Any], file: Path) -> Config:
 
 
 def invalid(config: Config) -> str | None:
-    """Why no cluster can run with this configuration, or None."""
+    """Return the reason why the configuration is invalid, or None if it is valid."""
     reason = (
         _invalid_names([node.name for node in config.nodes])
         or _invalid_members(config)
@@ -440,13 +492,15 @@ def invalid(config: Config) -> str | None:
     if reason is not None:
         return reason
     if config.founding_level < 1:
-        return f"founding_level is {config.founding_level}; the first level is 1"
+        return f"founding_level is {config.founding_level}; it must be at least 1"
     if config.coded and not CODING.fullmatch(config.coded):
-        return f"coded is {config.coded!r}; it must be like 4+2, or auto"
+        return f"coded is {config.coded!r}; it must be auto, or data and parity fragments such as 4+2"
     if config.copies < 1:
         return f"copies is {config.copies}; it must be at least 1"
     if config.limits.inline_bytes > config.limits.inline_bytes_max:
-        return f"limits.inline_bytes is {config.limits.inline_bytes}; at most {config.limits.inline_bytes_max}"
+        return (
+            f"limits.inline_bytes is {config.limits.inline_bytes}; it must be at most {config.limits.inline_bytes_max}"
+        )
     for section in (config.limits, config.timings):
         for name in section.__struct_fields__:
             if (getattr(section, name) or 0) < 0:
@@ -460,10 +514,14 @@ def invalid(config: Config) -> str | None:
 def _invalid_members(config: Config) -> str | None:
     slots, first = sorted(member.slot for member in config.member), len(config.founders or config.member)
     if first not in (1, 3, 5):
-        return f"there are {first} members; a quorum has 1, 3 or 5 slots"
+        return f"there are {first} members; a cluster must be created with 1, 3 or 5 members"
     if not config.founders and slots != list(range(1, first + 1)):
-        return f"member slots must be 1 to {first}, each once"
-    return None if slots and slots == sorted(set(slots)) else "there must be a member, and each slot only once"
+        return f"member slots must be 1 to {first}, with a different slot in each [[member]] section"
+    return (
+        None
+        if slots and slots == sorted(set(slots))
+        else "there must be at least one [[member]] section, and each must have a different slot"
+    )
 
 
 def _invalid_addresses(config: Config) -> str | None:
@@ -480,46 +538,56 @@ def _invalid_addresses(config: Config) -> str | None:
 def _invalid_names(names: list[str]) -> str | None:
     for name in names:
         if not _NODE_NAME.fullmatch(name) or name in _RESERVED_NAMES:
-            return f"node name {name!r} is not allowed: 1 to 63 letters, digits and hyphens, and not 'supervisor'"
+            return (
+                f"node name {name!r} is not allowed: use 1 to 63 letters, digits and hyphens; 'supervisor' is reserved"
+            )
     doubled = {name for name in names if names.count(name) > 1}
-    return f"node names are given twice: {', '.join(sorted(doubled))}" if doubled else None
+    return f"these node names are used more than once: {', '.join(sorted(doubled))}" if doubled else None
 
 
 def _invalid_s3(section: S3Config) -> str | None:
     for domain in section.domains:
         if not DOMAIN.fullmatch(domain):
-            return f"s3.domains has {domain!r}; a domain has lower-case letters, digits, dots, hyphens, and no port"
+            return (
+                f"s3.domains has {domain!r}; a domain may contain only lower-case letters, digits, dots and hyphens, "
+                "and no port"
+            )
     for name in section.websites:
         if not DOMAIN.fullmatch(domain := name.removeprefix("*.")) or domain in section.domains:
-            return f"s3.websites has {name!r}; it must be like www.example.com or *.example.com, and not in s3.domains"
+            return (
+                f"s3.websites has {name!r}; it must be a name such as www.example.com or *.example.com that is not in "
+                "s3.domains"
+            )
     if section.region is not None and not _REGION.fullmatch(section.region):
         return f"s3.region is {section.region!r}; it must be 1 to 63 letters, digits, hyphens and underscores"
     if section.new_bucket_encryption and not KEY_NAME.fullmatch(section.new_bucket_encryption):
         return f"s3.new_bucket_encryption is {section.new_bucket_encryption!r}; it must be `default` or a key's name"
     if section.public_url and not _ORIGIN.fullmatch(section.public_url):
-        return f"s3.public_url is {section.public_url!r}; it must be like https://s3.example.com, without a path"
+        return (
+            f"s3.public_url is {section.public_url!r}; it must be a URL without a path, such as https://s3.example.com"
+        )
     if section.console_url and not _is_console_url(section.console_url):
-        return f"s3.console_url is {section.console_url!r}; it must be like https://example.com/storage/"
+        return f"s3.console_url is {section.console_url!r}; it must be a URL such as https://example.com/storage/"
     if section.public_operator and not section.public_listen:
         return "s3.public_operator needs s3.public_listen and a certificate: first run `trilith certificate renew NAME`"
     for network in section.trusted_proxies:
         try:
             ipaddress.ip_network(network, strict=False)
         except ValueError:
-            return f"s3.trusted_proxies has {network!r}, which is no address or network, such as 10.0.0.0/8"
+            return f"s3.trusted_proxies has {network!r}, which is not an IP address or a network such as 10.0.0.0/8"
     return None
 
 
 def _is_console_url(url: str) -> bool:
-    """Its path goes into a cookie."""
+    """Return whether `url` is a valid console URL. Its path is restricted because it is used in a cookie."""
     return _is_http_url(url) and bool(re.fullmatch(r"https?://[\w.:\[\]-]+(/[\w.~%-]+)*/?", url, re.ASCII))
 
 
 def _invalid_webhook(section: str, url: str) -> str | None:
     if url and not _is_http_url(url.rstrip()):
-        return (  # without the value, which may have a password
-            f"{section}.webhook must be a URL like https://[USER:PASSWORD@]HOST[:PORT]/PATH, or with http://; spaces,"
-            " other characters than ASCII, and any of /?#[] in the password must be percent-encoded"
+        return (  # the message omits the URL, which may contain a password
+            f"{section}.webhook must be a URL like https://[USER:PASSWORD@]HOST[:PORT]/PATH, or with http://; spaces, "
+            "non-ASCII characters, and any of /?#[] in the password must be percent-encoded"
         )
     return None
 
@@ -535,7 +603,7 @@ def _is_http_url(text: str) -> bool:
 
 
 def _use_present_names(raw: dict[str, Any]) -> str | None:
-    """Replace previous names of keys. Returns the error if a key is there under both names."""
+    """Replace the old names of renamed keys in `raw`. Return an error message if a key appears under both names."""
     for section, names in RENAMED.items():
         given = raw.get(section)
         if not isinstance(given, dict):
@@ -543,16 +611,17 @@ def _use_present_names(raw: dict[str, Any]) -> str | None:
         for former, present in names.items():
             if former in given:
                 if present in given:
-                    return (
-                        f"{section}.{former} is the former name of {section}.{present}; only one of them may be there"
-                    )
+                    return f"{section}.{former} is the old name of {section}.{present}; set only one of them"
                 given[present] = given.pop(former)
     return None
 
 
 def _use_numbers(raw: dict[str, Any]) -> str | None:
-    """Replace sizes and durations that have a unit by numbers. The name of a key says which of the two it takes.
-    Returns the error for a text that is not of that kind."""
+    """Convert the sizes and durations with units in `raw` to numbers.
+
+    The name of a key determines whether it is a size or a duration. Returns an error message if a value cannot be
+    parsed.
+    """
     for section in ("limits", "timings"):
         given = raw.get(section)
         for key, text in given.items() if isinstance(given, dict) else ():
@@ -575,15 +644,15 @@ def _use_numbers(raw: dict[str, Any]) -> str | None:
 
 
 def unknown_key(raw: dict[str, Any], struct: type[msgspec.Struct], where: str) -> str | None:
-    """The error for the first key that the struct does not have, with the most similar key that it has."""
+    """Return an error message for the first key that `struct` does not define, suggesting the closest valid key."""
     fields = {field.name: field.type for field in msgspec.structs.fields(struct)}
     for key, value in raw.items():
         if key not in fields:
-            import difflib  # each process would keep it in memory
+            import difflib  # imported lazily to save memory in every process
 
             known = sorted(set(fields) - {"base"})
             near = difflib.get_close_matches(key, known, n=1)
-            hint = f"did you mean {near[0]!r}?" if near else f"known are: {', '.join(known)}"
+            hint = f"did you mean {near[0]!r}?" if near else f"valid keys are: {', '.join(known)}"
             return f"unknown key {where + key!r}; {hint}"
         inner = _struct_of(fields[key])
         items = value if isinstance(value, list) else [value]
@@ -596,51 +665,54 @@ def unknown_key(raw: dict[str, Any], struct: type[msgspec.Struct], where: str) -
 
 
 def _struct_of(hint: Any) -> type[msgspec.Struct] | None:
-    """The struct in a field's type: the type itself, or one inside a union or a container."""
+    """Return the struct in a field's type annotation: the type itself, or a struct inside a union or container."""
     if isinstance(hint, type) and issubclass(hint, msgspec.Struct):
         return hint
     return next(filter(None, map(_struct_of, getattr(hint, "__args__", ()))), None)
 
 
 def dump(config: Config) -> str:
-    """The configuration as TOML that `load` reads back. The sections `s3`, `audit`, `outbound`, `metrics`, `limits`
-    and `timings` omit values that equal their defaults."""
+    """Return the configuration as TOML that `load` can read back.
+
+    The sections `s3`, `audit`, `outbound`, `metrics`, `limits` and `timings` omit values that equal their defaults.
+    """
     values = msgspec.to_builtins(config)
     del values["base"]
     return dump_values(values)
 
 
 def dump_values(values: dict[str, Any]) -> str:
-    """As `dump`, for the values of a file."""
+    """Return the raw values of a configuration file as TOML."""
     lines = ["# Bootstrap configuration of a Trilith cluster, created by `trilith init`.", ""]
     tables: list[str] = []
     for name, value in values.items():
         if sections := sections_of(value):
             tables += [dump_section(name, one, is_repeated=one is not value) for one in sections if one]
-        elif value not in ((), []) and (value or name not in ("coded", "compress")):  # earlier releases refuse these
+        # Earlier releases refuse these keys.
+        elif value not in ((), []) and (value or name not in ("coded", "compress")):
             lines.append(f"{name} = {toml_value(value)}")
     return "\n".join([*lines, "", *tables])
 
 
 def sections_of(value: Any) -> list[dict[str, Any]]:
-    """The sections in which a top-level value is written; none for a plain value."""
+    """Return the TOML tables that a top-level value consists of, or an empty list for a plain value."""
     return [one for one in (value if isinstance(value, list | tuple) else [value]) if isinstance(one, dict)]
 
 
 def dump_section(name: str, values: dict[str, Any], *, is_repeated: bool) -> str:
-    """The section `[name]`, or one of the sections `[[name]]`."""
+    """Return one section as TOML, with the header `[[name]]` if `is_repeated` and `[name]` otherwise."""
     header = f"[[{name}]]\n" if is_repeated else f"[{name}]\n"
     return header + "".join(f"{key} = {toml_value(value)}\n" for key, value in values.items())
 
 
 def toml_value(value: Any) -> str:
-    """A value as TOML on one line."""
+    """Format a value as single-line TOML."""
     if isinstance(value, dict):
         keys = {name: name if re.fullmatch(r"[A-Za-z0-9_-]+", name) else toml_value(name) for name in value}
         return "{" + ", ".join(f"{keys[name]} = {toml_value(one)}" for name, one in value.items()) + "}"
     if isinstance(value, list | tuple):
         return f"[{', '.join(map(toml_value, value))}]"
     if isinstance(value, float):
-        return repr(value)  # TOML has inf, JSON has not
+        return repr(value)  # TOML can represent inf, but JSON cannot
     # All other JSON values are valid TOML, except that TOML requires DEL to be escaped.
     return json.dumps(value, ensure_ascii=False).replace("\x7f", "\\u007f")

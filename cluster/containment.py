@@ -1,8 +1,8 @@
-"""Keeps the error of one connection or call from ending the server, whose nursery has the tasks of all of them.
+"""Prevents an error in one connection or call from stopping the server, whose nursery runs the tasks of all of them.
 
-`except Exception` is not enough for that. If a task is cancelled while one of its nurseries is raising an error, trio
-raises both in a BaseExceptionGroup, which is no Exception. The cancel scope removes the cancellation from that group,
-and the error goes on without having met a handler.
+`except Exception` is not enough. If a task is cancelled while one of its nurseries is raising an error, trio raises
+both in a BaseExceptionGroup, which is not a subclass of Exception. The cancel scope then removes the cancellation from
+that group, and the error propagates without having reached a handler.
 """
 
 from cluster.errors import EndsProcess
@@ -15,10 +15,10 @@ _log = get_logger("server")
 def contain(
     error: BaseException, event: str = "connection_failed", expected: tuple[type[Exception], ...] = (), **fields: object
 ) -> None:
-    """Handle what `except BaseException` has caught around the work for one connection or call.
+    """Handle an error that `except BaseException` caught while serving one connection or call.
 
-    Logs the errors as `event`, except those that are `expected` of a client. Raises all that is no error of this work
-    alone: a cancellation, an interrupt, EndsProcess and ProgramReplaced.
+    Logs the error as `event`, unless it is one of the `expected` client errors. Re-raises everything that concerns more
+    than this connection: cancellations, interrupts, EndsProcess and ProgramReplaced.
     """
     group = error if isinstance(error, BaseExceptionGroup) else BaseExceptionGroup("", [error])
     own, rest = group.split(_is_own)

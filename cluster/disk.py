@@ -1,8 +1,8 @@
-"""Disk access: system calls on files and folders, all blocking.
+"""Disk access: blocking system calls on files and folders.
 
-`Disk` is the one place to inject faults. The journal and the chunk store reach their files only through `Disk`. Tests
-substitute a subclass that fails, records calls, or loses unsynced data at a simulated power cut. All other code uses
-the functions of this module, and the linter refuses a sync elsewhere. Methods and functions raise OSError.
+`Disk` is the single point of fault injection. The journal and the chunk store access their files only through `Disk`.
+Tests substitute a subclass that fails, records calls, or loses unsynced data in a simulated power cut. All other code
+uses the functions of this module, and the linter forbids sync calls elsewhere. Methods and functions raise OSError.
 
 Source: man 2 fallocate, fdatasync, flock, openat2, preadv2, rename, sync_file_range.
 """
@@ -22,7 +22,7 @@ from cluster.limits import MIB
 from cluster.linux import fcntl, libc
 
 FULL = (errno.ENOSPC, errno.EDQUOT)
-"""Error codes of a full disk and of a used-up quota."""
+"""The errno values for a full disk and for an exceeded quota."""
 
 _NO_FALLOCATE = (errno.EOPNOTSUPP, errno.ENOSYS)
 
@@ -30,28 +30,28 @@ _NO_LOCKS = (errno.EBADF, errno.ENOLCK, errno.EOPNOTSUPP)
 """Error codes of file systems that cannot lock, or lock only files open for writing (flock(2), 'NFS details')."""
 
 _INODES_MIN = 1000
-"""Inodes that are left free for uploads in progress and for other users of the disk."""
+"""The number of inodes to leave free for uploads in progress and for other users of the disk."""
 
-_SYNC_FILE_RANGE_WRITE = 2  # linux/fs.h
+_SYNC_FILE_RANGE_WRITE = 2  # constant from linux/fs.h
 _RWF_NOWAIT = 8
-_OPENAT2, _AT_FDCWD, _RESOLVE_CACHED = 437, -100, 0x20  # linux/openat2.h; glibc has no such function
-_PUNCH_HOLE = 3  # linux/falloc.h, with KEEP_SIZE
+_OPENAT2, _AT_FDCWD, _RESOLVE_CACHED = 437, -100, 0x20  # from linux/openat2.h; glibc has no wrapper for openat2
+_PUNCH_HOLE = 3  # FALLOC_FL_PUNCH_HOLE | FALLOC_FL_KEEP_SIZE from linux/falloc.h
 
 type Bytes = bytes | memoryview
 type StrPath = str | Path
 
 
 class Disk:
-    """System calls as methods; a subclass injects faults."""
+    """File system calls wrapped as methods, so that a subclass can inject faults."""
 
-    # Folders and names
+    # Operations on folders and file names
 
     def names(self, directory: StrPath) -> list[str]:
-        """Names in a folder, in no order."""
+        """Return the names of a folder's entries, in arbitrary order."""
         return os.listdir(directory)
 
     def exists(self, path: Path) -> bool:
-        """Whether the name exists; a symbolic link is not followed."""
+        """Return whether the path exists, without following a symbolic link."""
         try:
             os.lstat(path)
         except FileNotFoundError:
@@ -59,7 +59,7 @@ class Disk:
         return True
 
     def is_directory(self, path: Path) -> bool:
-        """Whether the name is a folder and not a link to one."""
+        """Return whether the path is a directory. A symbolic link to a directory does not count."""
         return stat.S_ISDIR(os.lstat(path).st_mode)
 
     def make_directory(self, directory: Path) -> None:
@@ -84,11 +84,11 @@ class Disk:
         os.unlink(path)
 
     def sync_directory(self, directory: Path) -> None:
-        """Make the names in a folder durable."""
+        """Sync a folder, so that the creation, renaming and removal of its entries are durable."""
         sync_directory(directory)
 
     def sync_filesystem(self, path: Path) -> None:
-        """Make everything durable on the file system that holds this path, which may be a link: syncfs(2)."""
+        """Sync the entire file system that contains this path, which may be a symbolic link. See syncfs(2)."""
         fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
         try:
             if libc.syncfs(fd) != 0:
@@ -98,18 +98,18 @@ class Disk:
             self.close(fd)
 
     def free(self, directory: Path) -> int:
-        """Bytes that can still be written to the folder's file system."""
+        """Return the free space of the folder's file system, in bytes."""
         return free_bytes(directory)
 
     def space(self, path: Path) -> tuple[int, int]:
-        """(total, free) bytes of the file system. The free bytes are 0 if no inodes are left for new files."""
+        """Return the (total, free) bytes of the file system. Free is 0 if no inodes are left for new files."""
         found = os.statvfs(path)
         return found.f_blocks * found.f_frsize, 0 if _lacks_inodes(found) else found.f_bavail * found.f_frsize
 
-    # Files
+    # Operations on files
 
     def lock(self, path: Path) -> int:
-        """As `lock_file`."""
+        """Create the file if needed, lock it, and return the descriptor that holds the lock. See `lock_file`."""
         return lock_file(path)
 
     def create(self, path: Path) -> int:
@@ -128,8 +128,8 @@ class Disk:
         """Open a file or folder for reading; a symbolic link is refused."""
         flags = os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC
         try:
-            return os.open(path, flags | os.O_NOATIME)  # otherwise a read may cost a write of the inode
-        except PermissionError:  # only the owner may use that flag
+            return os.open(path, flags | os.O_NOATIME)  # updating the access time could write the inode
+        except PermissionError:  # only the file's owner may use O_NOATIME
             return os.open(path, flags)
 
     def close(self, fd: int) -> None:
@@ -137,18 +137,19 @@ class Disk:
         os.close(fd)
 
     def size(self, fd: int) -> int:
-        """Bytes in the file, preallocated zeros included."""
+        """Return the size of the file in bytes, including preallocated zeros."""
         return os.fstat(fd).st_size
 
     def read(self, fd: int, length: int, offset: int) -> bytes:
-        """Up to `length` bytes; fewer only at the end of the file."""
+        """Read `length` bytes at `offset`. Returns fewer bytes only at the end of the file."""
         data = os.pread(fd, length, offset)
         while len(data) < length and (more := os.pread(fd, length - len(data), offset + len(data))):
             data += more
         return data
 
     def read_into(self, fd: int, view: memoryview, offset: int) -> int:
-        """Fill a buffer and return the number of bytes read; fewer only at the end of the file."""
+        """Fill a buffer from the file and return the number of bytes read, which is less only at the end of the
+        file."""
         done = os.preadv(fd, [view], offset)
         while done < len(view) and (more := os.preadv(fd, [view[done:]], offset + done)):
             done += more
@@ -167,12 +168,13 @@ class Disk:
         """
         try:
             return os.preadv(fd, [view], offset, _RWF_NOWAIT)
-        except NotImplementedError:  # a Python that was built for old systems, as conda's is
+        except NotImplementedError:  # Python builds for old systems, such as conda's, lack preadv2
             return _read_nowait_by_libc(fd, view, offset)
 
     def write(self, fd: int, buffers: Sequence[Buffer], offset: int) -> int:
-        """Write buffers one after another; may write less than all. See `write_all`."""
-        if len(buffers) == 1:  # not by pwritev: `chaos.faults.disk_errors` injects errors into pwrite64
+        """Write the buffers consecutively and return the number of bytes written, which may be short. See
+        `write_all`."""
+        if len(buffers) == 1:  # uses pwrite, because `chaos.faults.disk_errors` injects errors only into pwrite64
             return os.pwrite(fd, buffers[0], offset)
         return os.pwritev(fd, buffers, offset)
 
@@ -183,11 +185,12 @@ class Disk:
                 write_all(self, fd, bytes(min(MIB, offset + length - start)), start)
 
     def punch(self, fd: int, offset: int, length: int) -> None:
-        """Free a range of a file, which then reads as zeros. Does nothing if the file system cannot."""
+        """Punch a hole: free a range of a file, which then reads as zeros. Does nothing if the file system lacks
+        support."""
         allocate(fd, offset, length, _PUNCH_HOLE)
 
     def truncate(self, fd: int, size: int) -> None:
-        """Cut a file to `size` bytes."""
+        """Truncate a file to `size` bytes."""
         os.ftruncate(fd, size)
 
     def fdatasync(self, fd: int) -> None:
@@ -201,7 +204,7 @@ class Disk:
     # Hints to the kernel
 
     def bypass_cache(self, fd: int, bypass: bool) -> None:
-        """Let additional writes go straight to the disk, or through the page cache again: open(2), O_DIRECT.
+        """Turn direct I/O on or off for subsequent writes, which then bypass the page cache. See O_DIRECT in open(2).
 
         Fails with EINVAL if the file system does not support direct writes. A direct write fails with EINVAL too if its
         memory, offset or length is not aligned. Direct writes still need `fdatasync`.
@@ -210,10 +213,10 @@ class Disk:
         fcntl.fcntl(fd, fcntl.F_SETFL, flags | os.O_DIRECT if bypass else flags)
 
     def start_writeback(self, fd: int, offset: int, length: int) -> None:
-        """Start writing a range to the disk: sync_file_range(2). A hint: no promise, no error.
+        """Start writing a range to the disk with sync_file_range(2). This is only a hint, and never fails.
 
-        It does not wait, so write errors are reported by the next `fdatasync`. Measured: concurrent puts take 5 to 20 %
-        less time.
+        The call does not wait, so the next `fdatasync` reports any write errors. Measured: concurrent puts take 5 to 20
+        % less time.
         """
         if _sync_file_range is not None:
             _sync_file_range(fd, ctypes.c_int64(offset), ctypes.c_int64(length), _SYNC_FILE_RANGE_WRITE)
@@ -227,19 +230,19 @@ class Disk:
         os.posix_fadvise(fd, 0, 0, os.POSIX_FADV_DONTNEED)
 
     def random_bytes(self, length: int) -> bytes:
-        """Unpredictable bytes. This is a method so that a simulation can make the bytes repeatable."""
+        """Return unpredictable bytes. This is a method so that a simulation can make the bytes repeatable."""
         return os.urandom(length)
 
 
 class ReadingDisk(Disk):
-    """Opens all files only for reading, as a read-only file system requires."""
+    """A `Disk` that opens all files read-only, for use on a read-only file system."""
 
     def open(self, path: Path) -> int:
         return self.open_readonly(path)
 
 
 def write_all(disk: Disk, fd: int, data: Bytes | list[Bytes], offset: int) -> None:
-    """Write a buffer, or a list of them one after another, in as many calls as it takes."""
+    """Write a buffer, or a list of consecutive buffers, completely. Continues after short writes."""
     views = [memoryview(buffer) for buffer in (data if isinstance(data, list) else [data]) if buffer]
     while views:
         written = disk.write(fd, views, offset)
@@ -253,9 +256,9 @@ def write_all(disk: Disk, fd: int, data: Bytes | list[Bytes], offset: int) -> No
 
 
 def write_file(file: Path, content: Buffer, mode: int = 0o666) -> None:
-    """Replace a file's content atomically; it is durable on return. `mode` is that of a new file, less the umask.
+    """Replace a file's content atomically and durably. A new file gets the permissions `mode`, less the umask.
 
-    One writer at a time: the temporary file is `NAME.new`.
+    Only one writer may run at a time, because the temporary file is always `NAME.new`.
     """
     new = file.with_name(f"{file.name}.new")
     try:
@@ -263,14 +266,14 @@ def write_file(file: Path, content: Buffer, mode: int = 0o666) -> None:
             opened.write(content)
             sync_file(opened)
     except OSError as error:
-        error.filename = error.filename or str(file)  # a failed write does not say which drive is full
+        error.filename = error.filename or str(file)  # a write error has no file name, which identifies the full drive
         raise
     new.replace(file)
     sync_directory(file.parent)
 
 
 def sync_file(file: IO[bytes] | int) -> None:
-    """Make the content of an open file durable, including what Python has buffered. Its name needs `sync_directory`.
+    """Flush and sync the content of an open file. Its directory entry needs a separate `sync_directory`.
 
     After a failure the content must be written again, because a second sync succeeds without storing it.
     """
@@ -281,9 +284,10 @@ def sync_file(file: IO[bytes] | int) -> None:
 
 
 def sync_and_uncache(file: Path) -> None:
-    """Let later reads return only what a power cut leaves of a file, even if this raises OSError.
+    """Sync a file and drop it from the page cache, so that later reads return only durable data.
 
-    A killed writer has left its last write in the page cache, and a failed sync has left pages that the drive lacks.
+    The cache is dropped even if the sync raises OSError. A killed writer leaves its last write in the page cache, and a
+    failed sync leaves cached pages that never reached the drive.
     """
     with file.open("rb") as opened:
         try:
@@ -293,8 +297,8 @@ def sync_and_uncache(file: Path) -> None:
 
 
 def sync_directory(directory: Path) -> None:
-    """Make the names in a folder durable."""
-    if sys.platform == "win32":  # it cannot open a folder
+    """Sync a folder, so that the creation, renaming and removal of its entries are durable."""
+    if sys.platform == "win32":  # Windows cannot open a folder
         return
     fd = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
@@ -304,19 +308,19 @@ def sync_directory(directory: Path) -> None:
 
 
 def free_bytes(directory: Path) -> int:
-    """Bytes that can still be written to the folder's file system."""
+    """Return the free space of the folder's file system, in bytes."""
     found = os.statvfs(directory)
     return found.f_bavail * found.f_frsize
 
 
 def is_read_only(path: Path) -> bool:
-    """Whether the file system lets nobody change the path. The flags of the mount miss a snapshot of btrfs."""
+    """Return whether the path is on a read-only file system. Mount flags alone would miss read-only btrfs snapshots."""
     is_refused = libc.access(os.fsencode(path), os.W_OK) != 0 and ctypes.get_errno() == errno.EROFS
     return is_refused or bool(os.statvfs(path).f_flag & os.ST_RDONLY)
 
 
 def inode_shortage(directory: Path) -> str:
-    """A sentence if the folder's file system has too few inodes left for new files; otherwise empty."""
+    """Return an error message if the folder's file system has too few free inodes, or the empty string otherwise."""
     if not _lacks_inodes(found := os.statvfs(directory)):
         return ""
     return f"the drive of {directory} has {found.f_favail} inodes free, and {_INODES_MIN} are needed"
@@ -327,10 +331,10 @@ def _lacks_inodes(found: "os.statvfs_result") -> bool:
 
 
 def allocate(fd: int, offset: int, length: int, mode: int = 0) -> bool:
-    """Preallocate bytes [offset, offset + length), keeping existing content; False if the file system cannot.
+    """Preallocate bytes [offset, offset + length), keeping existing content. Return False if that is not supported.
 
-    Not `os.posix_fallocate`: where the file system cannot, glibc writes a byte into every block, and so overwrites what
-    another thread writes there at the same time.
+    `os.posix_fallocate` is unsafe here: on a file system without support, glibc emulates it by writing a byte into
+    every block, which overwrites what another thread writes there concurrently.
     """
     code = errno.EINTR
     while code == errno.EINTR:
@@ -343,12 +347,12 @@ def allocate(fd: int, offset: int, length: int, mode: int = 0) -> bool:
 
 
 def lock_file(path: Path, *, busy: Exception | None = None) -> int:
-    """Create a file if needed and lock it for this process; the lock ends when the returned descriptor is closed.
+    """Create a file if needed, lock it for this process, and return the descriptor. Closing it releases the lock.
 
-    The holder may rename or remove the file; the next caller then locks a new file of that name. If another process has
-    the lock, this raises `busy`, or by default BlockingIOError.
+    The lock's owner may rename or remove the file; the next caller then locks a new file of that name. If another
+    process holds the lock, this raises `busy`, or by default BlockingIOError.
     """
-    if sys.platform == "win32":  # there, nobody can rename or remove an open file
+    if sys.platform == "win32":  # on Windows, an open file cannot be renamed or removed
         import msvcrt
 
         fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_BINARY, 0o600)
@@ -356,7 +360,7 @@ def lock_file(path: Path, *, busy: Exception | None = None) -> int:
             msvcrt.locking(fd, msvcrt.LK_NBLCK, 1)
         except OSError:
             os.close(fd)
-            raise busy or BlockingIOError(errno.EAGAIN, "another process has locked it", str(path)) from None
+            raise busy or BlockingIOError(errno.EAGAIN, "another process has locked this file", str(path)) from None
         return fd
     while True:
         fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
@@ -369,12 +373,14 @@ def lock_file(path: Path, *, busy: Exception | None = None) -> int:
             if busy and isinstance(error, BlockingIOError):
                 raise busy from None
             raise
-        os.close(fd)  # removed between open and flock
+        os.close(fd)  # the file was removed between open and flock, so try again
 
 
 def lock_folder(folder: Path, *, busy: Exception | None = None) -> int:
-    """Lock a folder for this process, as `lock_file` does. Also raises Refused (CannotLock) if the file system cannot
-    lock folders."""
+    """Lock a folder for this process and return the descriptor, as `lock_file` does for a file.
+
+    Raises Refused (CannotLock) if the file system cannot lock folders.
+    """
     fd = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -386,14 +392,15 @@ def lock_folder(folder: Path, *, busy: Exception | None = None) -> int:
             raise
         raise Refused(
             "CannotLock",
-            f"{folder} is on a file system that cannot lock a folder ({error.strerror}), as some network file systems "
-            "cannot; two processes could use it at once. Move it to a local disk",
+            f"{folder} is on a file system that cannot lock a directory ({error.strerror}), which is common for "
+            "network file systems. Without a lock, two processes could use the directory at the same time. "
+            "Move it to a local disk",
         ) from error
     return fd
 
 
 def is_named(path: Path, fd: int) -> bool:
-    """Whether the open file still has this name."""
+    """Return whether `path` still refers to the open file `fd`."""
     try:
         return os.path.samestat(path.stat(), os.fstat(fd))
     except FileNotFoundError:
@@ -421,4 +428,4 @@ _sync_file_range = getattr(libc, "sync_file_range", None)
 _preadv2 = getattr(libc, "preadv64v2", None)
 
 READS_CACHE = hasattr(os, "RWF_NOWAIT") or _preadv2 is not None
-"""Whether this system can read from the page cache only."""
+"""Whether this system supports non-blocking reads that are served only from the page cache (RWF_NOWAIT)."""

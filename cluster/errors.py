@@ -1,12 +1,12 @@
-"""The four kinds of errors, by what the caller may do next. No other errors cross a boundary:
+"""The four kinds of errors, classified by what the caller may do next. No other errors cross a layer boundary:
 
 * `Refused`: the request is wrong or not allowed; the same request will be refused again.
-* `Unavailable`: it did not happen, and may work later or elsewhere.
-* `OutcomeUnknown`: it may have happened; repeat it only under the same idempotency key.
-* `Corrupt`: stored bytes do not match their name or checksum; quarantine and repair.
+* `Unavailable`: the operation did not happen, and may succeed later or on another node.
+* `OutcomeUnknown`: the operation may have happened; retry it only with the same idempotency key.
+* `Corrupt`: stored bytes do not match their name or checksum; quarantine and repair them.
 
-Every error has a `code` (one CamelCase word, stable, for clients to match), a message with what was wrong, its value
-and what is allowed, and, if a limit was the reason, that limit.
+Every error has a `code`, which is a stable CamelCase word for clients to match. Its message states what was wrong, the
+value and what is allowed. If a limit caused the error, the error also carries that limit.
 """
 
 from collections.abc import Iterator
@@ -24,7 +24,7 @@ deep nesting causes RecursionError."""
 
 
 class EndsProcess(Exception):
-    """The process cannot safely go on. No server takes this for the error of one connection."""
+    """A fatal error after which the process must exit. Servers never treat it as the failure of a single connection."""
 
 
 class WireError(msgspec.Struct, frozen=True, array_like=True):
@@ -39,9 +39,9 @@ class WireError(msgspec.Struct, frozen=True, array_like=True):
 
 
 class TrilithError(Exception):
-    """Base of the four kinds. Never raised itself.
+    """The base class of the four kinds of errors. It is never raised directly.
 
-    `limit` maps names of limits to their values; `detail` has facts for programs, such as the leader's slot.
+    `limit` maps the names of limits to their values. `detail` holds machine-readable fields, such as the leader's slot.
     """
 
     kind: ClassVar[Kind]
@@ -63,11 +63,11 @@ class TrilithError(Exception):
         self.detail = detail
 
     def to_wire(self) -> WireError:
-        """The error as a value for an error frame."""
+        """Convert the error to the value that an RPC error frame carries."""
         return WireError(self.kind, self.code, self.message, self.retry_after_s, self.limit, self.detail)
 
     def __reduce__(self) -> tuple[Any, ...]:
-        raise TypeError("errors travel as WireError values and are never pickled")
+        raise TypeError("errors must be sent as WireError values and cannot be pickled")
 
 
 class Refused(TrilithError):
@@ -77,19 +77,19 @@ class Refused(TrilithError):
 
 
 class Unavailable(TrilithError):
-    """It did not happen: retry later or elsewhere, with any key."""
+    """The operation did not happen. The caller may retry later or on another node, with any idempotency key."""
 
     kind = "unavailable"
 
 
 class OutcomeUnknown(TrilithError):
-    """It may have happened: retry under the same idempotency key only."""
+    """The operation may or may not have happened. The caller may retry only with the same idempotency key."""
 
     kind = "outcome_unknown"
 
 
 class Corrupt(TrilithError):
-    """Stored bytes failed verification: quarantine, repair, never serve."""
+    """Stored bytes failed verification. They must be quarantined and repaired, and never served."""
 
     kind = "corrupt"
 
@@ -98,7 +98,7 @@ _KINDS: dict[Kind, type[TrilithError]] = {kind.kind: kind for kind in (Refused, 
 
 
 class suppress_refused(AbstractContextManager[None, bool]):  # noqa: N801 - named like `contextlib.suppress`
-    """Ends its block without an error at a refusal with one of these codes."""
+    """A context manager that suppresses Refused errors with one of the given codes."""
 
     _kind: ClassVar[type[TrilithError]] = Refused
 
@@ -110,15 +110,17 @@ class suppress_refused(AbstractContextManager[None, bool]):  # noqa: N801 - name
 
 
 class suppress_unavailable(suppress_refused):  # noqa: N801
-    """Ends its block without an error at an Unavailable with one of these codes."""
+    """A context manager that suppresses Unavailable errors with one of the given codes."""
 
     _kind = Unavailable
 
 
 @contextmanager
 def refused_as(code: str, new_code: str, message: str = "") -> Iterator[None]:
-    """Replace a refusal with `code` by one with `new_code`, which has no details. Its message stays unless one is
-    given."""
+    """Translate a Refused error with `code` into one with `new_code`.
+
+    The new error has no details. It keeps the original message unless `message` is given.
+    """
     try:
         yield
     except Refused as error:
@@ -128,6 +130,6 @@ def refused_as(code: str, new_code: str, message: str = "") -> Iterator[None]:
 
 
 def from_wire(wire: WireError) -> TrilithError:
-    """The exception of a received error frame."""
+    """Return the exception that a received error frame represents."""
     kind = _KINDS[wire.kind]
     return kind(wire.code, wire.message, retry_after_s=wire.retry_after_s, limit=wire.limit, detail=wire.detail)

@@ -1,24 +1,27 @@
-"""Exit codes: of the roles, for the supervisor, and of the commands, for scripts.
+"""The exit codes of node processes, which the supervisor reads, and of commands, which scripts read.
 
-The role codes follow sysexits.h, so that init systems understand them too.
+The codes of node processes follow sysexits.h, so that init systems understand them too.
 """
 
 from enum import IntEnum
 
 
 class RoleExit(IntEnum):
-    """Exit codes of a role."""
+    """Exit codes of a node process: a member, chunk daemon, API process or steward."""
 
-    DONE = 0  # ended by SIGTERM or SIGINT, in order
-    INTERNAL = 70  # EX_SOFTWARE: a defect or a lost peer; restart
-    AGAIN = 75  # EX_TEMPFAIL: restart at once; the next start has work to do (install a snapshot, report a lost disk)
+    DONE = 0  # clean shutdown after SIGTERM or SIGINT
+    INTERNAL = 70  # EX_SOFTWARE: a bug or a lost peer; the supervisor restarts the process
+    AGAIN = 75  # EX_TEMPFAIL: restart immediately, such as to install a snapshot or report a lost disk
     DISK = 74  # EX_IOERR: journal or database failed; never restarted, an operator must act
     CONFIG = 78  # EX_CONFIG: wrong configuration or folder; never restarted
 
 
 NOT_RESTARTED = frozenset({RoleExit.DISK, RoleExit.CONFIG})
-"""Exit codes that a restart would only repeat. A process that a signal killed is restarted, because one request that
-crashes a process must not stop it for good. A member checks its last crash itself (`metaraft.server.crash_marker`)."""
+"""The exit codes after which the supervisor does not restart a process, because it would fail again.
+
+A process that was killed by a signal is restarted, because one request that crashes a process must not stop it
+permanently. A member checks the cause of its last crash itself (`metaraft.server.crash_marker`).
+"""
 
 
 class CommandExit(IntEnum):
@@ -29,9 +32,9 @@ class CommandExit(IntEnum):
     USAGE = 2  # the command line is wrong (click's own code)
     NOT_FOUND = 3  # no such bucket, key or file
     UNAUTHORISED = 4  # no keys, wrong keys, or not allowed
-    UNAVAILABLE = 5  # it did not happen; try again
-    UNKNOWN = 6  # it may have happened
+    UNAVAILABLE = 5  # the operation did not happen; try again
+    UNKNOWN = 6  # the operation may or may not have happened
     CORRUPT = 7  # bytes did not match their checksum
-    INCOMPLETE = 8  # done, but something is missing, which the output names
-    INTERRUPTED = 130  # Ctrl-C
+    INCOMPLETE = 8  # finished, except for the items that the output lists
+    INTERRUPTED = 130  # interrupted with Ctrl-C
     BROKEN_PIPE = 141  # the reader of the output closed the pipe

@@ -1,9 +1,9 @@
-"""Divides a limited resource of one process among its callers.
+"""Shares a limited resource of one process fairly among its callers.
 
 Two rules apply to each such resource:
-* A caller gets more only while it holds less than `HELD_PER_FREE` times what is free. So some of the resource stays
-  free for others, however long a caller keeps what it has (the "dynamic threshold" of packet switches).
-* Of the callers that wait, the one that holds least is served first.
+* A caller gets more only while it holds less than `HELD_PER_FREE` times the free amount. Part of the resource therefore
+  stays free for others, however long a caller keeps its share (the "dynamic threshold" of packet switches).
+* Among the waiting callers, the one that holds the least is served first.
 """
 
 from collections import OrderedDict
@@ -14,28 +14,28 @@ from math import inf
 import trio
 
 HELD_PER_FREE = 8
-"""A caller that is alone gets eight ninths of a resource."""
+"""The largest ratio of one caller's share to the free amount. A single caller can get eight ninths of a resource."""
 
 ADVANCING_S = 40.0
-"""How long a task waits in a queue that advances. Clients give up after 60 s."""
+"""The longest time that a task waits in a queue that is making progress. Clients time out after 60 s."""
 
 OWN_WORK = ""
-"""The caller of work that belongs to no request. It may use all of a resource."""
+"""The caller id of background work that belongs to no request. This caller may use an entire resource."""
 
 current_caller = ContextVar("caller", default=OWN_WORK)
-"""The caller for whom this task works. The tasks that a request starts inherit it."""
+"""The caller on whose behalf the current task runs. Tasks that a request starts inherit the value."""
 
 _RECHECK_S = 1.0
-"""How often a waiting task looks for slots that became free without a release."""
+"""How often a waiting task checks for slots that became free without a call to `release`."""
 
 
 def is_within_share(caller: str, held: int, free: int) -> bool:
-    """Whether a caller that has `held` of a resource may take some of what is `free`."""
+    """Return whether a caller that holds the amount `held` of a resource may acquire more, given the `free` amount."""
     return free > 0 and (held < HELD_PER_FREE * free or caller == OWN_WORK)
 
 
 class FairQueue[T]:
-    """Waiting items, in order for each caller. `held` has the amount of each caller that holds something."""
+    """A queue that keeps one FIFO list per caller. `held` maps each caller to the amount that it currently holds."""
 
     def __init__(self, held: Mapping[str, int]) -> None:
         self._held = held
@@ -43,7 +43,7 @@ class FairQueue[T]:
         self.length = 0
 
     def add(self, caller: str, item: T) -> None:
-        """Append an item."""
+        """Append an item to the caller's list."""
         self.callers.setdefault(caller, OrderedDict())[item] = None
         self.length += 1
 
@@ -56,7 +56,7 @@ class FairQueue[T]:
             self.callers[caller] = items
 
     def first(self) -> tuple[str, T]:
-        """The caller that holds least, and its oldest item. The queue must not be empty."""
+        """Return the caller that holds the least, and that caller's oldest item. The queue must not be empty."""
         caller = next((one for one in self.callers if one not in self._held), None)
         if caller is None:
             caller = min(self.callers, key=self._held.__getitem__)
@@ -64,8 +64,11 @@ class FairQueue[T]:
 
 
 class FairSlots:
-    """A semaphore with the two rules. `most` returns the number of slots, and `idle` the number of taken slots that do
-    not count against it."""
+    """A semaphore that limits each caller's share, and serves the waiting caller with the fewest slots first.
+
+    `most` returns the total number of slots. `idle` returns the number of acquired slots that do not count against the
+    total.
+    """
 
     def __init__(self, most: Callable[[], int], idle: Callable[[], int] = lambda: 0) -> None:
         self.most = most
@@ -76,7 +79,8 @@ class FairSlots:
         self._served_at = -inf  # when the last waiting task got a slot
 
     def take_nowait(self, caller: str, most: int | None = None) -> bool:
-        """Take a slot if the caller may have one at once. `most` replaces the number of slots for this call."""
+        """Acquire a slot without waiting, and return whether that succeeded. `most` overrides the total for this
+        call."""
         most = self.most() if most is None else most
         if caller in self.waiting.callers or (2 * self.taken >= most and not self._has_room(caller, most)):
             return False
@@ -85,9 +89,9 @@ class FairSlots:
         return True
 
     async def take(self, caller: str, deadline: float, *, follows_queue: bool = False) -> bool:
-        """Wait for a slot; False if the deadline comes first. After a cancellation no slot is taken.
+        """Wait for a slot, and return False if the deadline passes first. A cancelled call holds no slot.
 
-        With `follows_queue` the wait begins again whenever another task is served, for `ADVANCING_S` at most.
+        With `follows_queue`, the timeout restarts whenever another task gets a slot, up to `ADVANCING_S` in total.
         """
         granted, began = trio.Event(), trio.current_time()
         wait_s = deadline - began
@@ -110,7 +114,7 @@ class FairSlots:
         return granted.is_set()
 
     def release(self, caller: str) -> None:
-        """Give a slot back."""
+        """Release one of the caller's slots."""
         self.taken -= 1
         if left := self.held.pop(caller) - 1:
             self.held[caller] = left

@@ -1,43 +1,51 @@
-"""The table of the small files in a host's folder: its configuration, its keys and its notes.
+"""The table of the small files in a host's cluster folder: configuration, keys and state records.
 
-A server copies each of these files to all its folders (`api.host.folders`), and a work folder has them all. A new file
-needs one row in `HOST_FILES`. The other files in `tls` have no row: they are copied too, and are needed.
+A server copies each of these files to all its folders (`api.host.folders`), and a work folder contains all of them. A
+new file needs one row in `HOST_FILES`. Files in `tls` without a row are copied too, and count as required.
 """
 
 import os
 from typing import NamedTuple
 
 COPY_FILE = "cluster.copy"
-"""Has a second copy of the small files in each folder of a server."""
+"""The file that holds a backup copy of the small host files, in each folder of a server."""
 MINIO_CONFIG_FILE = "minio-config.json"
-"""Has what `mc admin config` has set (`api.operator.minio.config.stored`)."""
+"""The file that stores the settings made with `mc admin config` (`api.operator.minio.config.stored`)."""
 RETIRED_FILE = "credentials.retired"
-"""Has a hash of each secret that `trilith key rotate-root` has replaced, so that no variable brings one back."""
+"""The file with a hash of each root secret that `trilith key rotate-root` has replaced.
+
+It prevents an outdated environment variable from reinstating an old secret.
+"""
 APPLIED_VARIABLES_FILE = "variables.applied"
-"""Names the settings that MinIO's variables have set. Each release has written it in servers, and only there."""
+"""The file that lists the settings taken from MinIO's environment variables.
+
+Every release writes it for `trilith server` and never otherwise, so it also identifies a server's folder.
+"""
 FIRST_LAYOUT_FILE = "layout.first"
-"""States whether the cluster began as one of `trilith server` (`cluster.local.first_layout`)."""
+"""The file that records whether `trilith server` created the cluster (`cluster.local.first_layout`)."""
 
 LAYOUT_FILE = "layout.json"
-"""Has the size of a server, and its change in progress (`cluster.local.server_layout`)."""
+"""The file that records the size of a server and any resize in progress (`cluster.local.server_layout`)."""
 
 ROOT_KEY, CLUSTER_KEY, CERTIFICATE = "root key", "cluster key", "certificate"
 AUTHORITY, MINIO_CONFIG = "key of the CA", "settings of mc admin config"
 
 
 class HostFile(NamedTuple):
-    """One file, by its usual path in the folder. `Config.host_file` returns its real path."""
+    """A small file in a host's cluster folder. `name` is its default path; `Config.host_file` returns the real path."""
 
     name: str
     is_needed: bool = False
-    """No command deletes the file, so a server restores it from the copy if it is missing."""
+    """Whether the file must exist. No command deletes such a file, so a server restores it from the backup copy."""
     in_setup: bool = False
-    """Mirrors and backups carry the file, so it returns after a recovery (`cluster.local.setup`)."""
+    """Whether mirrors and backups include the file, so that a recovery restores it (`cluster.local.setup`)."""
     is_set_aside: bool = False
-    """A recovery moves the file away, because the new cluster must not use it."""
+    """Whether a recovery moves the file aside, because the recovered cluster must not use it."""
     shared_as: str = ""
-    """The item by which all hosts share the file (`api.steward.host_sync.items`). Its files are written in the table's
-    order."""
+    """The name of the item through which the file is synchronized between hosts (`api.steward.host_sync.items`).
+
+    The files of one item are written in the order of `HOST_FILES`.
+    """
 
 
 HOST_FILES = (
@@ -63,13 +71,14 @@ HOST_FILES = (
     HostFile(FIRST_LAYOUT_FILE, in_setup=True),
     HostFile(LAYOUT_FILE, is_needed=True),
     HostFile("settings.applied.toml"),
-    HostFile("cluster.toml", is_needed=True, is_set_aside=True),  # last: it marks a cluster until all else is set aside
+    HostFile("cluster.toml", is_needed=True, is_set_aside=True),  # moved last: it marks the folder as a cluster
 )
 
 OWN_FILES = tuple(one.name for one in HOST_FILES if "/" not in one.name)
-"""The names of the files outside `tls`."""
+"""The names of the host files that are not in the `tls` folder."""
 
 
 def is_server_folder(folder: str | os.PathLike[str]) -> bool:
-    """Whether a cluster's folder or work folder has the layout of `trilith server`, also while `trilith up` runs it."""
+    """Return whether a cluster folder or work folder has the layout of `trilith server`, even if `trilith up` runs
+    it."""
     return any(os.path.exists(os.path.join(folder, name)) for name in (APPLIED_VARIABLES_FILE, COPY_FILE))

@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from cryptography.hazmat.primitives import hashes, serialization
     from cryptography.hazmat.primitives.asymmetric import ec
     from cryptography.x509 import oid
-else:  # nodes on Unix sockets have no certificates
+else:  # imported lazily, because nodes on Unix sockets have no certificates
     exceptions = import_lazily("cryptography.exceptions")
     x509 = import_lazily("cryptography.x509")
     oid = import_lazily("cryptography.x509.oid")
@@ -43,13 +43,13 @@ else:  # nodes on Unix sockets have no certificates
     ec = import_lazily("cryptography.hazmat.primitives.asymmetric.ec")
 
 _VALID = timedelta(days=20 * 365)
-"""Lifetime of certificates (nodes run for years, and nobody remembers to renew certificates)."""
+"""The lifetime of certificates. It is long because nodes run for years, and renewals are easily forgotten."""
 
 AUTHORITY_NAME = "Trilith cluster"
-"""Begins the name of a cluster's CA, which ends with the id of the cluster."""
+"""The prefix of the common name of a cluster's CA. The cluster id follows it."""
 
 OPERATOR_NAME = "operator"
-"""The peer name of an operator's command on Unix sockets, where no certificate proves a name."""
+"""The peer name that an operator's command uses on Unix sockets, where there is no certificate to provide a name."""
 
 TOKEN_LENGTH_MIN = 32
 _TOKEN = re.compile(rf"[A-Za-z0-9_-]{{{TOKEN_LENGTH_MIN},}}")
@@ -58,17 +58,21 @@ _ACCESS_ALPHABET = "ABCDEFGHIJKLMNOPQRSTUVWXYZ234567"
 _SECRET_ALPHABET = string.ascii_letters + string.digits
 
 ACCESS_KEY = re.compile(r"[A-Za-z0-9_.@+-]{3,128}")
-"""What a user's access key may be. IAM's AccessKeyId has 16 to 128 letters, digits and underscores; in MinIO it is the
-name of the user."""
+"""The syntax of a user's access key.
+
+It is wider than IAM's AccessKeyId (16 to 128 letters, digits and underscores), because MinIO uses the user's name as
+the access key.
+"""
 
 _SECRET_KEY = re.compile(r"\S.{6,126}\S")
 
 
 @dataclass(frozen=True, slots=True)
 class NodeIdentity:
-    """Cluster, own name and role, and the TLS contexts for TCP (None: this node uses Unix sockets only).
+    """The identity of a node: its cluster, name, role and TLS contexts.
 
-    `run` is the folder in which the nodes of this host have their shortcuts (`cluster.rpc.sockets`).
+    The contexts are None if the node uses only Unix sockets. `run` is the folder with the Unix sockets through which
+    the nodes of this host reach each other without TCP (`cluster.rpc.sockets`).
     """
 
     cluster_id: str
@@ -80,13 +84,16 @@ class NodeIdentity:
     run: Path | None = None
 
     def renewed(self) -> NodeIdentity:
-        """The identity to use for a new connection. It has new TLS contexts if the key files have changed."""
+        """Return the identity to use for a new connection, with new TLS contexts if the key files have changed."""
         return self if self.files is None else self.files.renew(self)
 
 
 class KeyFiles:
-    """The certificate, key and CA of a node in a folder. Changed files are used as soon as they match each other. Until
-    then the previous files stay in use. Open connections always keep the previous files."""
+    """Watches a node's certificate, private key and CA certificate in a folder for changes.
+
+    Changed files are used as soon as they match each other. Until then the previous files stay in use. Open connections
+    always keep the previous files.
+    """
 
     def __init__(self, folder: Path, name: str, *, seen: bool = True) -> None:
         self.folder = folder
@@ -95,10 +102,10 @@ class KeyFiles:
         self._renewed: NodeIdentity | None = None
 
     def renew(self, identity: NodeIdentity) -> NodeIdentity:
-        """The identity with contexts from the present files."""
+        """Return `identity` with TLS contexts that are built from the current key files."""
         seen = self._versions()
         if seen != self._seen:
-            # Imported late: it is half the start time of a command, and commands write no log.
+            # Imported lazily: the logging module takes half of a command's startup time, and commands write no log.
             from cluster.log import get_logger
 
             log = get_logger("identity")
@@ -121,7 +128,7 @@ class KeyFiles:
 
 
 def file_version(file: Path) -> tuple[int, int] | None:
-    """A value that changes when a file is replaced or written. None if the file cannot be found."""
+    """Return a value that changes whenever the file is replaced or written, or None if the file cannot be found."""
     try:
         found = file.stat()
     except OSError:
@@ -130,7 +137,7 @@ def file_version(file: Path) -> tuple[int, int] | None:
 
 
 class Credentials(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
-    """An access key and its secret. A root key that was renamed has its first name in `account`."""
+    """An access key and its secret. For a root key that was renamed, `account` holds the original access key."""
 
     access_key: str
     secret_key: str
@@ -138,7 +145,7 @@ class Credentials(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_
 
     @property
     def account_id(self) -> str:
-        """For the root key, the canonical id of its account, which owns buckets and users and so never changes."""
+        """The canonical id of the root key's account. It never changes, because the account owns buckets and users."""
         return self.account or self.access_key
 
     def __repr__(self) -> str:
@@ -146,10 +153,12 @@ class Credentials(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_
 
 
 def load_identity(config: Config, name: str) -> NodeIdentity:
-    """The identity of a node of the configuration; TLS files are read if any node uses TCP. Otherwise `renewed` reads
-    them once they exist, because a cluster on one machine gets certificates while it runs.
+    """Load the identity of a configured node.
 
-    Raises Refused (BadKeys) with the file that is missing or wrong.
+    The TLS files are read if any node uses TCP. Otherwise `renewed` reads them once they exist, because a
+    single-machine cluster can get certificates while it runs.
+
+    Raises Refused (BadKeys) if a file is missing or invalid.
     """
     if not speaks_tcp(config):
         found = NodeIdentity(
@@ -162,9 +171,10 @@ def load_identity(config: Config, name: str) -> NodeIdentity:
 
 
 def operator_identity(config: Config) -> NodeIdentity:
-    """The identity of a command that an operator runs on a host of the cluster.
+    """Return the identity for a command that an operator runs on a host of the cluster.
 
-    With TCP, this is the identity of the node `operator_name`. Raises Refused (BadKeys).
+    With TCP, the command borrows the identity of the node that `operator_name` selects. Raises Refused (BadKeys) if
+    this host has no usable node keys.
     """
     if not speaks_tcp(config):
         return NodeIdentity(config.cluster_id, OPERATOR_NAME)
@@ -172,10 +182,12 @@ def operator_identity(config: Config) -> NodeIdentity:
 
 
 def operator_name(config: Config) -> str:
-    """The first node whose keys are on this host. Raises Refused (BadKeys).
+    """Return the name of a node whose keys are on this host, for an operator's command to use.
 
-    Members and stewards come first, because some RPC methods accept only them. Chunk daemons come last, because most
-    methods refuse them. A member without a folder has moved away, and its key may not be registered.
+    Members and stewards are preferred, because some RPC methods accept only them. Chunk daemons come last, because most
+    methods refuse them. A member without a folder has moved to another host, and its key may not be registered.
+
+    Raises Refused (BadKeys) if this host has no node keys.
     """
     folder = config.path(config.identity.tls)
     members = [node for node in config.member if os.path.exists(config.path(node.directory))]
@@ -183,24 +195,27 @@ def operator_name(config: Config) -> str:
     for node in nodes:
         if (folder / f"{node.name}.key").exists():
             return node.name
-    raise Refused("BadKeys", f"{folder} has the keys of no node; run this on a host of the cluster")
+    raise Refused("BadKeys", f"{folder} contains no node keys; run this command on a host of the cluster")
 
 
 def speaks_tcp(config: Config) -> bool:
-    """Whether any node uses TCP. In that case all nodes have keys."""
+    """Return whether any node uses TCP, in which case all nodes have TLS keys."""
     texts = [text for member in config.member for text in (member.listen, member.dial or member.listen)]
     texts += [text for node in config.chunkd for text in (node.listen, node.dial or node.listen)]
     return any(isinstance(address(text, config.base), TcpAddress) for text in texts)
 
 
 def tls_identity(folder: Path, cluster_id: str, name: str) -> NodeIdentity:
-    """The identity from `NAME.pem`, `NAME.key` and `ca.pem` in a folder. Raises Refused (BadKeys)."""
+    """Load a node's identity from `NAME.pem`, `NAME.key` and `ca.pem` in a folder.
+
+    Raises Refused (BadKeys) if a file is unusable, or if other users can read the key.
+    """
     key = folder / f"{name}.key"
     try:
         if _is_exposed(key, 0o077):
             raise Refused("BadKeys", f"{key} can be read by others; its mode must be 0600")
         server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-        client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)  # checks the name
+        client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)  # this mode verifies the server's name
         for context in (server, client):
             context.minimum_version = ssl.TLSVersion.TLSv1_3
             context.verify_mode = ssl.CERT_REQUIRED
@@ -214,14 +229,17 @@ def tls_identity(folder: Path, cluster_id: str, name: str) -> NodeIdentity:
 
 
 def peer_role(certificate: bytes) -> str:
-    """The role in a verified certificate (DER). Empty if an earlier version of the program issued the certificate."""
+    """Return the role in a verified DER certificate. It is empty if an earlier release issued the certificate."""
     subject = x509.load_der_x509_certificate(certificate).subject
     units = subject.get_attributes_for_oid(oid.NameOID.ORGANIZATIONAL_UNIT_NAME)
     return str(units[0].value) if units else ""
 
 
 def peer_name(certificate: bytes | None) -> str:
-    """The node name in a verified certificate (DER). Raises Refused (BadCertificate)."""
+    """Return the node name in a verified DER certificate.
+
+    Raises Refused (BadCertificate) unless there is a certificate with exactly one DNS name.
+    """
     if certificate is None:
         raise Refused("BadCertificate", "the peer sent no certificate")
     found = x509.load_der_x509_certificate(certificate)
@@ -249,10 +267,12 @@ def make_ca(folder: Path, cluster_id: str) -> None:
 def make_node_certificate(
     folder: Path, name: str, role: str = "", *, renew: bool = False, announce: Callable[[bytes], None] | None = None
 ) -> None:
-    """Create a node's `NAME.pem` and `NAME.key`, signed by the folder's CA, unless they exist; `renew`: replace them.
-    Its role is the organizational unit. `announce` is called with the certificate before the files are written.
+    """Create a node's `NAME.pem` and `NAME.key`, signed by the folder's CA.
 
-    Raises Refused (BadName, NoAuthority).
+    Existing files are replaced only with `renew`. The role is stored as the organizational unit. `announce` is called
+    with the certificate before the files are written.
+
+    Raises Refused (BadName) for an invalid name, and Refused (NoAuthority) if the folder has no usable CA.
     """
     if not renew and (folder / f"{name}.pem").exists() and (folder / f"{name}.key").exists():
         return
@@ -265,10 +285,14 @@ def make_node_certificate(
 
 
 def certify(folder: Path, name: str, role: str, key: ec.EllipticCurvePublicKey) -> bytes:
-    """A node's certificate (PEM) for its public key, signed by the folder's CA. Raises Refused (BadName,
-    NoAuthority)."""
+    """Return a PEM certificate for a node's public key, signed by the folder's CA.
+
+    Raises Refused (BadName) for an invalid name, and Refused (NoAuthority) if the folder has no usable CA.
+    """
     if not name.isascii() or not name.replace("-", "").isalnum() or len(name) > 63:
-        raise Refused("BadName", f"node name {name!r} cannot be certified: 1 to 63 letters, digits and hyphens")
+        raise Refused(
+            "BadName", f"cannot issue a certificate for node name {name!r}: use 1 to 63 letters, digits and hyphens"
+        )
     try:
         issuer = x509.load_pem_x509_certificate((folder / "ca.pem").read_bytes())
         issuer_key = serialization.load_pem_private_key((folder / "ca.key").read_bytes(), None)
@@ -290,7 +314,7 @@ def certify(folder: Path, name: str, role: str, key: ec.EllipticCurvePublicKey) 
 
 
 def has_authority(folder: Path) -> bool:
-    """Whether a folder has the private key that belongs to its `ca.pem`."""
+    """Return whether a folder contains the private key that matches its `ca.pem`."""
     try:
         key = serialization.load_pem_private_key((folder / "ca.key").read_bytes(), None)
         return key.public_key() == x509.load_pem_x509_certificate((folder / "ca.pem").read_bytes()).public_key()
@@ -299,7 +323,7 @@ def has_authority(folder: Path) -> bool:
 
 
 def make_key() -> tuple[bytes, bytes]:
-    """A new private key for a certificate, and its public key; both PEM."""
+    """Generate a key pair for a certificate, and return the private and the public key in PEM format."""
     key = ec.generate_private_key(ec.SECP256R1())
     return _pem(key), key.public_key().public_bytes(
         serialization.Encoding.PEM, serialization.PublicFormat.SubjectPublicKeyInfo
@@ -307,18 +331,19 @@ def make_key() -> tuple[bytes, bytes]:
 
 
 def read_public_key(pem: bytes) -> ec.EllipticCurvePublicKey:
-    """A public key as `make_key` makes it. Raises Refused (BadKeys)."""
+    """Parse a PEM public key that `make_key` generated. Raises Refused (BadKeys) unless it is a P-256 key."""
     try:
         key = serialization.load_pem_public_key(pem)
     except (ValueError, exceptions.UnsupportedAlgorithm) as error:
-        raise Refused("BadKeys", f"this is no public key: {error}") from error
+        raise Refused("BadKeys", f"this is not a valid public key: {error}") from error
     if not isinstance(key, ec.EllipticCurvePublicKey) or not isinstance(key.curve, ec.SECP256R1):
-        raise Refused("BadKeys", "the public key is not one of the curve P-256")
+        raise Refused("BadKeys", "the public key does not use the elliptic curve P-256")
     return key
 
 
 def self_signed(name: str, *extensions: x509.ExtensionType) -> tuple[bytes, bytes]:
-    """A self-signed certificate and its private key, both PEM. Clients must know the certificate in advance."""
+    """Return a new self-signed certificate and its private key, both PEM. Clients must know the certificate in
+    advance."""
     key = ec.generate_private_key(ec.SECP256R1())
     subject = x509.Name([x509.NameAttribute(oid.NameOID.COMMON_NAME, name)])
     certificate = sign_certificate(subject, subject, key.public_key(), key, *extensions)
@@ -326,41 +351,47 @@ def self_signed(name: str, *extensions: x509.ExtensionType) -> tuple[bytes, byte
 
 
 def invalid_key(key: Credentials) -> str | None:
-    """Why the key is not valid, or None. Never contains a part of the secret."""
+    """Return the reason why the credentials are invalid, or None. The reason never includes any part of the secret."""
     if not ACCESS_KEY.fullmatch(key.access_key):
-        return f"access key {key.access_key[:140]!r} is not valid: 3 to 128 letters, digits and any of _.@+-"
+        return (
+            f"access key {key.access_key[:140]!r} is not valid: it must have 3 to 128 letters, digits and any of _.@+-"
+        )
     if not (_SECRET_KEY.fullmatch(key.secret_key) and key.secret_key.isprintable()):
-        return "the secret key is not valid: 8 to 128 printable characters, without a space at either end"
+        return "the secret key is not valid: it must have 8 to 128 printable characters, without a space at either end"
     return None
 
 
 def random_credentials() -> Credentials:
-    """A random access key of 20 letters and digits with a secret of 40 characters, like Amazon's. The secret has only
-    letters and digits, because a command would mistake a secret that begins with `-` for an option."""
+    """Return a random access key of 20 characters with a secret of 40 characters, like Amazon's.
+
+    The secret has only letters and digits, because a command would mistake a secret that begins with `-` for an option.
+    """
     access = "".join(secrets.choice(_ACCESS_ALPHABET) for _ in range(20))
     return Credentials(access, "".join(secrets.choice(_SECRET_ALPHABET) for _ in range(40)))
 
 
 def make_credentials(path: Path) -> Credentials:
-    """Create the file of a random root key. Raises Refused (CredentialsExist): a key is never replaced."""
+    """Generate a random root key and write it to a new file. Raises Refused (CredentialsExist) if the file exists."""
     if path.exists():
-        raise Refused("CredentialsExist", f"{path} is there already")
+        raise Refused("CredentialsExist", f"{path} already exists")
     credentials = random_credentials()
     write_credentials(path, credentials)
     return credentials
 
 
 def write_credentials(path: Path, credentials: Credentials) -> None:
-    """Replace the file of the root key."""
+    """Write the root key to its file, replacing any previous content."""
     write_file(path, msgspec.json.format(msgspec.json.encode(credentials), indent=2) + b"\n", 0o600)
 
 
 def _is_exposed(file: Path, bits: int) -> bool:
-    """Whether a file has any of these permissions, on a file system where its owner could remove them. A share may
-    have fixed modes. Raises OSError."""
+    """Return whether a file has any of the permission `bits`, although its owner could remove them.
+
+    A read-only file system, or a network share with fixed modes, therefore does not count. Raises OSError.
+    """
     if not file.stat().st_mode & bits or is_read_only(file):
         return False
-    import tempfile  # each process would keep it in memory
+    import tempfile  # imported lazily to save memory in every process
 
     with suppress(OSError), tempfile.NamedTemporaryFile(dir=file.parent) as trial:
         return not os.stat(trial.name).st_mode & bits
@@ -368,7 +399,11 @@ def _is_exposed(file: Path, bits: int) -> bool:
 
 
 def read_credentials(path: Path) -> Credentials:
-    """Read the root key. Raises Refused (NoKeys), whose message never has a part of the file."""
+    """Read the root key.
+
+    Raises Refused (NoKeys) if the file is unreadable, invalid or readable by other users. The message never quotes the
+    file's content.
+    """
     try:
         if _is_exposed(path, 0o077):
             raise Refused("NoKeys", f"{path} can be read by others; its mode must be 0600")
@@ -380,15 +415,18 @@ def read_credentials(path: Path) -> Credentials:
     except ValueError:
         raise Refused("NoKeys", f"{path} is not a JSON object with access_key and secret_key") from None
     if not found.access_key or not found.secret_key:
-        raise Refused("NoKeys", f"{path} has an empty key")
+        raise Refused("NoKeys", f"{path} has an empty access_key or secret_key")
     return found
 
 
 def read_token(path: Path) -> str:
-    """Read a token, such as that for the metrics. Raises Refused (BadToken), whose message never has a part of the
-    file, and FileNotFoundError."""
+    """Read a bearer token, such as the metrics token.
+
+    Raises FileNotFoundError if the file is missing, and Refused (BadToken) if it is unreadable, invalid or
+    world-readable. The message never quotes the file's content.
+    """
     try:
-        if _is_exposed(path, 0o007):  # a scraper may read it through the group
+        if _is_exposed(path, 0o007):  # group access is allowed, for metrics scrapers
             raise Refused("BadToken", f"{path} can be read by all users; its mode must be 0600 or 0640")
         token = decode_text(path.read_bytes()).strip()
     except FileNotFoundError:
@@ -403,49 +441,62 @@ def read_token(path: Path) -> str:
 
 
 def make_token(path: Path) -> None:
-    """Create the file of a random token."""
+    """Generate a random token and write it to a file."""
     write_file(path, secrets.token_hex(TOKEN_LENGTH_MIN).encode() + b"\n", 0o600)
 
 
 def import_credentials(source: Path, path: Path) -> None:
-    """Copy the root key of another cluster. Raises Refused (NoKeys), or (KeyDiffers) if `path` has another one."""
+    """Copy another cluster's root key from `source` to `path`.
+
+    Raises Refused (NoKeys) if a key file is unusable, and Refused (KeyDiffers) if `path` holds a different key.
+    """
     wanted = read_credentials(source)
     if not path.exists():
         write_credentials(path, wanted)
     elif read_credentials(path) != wanted:
-        raise Refused("KeyDiffers", f"{path} has another root key than {source}; move one of them away")
+        raise Refused("KeyDiffers", f"{path} and {source} contain different root keys; move one of the files away")
 
 
 def import_cluster_key(source: Path, path: Path) -> None:
-    """Copy the cluster keys of another cluster. Raises Refused (NoClusterKey), (KeyDiffers) if `path` has other
-    ones."""
+    """Copy another cluster's cluster keys from `source` to `path`.
+
+    Raises Refused (NoClusterKey) if a key file is unusable, and Refused (KeyDiffers) if `path` holds different keys.
+    """
     wanted = read_cluster_keys(source)
     if not path.exists():
         write_cluster_keys(path, wanted)
     elif read_cluster_keys(path) != wanted:
-        raise Refused("KeyDiffers", f"{path} has another cluster key than {source}; move one of them away")
+        raise Refused("KeyDiffers", f"{path} and {source} contain different cluster keys; move one of the files away")
 
 
 def make_cluster_key(path: Path) -> None:
-    """Create the file of a random cluster key. Raises Refused (ClusterKeyExists) if the file exists, because all
-    secrets are lost with their key."""
+    """Generate a random cluster key and write it to a new file.
+
+    Raises Refused (ClusterKeyExists) if the file exists, because overwriting a key would lose all secrets that it
+    encrypts.
+    """
     if path.exists():
-        raise Refused("ClusterKeyExists", f"{path} is there already")
+        raise Refused("ClusterKeyExists", f"{path} already exists")
     write_cluster_keys(path, ClusterKeys(secrets.token_bytes(CLUSTER_KEY_BYTES)))
 
 
 def write_cluster_keys(path: Path, keys: ClusterKeys) -> None:
-    """Replace the file of the cluster keys."""
+    """Write the cluster keys to their file, replacing any previous content."""
     write_file(path, keys.encode(), 0o600)
 
 
 def read_cluster_key(path: Path) -> bytes:
-    """Read the cluster key that encrypts. Raises as `read_cluster_keys`."""
+    """Return the current cluster key, which encrypts new secrets. Raises Refused (NoClusterKey) if the file is
+    unusable."""
     return read_cluster_keys(path).current
 
 
 def read_cluster_keys(path: Path) -> ClusterKeys:
-    """Read the cluster keys. Raises Refused (NoClusterKey), whose message never has a part of the file."""
+    """Read the cluster keys.
+
+    Raises Refused (NoClusterKey) if the file is missing, invalid or readable by other users. The message never quotes
+    the file's content.
+    """
     try:
         if _is_exposed(path, 0o077):
             raise Refused("NoClusterKey", f"{path} can be read by others; its mode must be 0600")
@@ -453,14 +504,17 @@ def read_cluster_keys(path: Path) -> ClusterKeys:
     except FileNotFoundError as error:
         raise Refused(
             "NoClusterKey",
-            f"{path} is missing. `trilith init` created it, and each host with an API has the same: copy it from there "
-            "or from your backup. If it is lost, so are the users' keys and the encrypted objects; create a new one by "
-            f"`(umask 077; openssl rand -hex {CLUSTER_KEY_BYTES} > {shlex.quote(str(path))})`",
+            f"{path} is missing. `trilith init` created it, and every host with an API process has a copy: restore it "
+            "from such a host or from your backup. Without it, the users' keys and the encrypted objects are lost. "
+            f"If no copy exists, create a new key with `(umask 077; openssl rand -hex {CLUSTER_KEY_BYTES} > "
+            f"{shlex.quote(str(path))})`",
         ) from error
     except OSError as error:
         raise Refused("NoClusterKey", f"{path} cannot be read: {error.strerror}") from error
     except ValueError:
-        raise Refused("NoClusterKey", f"{path} is not a cluster key: {2 * CLUSTER_KEY_BYTES} hex digits") from None
+        raise Refused(
+            "NoClusterKey", f"{path} is not a cluster key: it must contain {2 * CLUSTER_KEY_BYTES} hex digits"
+        ) from None
 
 
 def sign_certificate(
@@ -472,7 +526,7 @@ def sign_certificate(
     is_ca: bool = False,
     valid: timedelta = _VALID,
 ) -> x509.Certificate:
-    """A certificate for `key` with these additional extensions, which passes the strict checks of RFC 5280."""
+    """Return a signed certificate for `key` with the given extensions. It passes the strict checks of RFC 5280."""
     now = datetime.now(UTC)
     unused = dict.fromkeys(
         (
@@ -492,7 +546,7 @@ def sign_certificate(
         .issuer_name(issuer)
         .public_key(key)
         .serial_number(x509.random_serial_number())
-        .not_valid_before(now - timedelta(days=1))  # for hosts whose clocks differ
+        .not_valid_before(now - timedelta(days=1))  # backdated to tolerate clock skew between hosts
         .not_valid_after(now + valid)
         .add_extension(x509.BasicConstraints(ca=is_ca, path_length=0 if is_ca else None), critical=True)
         .add_extension(usage, critical=True)

@@ -1,15 +1,15 @@
-"""Makes periodic tasks wake together, and rarely in an idle process. Waking costs more than most of their steps.
+"""Aligns the wake-ups of periodic tasks, and makes them rare in an idle process. A wake-up costs more than most steps.
 
-A process is **idle** once nothing has called `note_activity` for `QUIET_S`. Activity is a change of the metadata, of
-the cluster's files or of the clock, or a node that is not in order. No promise depends on whether a process is idle.
+A process is **idle** once nothing has called `note_activity` for `QUIET_S`. Activity means a change of the metadata, of
+the cluster's files or of the clock, or an unhealthy node. No guarantee depends on whether a process is idle.
 
-A process **sleeps** once nothing has called `note_use` for `AWAKE_S`, except in the first minutes after midnight UTC,
-when lifecycle rules are due anyway. Use is a change of the metadata or of the cluster's files. A process that sleeps
-postpones routine work and opens no file on a data drive, not even a cached one. A member keeps in memory the few pages
-of its database that polls read. So a spinning drive can stop, also if the kernel reclaims its caches.
+A process is **asleep** once nothing has called `note_use` for `AWAKE_S`, except in the first minutes after midnight
+UTC, when lifecycle rules are due anyway. Use means a change of the metadata or of the cluster's files. A sleeping
+process postpones routine work and opens no file on a data drive, not even a cached one. A member keeps in memory the
+few database pages that polls read. A hard drive can therefore spin down, even if the kernel reclaims its caches.
 
-Short pauses drift towards the whole and half seconds of the wall clock. So the polls of all hosts coincide, and share
-their wake-ups, their packets and the rounds of Raft that confirm their reads.
+Short sleeps drift towards the full and half seconds of the wall clock. The polls of all hosts therefore coincide, and
+share their wake-ups, their packets and the Raft rounds that confirm their reads.
 """
 
 import math
@@ -26,22 +26,28 @@ from cluster.config import FILE_NAME, Config
 from cluster.process import keep_mapped_pages, release_memory
 
 TICK_S = 2
-"""How often an idle process wakes (a silent chunk daemon is suspect after 3 s)."""
+"""How often an idle process wakes up. It must be below the 3 s after which a silent chunk daemon is suspect."""
 
 QUIET_S = 3.5
-"""Longer than a tick, so that other processes notice the activity of a member."""
+"""The time without activity after which a process is idle.
+
+It is longer than a tick, so that other processes notice the activity of a member.
+"""
 
 DOZE_S = 30
-"""How often an idle process looks for work that has become due by time alone."""
+"""How often an idle process checks for scheduled work that has become due."""
 
 AWAKE_S = 65.0
-"""Chosen: each task with a period of a minute gets a turn while the drives still spin."""
+"""The time without drive use after which a process sleeps.
+
+It is over a minute, so that every task with a one-minute period runs once while the drives still spin.
+"""
 
 NIGHT_S = 600.0
-"""How long processes are awake after midnight (several turns of the rarest task, the sweep for orphans)."""
+"""How long processes stay awake after midnight UTC. It covers several runs of the rarest task, the orphan sweep."""
 
 DRIFT_SHARE_MAX = 0.2
-"""A pause becomes longer or shorter by this share at most (a poll meets the others within three rounds)."""
+"""The largest fraction by which a sleep is lengthened or shortened. Polls then align within three rounds."""
 
 
 @dataclass(slots=True)
@@ -63,29 +69,29 @@ def is_idle() -> bool:
 
 
 def is_asleep() -> bool:
-    """Whether this process leaves the drives alone. Any thread may call it."""
+    """Return whether this process is asleep, and so avoids accessing the data drives. Thread-safe."""
     return _process.is_asleep
 
 
 def may_sleep(used_at: float) -> bool:
-    """Whether routine work leaves a drive alone that was last used at this time of the event loop."""
+    """Return whether a drive that was last used at `used_at` (event loop time) should be allowed to spin down."""
     return trio.current_time() >= used_at + AWAKE_S and time.time() % 86_400 >= NIGHT_S
 
 
 async def wait_awake() -> None:
-    """Return when this process does not sleep."""
+    """Wait until this process is awake."""
     while _process.is_asleep:
         await _process.dozing.park()
 
 
 def idle_since() -> float:
-    """The time of the last activity; infinity unless the process is idle."""
+    """Return the time of the last activity if the process is idle, and infinity otherwise."""
     return _process.active_at if _process.is_idle else math.inf
 
 
 def note_activity() -> None:
-    """Return all periodic tasks to their usual intervals. Call it on the event loop."""
-    _process.active_at = math.inf  # `allow_idling` reads the clock
+    """Record activity, which returns all periodic tasks to their normal intervals. Call it on the event loop."""
+    _process.active_at = math.inf  # `allow_idling` replaces this with the current time
     if _process.is_idle:
         _process.is_idle = False
         _process.ticking.unpark_all()
@@ -93,19 +99,23 @@ def note_activity() -> None:
 
 
 def note_use() -> None:
-    """End the sleep, because the drives are in use anyway. Other activity, such as a pause of an overloaded machine,
-    must not wake them. Call it on the event loop."""
-    _process.used_at, _process.is_asleep = math.inf, False  # `allow_idling` reads the clock
+    """Record that the drives are in use, which wakes a sleeping process. Call it on the event loop.
+
+    Other activity, such as a stall of an overloaded machine, must not spin up the drives.
+    """
+    _process.used_at, _process.is_asleep = math.inf, False  # `allow_idling` replaces inf with the current time
 
 
 def tick_number() -> int:
-    """The number of the last tick, which is equal in all processes whose clocks agree."""
+    """Return the number of the latest tick, which is the same in all processes whose clocks agree."""
     return int(time.time() / TICK_S + 0.1)
 
 
 async def tick(seconds: float, *, ticks: int = 1) -> None:
-    """The pause of a task that must keep watch. In an idle process a short one lasts until the next tick, or until the
-    next whole multiple of `ticks`."""
+    """Sleep between the polls of a task that must keep running while the process is idle.
+
+    In an idle process, a short sleep lasts until the next tick whose number is a multiple of `ticks`.
+    """
     if _process.is_idle and seconds <= TICK_S:
         for _ in range(ticks - tick_number() % ticks):
             if _process.is_idle:
@@ -115,8 +125,10 @@ async def tick(seconds: float, *, ticks: int = 1) -> None:
 
 
 async def doze(seconds: float) -> None:
-    """The pause of a task that gets its work from activity. In an idle process it lasts until there is some, but no
-    longer than `DOZE_S`, unless `seconds` is longer."""
+    """Sleep between the runs of a task that has work only after activity.
+
+    In an idle process, the sleep lasts until the next activity, but at most `DOZE_S` (or `seconds`, if that is longer).
+    """
     due = trio.current_time() + _aligned(seconds)
     if _process.is_idle and seconds < DOZE_S:
         await _process.dozing.park()
@@ -124,7 +136,7 @@ async def doze(seconds: float) -> None:
 
 
 def _aligned(seconds: float) -> float:
-    """The length of a pause, moved towards the time at which other pauses of that length end."""
+    """Return a sleep duration, adjusted so that the sleep ends closer to other sleeps of the same length."""
     if not (_process.may_idle and 0.25 < seconds < DOZE_S):
         return seconds
     grid_s = 0.5 if round(2 * seconds) % 2 else 1.0 if seconds % TICK_S else TICK_S
@@ -133,7 +145,7 @@ def _aligned(seconds: float) -> float:
 
 
 async def allow_idling(config: Config) -> None:
-    """Let this process become idle and align its pauses, until cancelled."""
+    """Track whether this process is idle or asleep, and align its periodic sleeps. Runs until cancelled."""
     identity, seen = config.identity, None
     watched = [config.base, Path(config.base, FILE_NAME)]
     watched += map(config.path, (identity.tls, identity.cluster_key, identity.credentials))
@@ -142,12 +154,12 @@ async def allow_idling(config: Config) -> None:
     try:
         while True:
             await trio.sleep_until(due := trio.current_time() + TICK_S - time.time() % TICK_S)
-            boot_minute = (time.time() - time.monotonic()) // 60  # changes with the wall clock, and after a suspend
+            boot_minute = (time.time() - time.monotonic()) // 60  # changes if the clock is set or after a suspend
             if (stamps := [boot_minute, *map(_modified_ns, paths)]) != seen:
                 seen = stamps
                 note_use()
                 note_activity()
-            if (now := trio.current_time()) > due + QUIET_S - TICK_S:  # a paused process may have missed activity
+            if (now := trio.current_time()) > due + QUIET_S - TICK_S:  # a stalled process may have missed activity
                 note_activity()
             _process.active_at = min(_process.active_at, now)
             was_idle, _process.is_idle = _process.is_idle, now >= _process.active_at + QUIET_S

@@ -1,8 +1,8 @@
-"""Keeps the modules of a newly installed version out of a running process.
+"""Prevents a running process from importing modules of a newly installed version.
 
-A process imports some modules at their first use, perhaps weeks after its start. If its packages were installed again
-meanwhile, the process restarts in place of that import, and so runs one version as a whole. An installation shows in
-the time of a package's `__init__.py`. Only an import looks at that file, so this costs nothing at rest.
+A process imports some modules on first use, perhaps weeks after its start. If its packages were reinstalled in the
+meantime, the process restarts instead of importing, so it never mixes two versions. An installation is detected by the
+modification time of a package's `__init__.py`. Only imports check that file, so an idle process pays nothing.
 """
 
 import os
@@ -12,18 +12,21 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import NoReturn
 
-REPLACED = "another version was installed, so this process restarts"
+REPLACED = "another version of Trilith was installed, so this process restarts"
 
-_OWN = "cluster"  # our five packages are installed together
-_INSTALL_S = 120  # how long a restart waits for an installation to end
+_OWN = "cluster"  # represents all five Trilith packages, which are installed together
+_INSTALL_S = 120  # how long a restart waits for an installation to finish
 
 
 class ProgramReplaced(Exception):
-    """An import was refused. It is no ImportError, which would pass for a missing optional library."""
+    """An import was refused because another version was installed after this process started.
+
+    This is not an ImportError, which callers would mistake for a missing optional library.
+    """
 
 
 class _Guard:
-    """An entry of `sys.meta_path` that finds no module itself."""
+    """An import hook in `sys.meta_path` that calls `restart` if a package was reinstalled. It loads no modules."""
 
     def __init__(self, restart: Callable[[], NoReturn]) -> None:
         self.restart = restart
@@ -45,12 +48,12 @@ class _Guard:
 
 
 def is_replaced() -> bool:
-    """Whether a new process would run another version than this process. False without `guard_imports`."""
+    """Return whether another version was installed since this process started. Always False without `guard_imports`."""
     return any(one.is_replaced() for one in _guards())
 
 
 def note_packages() -> None:
-    """Let the guard know all imported packages, before forks inherit it."""
+    """Record the installation times of all imported packages in the import guard. Call it before forking."""
     for one in _guards():
         one.note_packages()
 
@@ -60,8 +63,8 @@ def _guards() -> list[_Guard]:
 
 
 def _installed_at(package: str) -> int | None:
-    """The time of an imported package's file: -1 if the file is gone, and None if the time is unknown."""
-    file = getattr(sys.modules.get(package), "__dict__", {}).get("__file__")  # an attribute would load a lazy module
+    """Return the modification time of an imported package's file: -1 if the file is gone, and None if unknown."""
+    file = getattr(sys.modules.get(package), "__dict__", {}).get("__file__")  # getattr would load a lazy module
     try:
         return os.stat(file).st_mtime_ns if file else None
     except OSError as error:
@@ -69,10 +72,13 @@ def _installed_at(package: str) -> int | None:
 
 
 def guard_imports(restart: Callable[[], NoReturn] | None) -> None:
-    """Call `restart`, in the importing thread, in place of an import that would mix versions. None ends that."""
+    """Install a hook that calls `restart`, in the importing thread, instead of any import that would mix versions.
+
+    Passing None removes the hook.
+    """
     if restart is None:
         sys.meta_path[:] = [one for one in sys.meta_path if not isinstance(one, _Guard)]
-    elif inherited := _guards():  # in a fork, a look at all modules would copy the shared pages with their names
+    elif inherited := _guards():  # after a fork, scanning all modules would copy shared memory pages
         inherited[0].restart = restart
     else:
         sys.meta_path.insert(0, _Guard(restart))
@@ -80,8 +86,11 @@ def guard_imports(restart: Callable[[], NoReturn] | None) -> None:
 
 @contextmanager
 def restarting_if_replaced() -> Iterator[None]:
-    """For a process with children. Such an import raises ProgramReplaced, so that the children end in order. Then
-    `execute_again` follows. The pid file stays valid, so `trilith down` finds the process throughout."""
+    """Restart this process, after stopping its children, if an import would mix two installed versions.
+
+    Such an import raises ProgramReplaced, so that the children shut down cleanly. `execute_again` then restarts the
+    process. The pid file stays valid, so `trilith down` can find the process throughout.
+    """
 
     def refuse() -> NoReturn:
         raise ProgramReplaced(REPLACED)
@@ -92,7 +101,7 @@ def restarting_if_replaced() -> Iterator[None]:
         yield
     except* ProgramReplaced:
         with suppress(OSError):
-            print(REPLACED, file=sys.stderr, flush=True)  # noqa: T201 - the log has ended
+            print(REPLACED, file=sys.stderr, flush=True)  # noqa: T201 - logging has already shut down
         os.environ.update(variables)
         execute_again()
     finally:
@@ -100,14 +109,14 @@ def restarting_if_replaced() -> Iterator[None]:
 
 
 def execute_again() -> NoReturn:
-    """Execute this process's command line under the same pid, as soon as the installed program works."""
-    import subprocess  # a role would keep it in memory
+    """Execute this process's command line again under the same pid, as soon as the new installation works."""
+    import subprocess  # imported lazily to save memory in every node
 
-    trial = [sys.executable, "-P", "-m", "api", "--help"]  # every release has this role
+    trial = [sys.executable, "-P", "-m", "api", "--help"]  # a module that exists in every release
     deadline = time.monotonic() + _INSTALL_S
     while time.monotonic() < deadline:
         with suppress(OSError, subprocess.CalledProcessError):
-            subprocess.run(trial, capture_output=True, check=True)  # noqa: S603 - ourselves
+            subprocess.run(trial, capture_output=True, check=True)  # noqa: S603 - runs Trilith itself
             break
         time.sleep(1)
-    os.execv(sys.executable, [sys.executable, *sys.orig_argv[1:]])  # noqa: S606 - ourselves
+    os.execv(sys.executable, [sys.executable, *sys.orig_argv[1:]])  # noqa: S606 - runs Trilith itself

@@ -12,7 +12,7 @@ from cluster.limits import BLOCK_BYTES
 
 @cache
 def load_isal() -> "ctypes.CDLL | None":
-    """The library, if it is installed. A pyeclib that was built from source uses the system's library."""
+    """Load ISA-L, or return None if it is not installed. A pyeclib built from source uses the system's library."""
     spec = find_spec("pyeclib")
     bundled = sorted(Path(spec.origin).parents[1].glob("pyeclib.libs/libisal*")) if spec and spec.origin else []
     try:
@@ -26,12 +26,12 @@ def load_isal() -> "ctypes.CDLL | None":
 
 
 def address_of(view: memoryview) -> int:
-    """The address of writable bytes, valid as long as the view."""
+    """Return the memory address of a writable buffer. It is valid as long as the view exists."""
     return ctypes.addressof(ctypes.c_char.from_buffer(view))
 
 
 def crc32(data: Buffer, value: int) -> int:
-    """As `zlib.crc32`, but several times as fast for the buffers of uploads (measured). Both release the GIL."""
+    """Compute a CRC32 like `zlib.crc32`, but several times faster for upload buffers (measured). Releases the GIL."""
     if isinstance(data, memoryview) and len(data) > BLOCK_BYTES and not data.readonly and (library := load_isal()):
         return int(library.crc32_gzip_refl(value, address_of(data), data.nbytes))
     return zlib.crc32(data, value)

@@ -1,6 +1,7 @@
-"""The marks by which a member tells the chunk daemons of its host to erase nothing, not even their trash. Blocking.
+"""Marker files with which a member stops the chunk daemons of its host from erasing anything, even their trash.
 
-A member sets the empty file `mirrors/CLUSTER.SLOT.keep` on each disk while it knows of a newer state of the metadata.
+A member creates the empty file `mirrors/CLUSTER.SLOT.keep` on each disk while it knows of a newer state of the
+metadata. All functions block.
 """
 
 from collections.abc import Iterable
@@ -15,7 +16,7 @@ def is_kept(disk: Path, cluster_id: str) -> bool:
 
 
 def set_mark(disk: Path, cluster_id: str, slot: int) -> None:
-    """Raises OSError."""
+    """Create the marker file that stops a disk's chunk daemon from erasing data. Raises OSError if that fails."""
     (disk / MIRRORS).mkdir(mode=0o700, exist_ok=True)
     (disk / MIRRORS / f"{cluster_id}.{slot}.keep").touch(0o600)
     sync_directory(disk / MIRRORS)
@@ -23,7 +24,10 @@ def set_mark(disk: Path, cluster_id: str, slot: int) -> None:
 
 
 def clear_marks(disk: Path, cluster_id: str, but: Iterable[int] = ()) -> None:
-    """Remove the marks of all clusters. The slots in `but` of this cluster keep their marks. Raises OSError."""
+    """Remove the keep markers of all clusters from a disk, except those of this cluster's slots in `but`.
+
+    Raises OSError if a marker cannot be removed.
+    """
     kept = {f"{cluster_id}.{slot}.keep" for slot in but}
     for mark in (disk / MIRRORS).glob("*.keep"):
         if mark.name not in kept:

@@ -12,12 +12,11 @@ _COMPARISON = r"\(([A-Za-z][\w-]*)=([^()*]*)%s([^()*]*)\)"
 
 
 class LdapConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True, omit_defaults=True):
-    """An LDAP directory whose users may sign in. `urls` are its servers; `ldap://` means StartTLS, unless
-    `tls` is off.
+    """An LDAP directory whose users may sign in. `urls` lists its servers; `ldap://` uses StartTLS unless `tls` is off.
 
     The account `bind_dn` searches below `user_bases` with `user_filter`, and below `group_bases` with `group_filter`.
-    In a filter, `%s` stands for the user's name and `%d` for the user's DN. Without `group_filter`, the attribute
-    `memberOf` has a user's groups. `policies` has the names of policies by the DN of a group or a user.
+    In a filter, `%s` stands for the user's name and `%d` for the user's DN. Without `group_filter`, a user's groups are
+    read from the attribute `memberOf`. `policies` maps the DN of a group or a user to policy names.
     """
 
     urls: tuple[str, ...] = ()
@@ -37,44 +36,49 @@ class LdapConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_onl
 
     @property
     def name_attribute(self) -> str:
-        """The first attribute that `user_filter` compares with the name. Empty if there is none."""
+        """The first attribute that `user_filter` compares with the login name, or the empty string if there is none."""
         found = re.search(_COMPARISON, self.user_filter)
         return found[1] if found else ""
 
     def login_in(self, value: str) -> str:
-        """A value of `name_attribute` without the text that the filter adds, as `(mail=%s@example.com)` does."""
+        """Return the login name in a value of `name_attribute`.
+
+        Removes the text that the filter adds around the name, such as the domain in `(mail=%s@example.com)`.
+        """
         added = re.search(_COMPARISON, self.user_filter)
         found = added and re.fullmatch(f"{re.escape(added[2])}(.+){re.escape(added[3])}", value, re.IGNORECASE)
         return found[1] if found else value
 
     def policies_of(self, dns: Iterable[str]) -> tuple[str, ...]:
-        """The names of the policies of these groups and users."""
+        """Return the names of the policies that are assigned to the groups and users with these DNs."""
         own = set(map(comparable, dns))
         return tuple(sorted({name for dn, names in self.policies.items() if comparable(dn) in own for name in names}))
 
     def invalid(self) -> str | None:
-        """Why the section is not valid, or None. Without `urls`, sign-in is off and the other keys have no effect."""
+        """Return the reason why the section is invalid, or None. Without `urls`, sign-in is off and nothing is
+        checked."""
         passwords = bool(self.bind_password) + bool(self.bind_password_file)
         no_dn = next((dn for dn in (*self.policies, *self.user_bases, *self.group_bases) if "=" not in dn), None)
         rules = {
-            "ldap.urls must be like ldaps://HOST:636, or ldap://HOST:389 for StartTLS": all(
+            "ldap.urls must have the form ldaps://HOST:636, or ldap://HOST:389 for StartTLS": all(
                 re.fullmatch(_URL, url) for url in self.urls
             ),
             "ldap.tls is off, but ldap.urls has ldaps://": self.tls != "off" or "ldaps:/" not in str(self.urls),
-            'ldap.user_bases is missing; it is like ["ou=people,dc=example,dc=com"]': self.user_bases,
-            "ldap.user_filter must compare an attribute with the name, as (uid=%s) does": self.name_attribute,
-            "ldap.bind_dn goes with one of bind_password and bind_password_file": passwords == bool(self.bind_dn),
-            "ldap.group_bases and group_filter go together": bool(self.group_bases) == bool(self.group_filter),
+            'ldap.user_bases is missing; set it to a list such as ["ou=people,dc=example,dc=com"]': self.user_bases,
+            "ldap.user_filter must compare an attribute with the login name, as in (uid=%s)": self.name_attribute,
+            "ldap.bind_dn must be set together with exactly one of bind_password and bind_password_file": passwords
+            == bool(self.bind_dn),
+            "ldap.group_bases and group_filter must be set together": bool(self.group_bases) == bool(self.group_filter),
             "ldap.group_filter must have %d for the user's DN, or %s for the name": (
                 not self.group_filter or re.search("%[ds]", self.group_filter)
             ),
-            f"[ldap] has {no_dn!r}, which is no DN such as cn=staff,dc=example,dc=com": no_dn is None,
+            f"[ldap] has {no_dn!r}, which is not a DN such as cn=staff,dc=example,dc=com": no_dn is None,
         }
         return next((reason for reason, holds in rules.items() if self.urls and not holds), None)
 
 
 def comparable(dn: str) -> tuple[str, ...]:
-    """The parts of a DN, without differences of letter case, spaces and escapes (RFC 4514)."""
+    """Split a DN into parts, normalized for comparison: ignoring letter case, spaces and escapes (RFC 4514)."""
     encoded = re.sub(
         r"\\([0-9A-Fa-f]{2})|\\([ -~])", lambda found: "%" + (found[1] or f"{ord(found[2]):x}"), dn.replace("%", "%25")
     )

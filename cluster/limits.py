@@ -11,58 +11,64 @@ MIB = 1024 * KIB
 GIB = 1024 * MIB
 
 BLOCK_BYTES = 64 * KIB
-"""Unit of verification in a chunk: to read a range of 1 KiB, one block is read and hashed, not 8 MiB."""
+"""The unit of verification in a chunk. Reading a range of 1 KiB requires hashing one block, not all 8 MiB."""
 
 CHUNK_BYTES = 8 * MIB
-"""Largest chunk; objects are split at multiples of this."""
+"""The largest size of a chunk. Objects are split at multiples of this size."""
 
 LARGE_DATABASE_BYTES_MIN, LARGE_DATABASE_INLINE_BYTES = GIB, 512
-"""A database above this size and above a quarter of a member's memory takes only contents of up to this many bytes.
-Such a content needs no more room than the rows of a chunk. This needs no feature level, because each release reads
-chunks of any size, and `limits.inline_bytes` may differ between hosts too."""
+"""The size from which a metadata database counts as large, and the largest object that it then stores inline.
+
+The database must also exceed a quarter of a member's memory. An inline object of this size needs no more space than the
+rows of a chunk. No feature level is needed, because every release reads chunks of any size, and `limits.inline_bytes`
+may differ between hosts anyway.
+"""
 
 MAP_BYTES_MIN = 1024 * GIB
-"""The LMDB map of a member on a small drive, unless `Limits.map_bytes` is set."""
+"""The minimum size of a member's LMDB map, which applies on small drives unless `Limits.map_bytes` is set."""
 
 MAP_PERCENT_MAX = 90
 """The share of a member's LMDB map that its rows may fill. The rest is for deletions, which write pages too."""
 
 KEY_BYTES_MAX = 1024
-"""Length of an object key in UTF-8 (S3: 'Naming Amazon S3 objects')."""
+"""The maximum length of an object key in UTF-8 (S3: 'Naming Amazon S3 objects')."""
 
 LIST_LIMIT_MAX = 1000
-"""Entries in one listing page (S3: ListObjectsV2, max-keys)."""
+"""The maximum number of entries in one listing page (S3: ListObjectsV2, max-keys)."""
 
 UPLOAD_PARTS_MAX = 10_000
-"""Highest part number, and so the number of parts (S3: Amazon S3 multipart upload limits)."""
+"""The highest part number, and so the maximum number of parts (S3: Amazon S3 multipart upload limits)."""
 
 BROKER_WAIT_S = 10.0
-"""How long Kafka, NATS or an AMQP broker may take to accept a connection or a message, before it is tried again."""
+"""How long Kafka, NATS or an AMQP broker may take to accept a connection or a message before Trilith retries."""
 
 HOST_APIS_MAX = 64
-"""API processes of one host."""
+"""The maximum number of API processes on one host."""
 
 HOST_DISKS_MAX = 64
-"""Disks with which a host joins. Its ports then leave room for five members and an invitation."""
+"""The maximum number of disks of a joining host. It leaves enough ports for five members and an invitation."""
 
 NODE_KEYS_MAX = 2000
-"""Keys in the registry: one for each process and each host. The registry must fit into one command of 1 MiB."""
+"""The maximum number of keys in the node key registry, which has one for each process and each host.
+
+The registry must fit into one command of 1 MiB.
+"""
 
 SHARED_BYTES_MAX = 256 * KIB
-"""All that the hosts share through the log: keys, settings and a chain of certificates."""
+"""The maximum total size of the files that hosts share through the log: keys, settings and a certificate chain."""
 
 UNIX_PATH_BYTES_MAX = 107
-"""sun_path on Linux is 108 bytes with its terminating NUL (unix(7))."""
+"""The maximum length of a Unix socket path. On Linux, sun_path has 108 bytes including the NUL (unix(7))."""
 
 
 class Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True, omit_defaults=True):
-    """Sizes and counts. A request over a limit gets an error at once and never waits without end.
+    """The configurable limits on sizes and counts. A request over a limit fails immediately, and never waits forever.
 
-    `cluster.memory` has the defaults that follow the memory limit. They are None here.
+    Limits that default to None here and depend on the available memory get their values from `cluster.memory`.
     """
 
-    # HTTP
-    put_bytes_max: int = 5 * GIB  # one request, and so one part of an upload (S3: PutObject, UploadPart)
+    # Limits of the HTTP server
+    put_bytes_max: int = 5 * GIB  # largest request body, and so largest part (S3: PutObject, UploadPart)
     # The head of one request may use all of S3's limits at once, which takes 110 KiB. The shares, in KiB:
     #   32  user metadata of 2,048 bytes in 1,049 headers (51 names of one character, 998 of two), each with its prefix
     #       and line end (15 bytes) and again in the list of signed headers (12 bytes and the name)
@@ -70,124 +76,129 @@ class Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     #    9  a key of 1,024 bytes percent-encoded, in the path and in x-amz-copy-source; a redirect of 2 KiB
     #   24  a presigned URL's session token (8), what browsers and proxies add (16)
     request_head_bytes_max: int = 128 * KIB  # request line and headers together
-    request_headers_max: int = 1200  # the 1,049 metadata headers above, and 150 others
+    request_headers_max: int = 1200  # up to 1,049 user metadata headers, plus 150 others
     user_metadata_bytes_max: int = 2 * KIB  # names and values of x-amz-meta-* (S3: user-defined metadata)
-    json_body_bytes_max: int = 64 * KIB  # enough for every native call except the completion of an upload
-    completion_bytes_max: int = 2 * MIB  # the completion of an upload: 10,000 parts with their ETags, indented
-    transaction_bytes_max: int = 2 * MIB  # the JSON of a transaction, with the contents in it
-    connections_max: int | None = None  # per API process
+    json_body_bytes_max: int = 64 * KIB  # enough for every REST call except completing an upload
+    completion_bytes_max: int = 2 * MIB  # request that completes an upload: 10,000 parts with ETags, indented
+    transaction_bytes_max: int = 2 * MIB  # JSON body of a transaction, including its object contents
+    connections_max: int | None = None  # open client connections per API process
     connections_per_address_max: int = 2048  # so one client cannot use all connections
-    # Per API process, not counting stalled clients; additional requests get 503 SlowDown.
+    # Concurrent requests per API process, not counting stalled clients. Additional requests get 503 SlowDown.
     requests_in_flight_max: int = 512
-    watchers_max: int = 1024  # per API process: requests that wait for changes in a feed; they are not counted above
-    zips_max: int | None = None  # zip files that the console of one API process checks or sends at a time
-    zip_entries_max: int | None = None  # files and folders in one of them; each takes about 1 KiB until its end
-    body_idle_s: float = 30.0  # a request ends when its body makes no progress for this long
-    body_rate_bytes_per_s_min: int = KIB  # measured over 60 s
-    keep_alive_s: float = 75.0  # idle connections are closed then; common proxies and client pools close after 60 s
+    watchers_max: int = 1024  # requests waiting on a change feed, per API process; not counted as in flight
+    zips_max: int | None = None  # zip downloads that the console of one API process prepares or sends concurrently
+    zip_entries_max: int | None = None  # files and folders in one zip download; each needs about 1 KiB of memory
+    body_idle_s: float = 30.0  # a request is aborted if its body makes no progress for this long
+    body_rate_bytes_per_s_min: int = KIB  # slowest allowed transfer rate of a body, averaged over 60 s
+    keep_alive_s: float = 75.0  # timeout of idle connections; common proxies and client pools close after 60 s
     send_idle_s: float = 86400.0  # how long a client may pause reading: players and downloads pause for hours
-    # Connections whose clients do not read, 256 KiB each. Above this number, the longest stalled ones are closed.
+    # The most connections whose clients have stopped reading; each needs 256 KiB. Above this number, the connections
+    # that have been stalled longest are closed.
     stalled_connections_max: int = 1024
-    # Memory of stalled connections, without their socket buffers. Above this size, the longest stalled ones are closed.
+    # The most memory for stalled connections, excluding socket buffers. Above this size, the connections that have been
+    # stalled longest are closed.
     stalled_bytes_max: int | None = None
 
-    # data path
-    inline_bytes_max: int = 16 * KIB  # ceiling for inline_bytes
+    # Limits of the data path
+    inline_bytes_max: int = 16 * KIB  # highest allowed value of inline_bytes
     inline_bytes: int = 4 * KIB  # objects up to this size are stored in the metadata
     transfer_memory_bytes_max: int | None = None  # all chunk buffers of one API process together
     upload_chunks_in_flight_max: int = 2  # per upload: one is received while another is stored
-    chunk_connections_max: int = 32  # transfers at a time, and pooled connections, per API and daemon
+    chunk_connections_max: int = 32  # concurrent transfers and pooled connections, per API process and daemon
 
-    # RPC
-    frame_bytes_max: int = 8 * MIB  # a call or its response; large chunks do not travel in frames
-    rpc_requests_in_flight_max: int = 4096  # per connection
-    rpc_send_queue_bytes_max: int = 32 * MIB  # per connection
-    rpc_connections_max: int = 1024  # per listener
+    # Limits of RPC between nodes
+    frame_bytes_max: int = 8 * MIB  # largest RPC call or response; large chunks are not sent in frames
+    rpc_requests_in_flight_max: int = 4096  # concurrent calls per connection
+    rpc_send_queue_bytes_max: int = 32 * MIB  # unsent bytes per connection
+    rpc_connections_max: int = 1024  # open connections per listener
 
-    # metadata
-    command_bytes_max: int = MIB  # one command; a 5 GiB object's is about 90 KiB
+    # Limits of the metadata members
+    command_bytes_max: int = MIB  # largest metadata command; a 5 GiB object needs about 90 KiB
     entry_bytes_max: int = 2 * MIB  # one Raft entry: a batch of commands
-    append_bytes_max: int = 4 * MIB  # entries in one append message
+    append_bytes_max: int = 4 * MIB  # total size of the entries in one Raft append message
     proposals_pending_max: int = 8192  # uncommitted commands at the leader
     proposals_pending_bytes_max: int = 64 * MIB  # commands at the leader that are not in its log yet
     reads_pending_max: int = 8192
-    log_bytes_max: int | None = None  # None: follows the free space
+    log_bytes_max: int | None = None  # size limit of the Raft log; None: derived from the free space
     journal_segment_bytes: int = 64 * MIB
-    journal_tail_bytes: int | None = None  # log kept for lagging members; None: follows the size of the database
-    journal_cache_bytes: int | None = None  # newest entries, kept in memory; older ones are read from the segments
-    direct_read_bytes_max: int = 1024 * GIB  # largest database that an API reads itself
-    feed_bytes_max: int = GIB  # all change feeds together, some five million changes; the largest are trimmed to fit
+    journal_tail_bytes: int | None = None  # log kept for lagging members; None: derived from the database size
+    journal_cache_bytes: int | None = None  # newest log entries cached in memory; older ones are read from disk
+    direct_read_bytes_max: int = 1024 * GIB  # largest database that an API process reads directly, without RPC
+    feed_bytes_max: int = GIB  # total of all change feeds, about five million changes; the largest are trimmed
     scan_rows_max: int = 10_000  # rows scanned by one read call
-    snapshot_bytes_per_s: int | None = None  # None: a member copies its database as fast as commits allow
-    map_bytes: int | None = None  # LMDB address space, not disk; None: follows the size of the drive
-    # Preallocated in a member's database. Fits all commands that are accepted before a full disk is noticed.
+    snapshot_bytes_per_s: int | None = None  # rate limit of database snapshots; None: as fast as commits allow
+    map_bytes: int | None = None  # LMDB address space, not disk space; None: derived from the drive size
+    # Space that is preallocated in a member's database. It is enough for all commands that the member accepts before it
+    # detects a full disk.
     preallocate_bytes: int = 32 * MIB
-    free_bytes_min: int = 2 * GIB  # below this (or free_percent_min) a member is short of space
+    free_bytes_min: int = 2 * GIB  # below this (or free_percent_min) a member is low on space
     free_percent_min: float = 5.0
 
-    # chunk daemon
-    repair_host_bytes_per_s: int = 0  # of repair to and from a host; 0: two thirds of its fastest network card
+    # Limits of the chunk daemons
+    repair_host_bytes_per_s: int = 0  # repair traffic to and from a host; 0: two thirds of its fastest network card
     transfers_max: int = 64  # chunk bodies in flight per daemon
-    disk_reserve_bytes: int = 256 * MIB  # puts are refused below this
-    verified_after_read_max: int | None = None  # replicas a day; a daemon remembers each in about 200 bytes
-    repair_bytes_per_s: int | None = None  # ceiling for the repair of the whole cluster, and also for rewrites
+    disk_reserve_bytes: int = 256 * MIB  # a disk with less free space than this refuses new chunks
+    verified_after_read_max: int | None = None  # replicas verified per day after a read; each costs 200 bytes of memory
+    repair_bytes_per_s: int | None = None  # cluster-wide rate limit of repair, which also applies to rewrites
 
-    # uploads
-    part_bytes_min: int = 5 * MIB  # of all parts but the last (S3: Amazon S3 multipart upload limits)
+    # Limits of uploads
+    part_bytes_min: int = 5 * MIB  # smallest size of any part but the last (S3: multipart upload limits)
     upload_stragglers_max: int = 4  # per upload: stored chunks whose last replica is still pending
 
     def is_low(self, total_bytes: int, free_bytes: int) -> bool:
-        """Whether a disk has less free space than commands that need space must leave."""
+        """Return whether a disk is so low on free space that commands that need space must be refused."""
         return free_bytes < self.free_bytes_min or free_bytes * 100 < total_bytes * self.free_percent_min
 
     def rewrite_bytes_per_s(self, disks: int) -> int:
-        """The ceiling for rewrites to this many disks. They always have one, because the disks treat them like the
-        writes of clients."""
+        """Return the rate limit for rewriting chunks in a cluster with this many disks.
+
+        Rewrites are always limited, because the disks give them the same priority as client writes.
+        """
         return 8 * MIB * max(8, disks) if self.repair_bytes_per_s is None else self.repair_bytes_per_s
 
     def is_nearly_full(self, total_bytes: int, free_bytes: int) -> bool:
-        """Whether garbage on the disk of a chunk daemon must be freed soon.
+        """Return whether a chunk daemon's disk is so full that its garbage must be freed soon.
 
-        Becomes True at 5/4 of two limits: where the disk cannot take another whole chunk, and where members on the same
-        disk refuse commands that need space.
+        Becomes True when the free space falls to 5/4 of either threshold: that at which the disk cannot accept another
+        full chunk, or that at which members on the same disk refuse commands that need space.
         """
         free_bytes = free_bytes * 4 // 5
         return free_bytes < self.disk_reserve_bytes + CHUNK_BYTES or self.is_low(total_bytes, free_bytes)
 
 
 class Timings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True, omit_defaults=True):
-    """Durations in seconds."""
+    """The configurable timeouts and intervals, in seconds."""
 
     election_timeout_min_s: float = 0.5
     election_timeout_max_s: float = 1.0
     heartbeat_s: float = 0.1
-    leader_fallback_s: float = 1.0  # a leader steps down after this long without a majority: one election timeout
-    request_deadline_s: float = 30.0  # small requests, from HTTP to disk
-    metadata_deadline_s: float = 5.0  # one commit or read, retries included
+    leader_fallback_s: float = 1.0  # a leader without a majority steps down after this time: one election timeout
+    request_deadline_s: float = 30.0  # end-to-end deadline of a small request, from HTTP to disk
+    metadata_deadline_s: float = 5.0  # deadline of one metadata commit or read, including retries
     transfer_idle_s: float = 10.0  # a chunk transfer with no progress for this long has failed
-    slow_replica_s: float = 2.0  # a read tries the next replica after this long without a whole piece
+    slow_replica_s: float = 2.0  # a read tries the next replica if no complete piece arrives in this time
     connect_s: float = 2.0
     reconnect_s: float = 1.0  # longest backoff between attempts to reach a lost node
     renew_s: float = 600.0  # interval in which a writer renews its uncommitted chunks
     trash_s: float = 86400.0  # deleted chunk files are kept this long, and up to an hour more; 0: not at all
-    compacted_pack_s: float = 86400.0  # the same for a compacted pack, which a running copy of its disk may need
+    compacted_pack_s: float = 86400.0  # how long a compacted pack is kept; a running copy of its disk may need it
     horizon_s: float = 3600.0  # unreferenced chunks are kept this long, for reads in progress and for reuse
-    horizon_full_s: float = 180.0  # replaces horizon_s while a disk is nearly full; writers renew 4 times in this time
+    horizon_full_s: float = 180.0  # replaces horizon_s while a disk is nearly full; writers renew 4 times within it
     upload_abandoned_s: float = 604800.0  # age at which an incomplete upload without a lifecycle rule is aborted
-    lifecycle_day_s: float = 86400.0  # length of a day in lifecycle rules, to try them out; locks keep real days
-    feed_retention_s: float = 604800.0  # changes are kept this long, and longer while a target lacks them: 7 days
-    late_acks_s: float = 0.2  # batching of acknowledgements that arrive after the commit
+    lifecycle_day_s: float = 86400.0  # length of a day in lifecycle rules, for testing; object locks use real days
+    feed_retention_s: float = 604800.0  # changes are kept for 7 days, and longer if a target has not received them
+    late_acks_s: float = 0.2  # how long acknowledgements that arrive after the commit are batched
     failed_login_s: float = 2.0  # longest delay of a response to an address with many failed authentications
-    console_session_s: float = 43200.0  # after signing in to the web console: 12 hours
-    shutdown_s: float = 10.0  # a role that has not exited by then is killed
+    console_session_s: float = 43200.0  # lifetime of a web console session: 12 hours
+    shutdown_s: float = 10.0  # a node that takes longer than this to shut down is killed
     restart_backoff_min_s: float = 0.2
     restart_backoff_max_s: float = 10.0
-    memory_wait_s: float | None = None  # for transfer memory; then 503 SlowDown. None: see `cluster.memory`
+    memory_wait_s: float | None = None  # wait for transfer memory before 503 SlowDown; None: see `cluster.memory`
     scrub_interval_s: float = 21600.0  # interval in which a member verifies all its rows, in the background: 6 hours
-    absent_after_s: float = 900.0  # replicas of a chunk daemon that is down this long are made elsewhere: 15 minutes
+    absent_after_s: float = 900.0  # a daemon's replicas are recreated elsewhere after it is down for 15 minutes
     chunk_scrub_s: float = 1209600.0  # interval in which a chunk daemon verifies all its replicas: 14 days
-    verify_after_read_age_s: float = 600.0  # a read of a younger object does not have all its replicas verified
-    space_age_s: float = 1.0  # maximum age of an API's view of revision and disks
+    verify_after_read_age_s: float = 600.0  # reading an object younger than this does not verify all its replicas
+    space_age_s: float = 1.0  # how long an API process may cache the revision and the disk list
 
 
 RENAMED = {
@@ -198,15 +209,16 @@ RENAMED = {
     },
     "timings": {"late_holders_s": "late_acks_s", "slow_copy_s": "slow_replica_s", "walk_every_s": "scrub_interval_s"},
 }
-"""Previous names of keys, which configurations may still use."""
+"""The old names of renamed settings, by section, mapped to the current names. The old names are still accepted."""
 
 
 def invalid_timings(timings: Timings) -> str | None:
-    """Why no cluster can run with these timings, or None."""
+    """Return the reason why the timings are invalid, or None if they are valid."""
     if not 0 < 3 * timings.heartbeat_s < timings.election_timeout_min_s < timings.election_timeout_max_s:
         return (
             f"heartbeat_s {timings.heartbeat_s}, election_timeout_min_s {timings.election_timeout_min_s} and "
-            f"election_timeout_max_s {timings.election_timeout_max_s} must rise, the second above 3 heartbeats"
+            f"election_timeout_max_s {timings.election_timeout_max_s} must be in increasing order, "
+            "and election_timeout_min_s must exceed 3 heartbeats"
         )
     if not 0.1 <= timings.lifecycle_day_s <= 86400:
         return f"lifecycle_day_s {timings.lifecycle_day_s} must be from 0.1 to 86400"

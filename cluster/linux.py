@@ -1,7 +1,7 @@
-"""What only Linux has. A cluster needs Linux, but the command also runs on macOS and Windows.
+"""Linux-only modules and system calls. A cluster needs Linux, but the `trilith` command also runs on macOS and Windows.
 
-The command imports most of our modules, if only for a help text. So they take `fcntl`, `pwd`, `resource` and the C
-library from here, and use nothing that is specific to Linux while they are imported.
+The command imports most Trilith modules, if only for a help text. Those modules therefore get `fcntl`, `pwd`,
+`resource` and the C library from here, and use nothing Linux-specific at import time.
 """
 
 import ctypes
@@ -15,7 +15,7 @@ from cluster.errors import Refused
 if sys.platform == "win32":
     fcntl = libc = pwd = resource = None
 else:
-    import fcntl as fcntl  # noqa: PLC0414 - exported
+    import fcntl as fcntl  # noqa: PLC0414 - re-exported
     import pwd as pwd  # noqa: PLC0414
     import resource as resource  # noqa: PLC0414
 
@@ -24,28 +24,31 @@ else:
 IS_LINUX = sys.platform == "linux"
 
 _NEWER_CALLS = {"x86_64": (318, 327, 328, 435, 439), "aarch64": (278, 286, 287, 435, 439)}
-"""getrandom, preadv2, pwritev2, clone3 and faccessat2, which glibc and awscrt try before the older calls."""
+"""The syscall numbers of getrandom, preadv2, pwritev2, clone3 and faccessat2, by architecture.
 
-_PR_SET_SECCOMP, _PR_SET_NO_NEW_PRIVS, _MODE_FILTER = 22, 38, 2  # linux/prctl.h
-_LOAD_NUMBER, _JUMP_IF_EQUAL, _RETURN = 0x20, 0x15, 0x06  # linux/bpf_common.h
-_FAIL, _ALLOW = 0x0005_0000, 0x7FFF_0000  # linux/seccomp.h
+glibc and awscrt try these calls before falling back to older ones.
+"""
+
+_PR_SET_SECCOMP, _PR_SET_NO_NEW_PRIVS, _MODE_FILTER = 22, 38, 2  # constants from linux/prctl.h
+_LOAD_NUMBER, _JUMP_IF_EQUAL, _RETURN = 0x20, 0x15, 0x06  # BPF opcodes from linux/bpf_common.h
+_FAIL, _ALLOW = 0x0005_0000, 0x7FFF_0000  # filter results from linux/seccomp.h
 
 
 def require_linux() -> None:
-    """Raises Refused (NeedsLinux) on another system."""
+    """Check that this process runs on Linux. Raises Refused (NeedsLinux) otherwise."""
     if not IS_LINUX:
         raise Refused(
             "NeedsLinux",
-            "this needs Linux: run it on a host of the cluster, or in the container image `trilith` "
-            "(docker run -p 9000:9000 -v store:/data trilith)",
+            "this command needs Linux: run it on a host of the cluster, or in the container image `trilith` (docker "
+            "run -p 9000:9000 -v store:/data trilith)",
         )
 
 
 def report_refused_calls_as_missing() -> None:
-    """Let glibc use older system calls where a seccomp profile refuses the newer ones. Call this before any thread.
+    """Make glibc fall back to older system calls if a seccomp profile blocks the newer ones.
 
-    Docker before 20.10.10 answers EPERM for a call that it does not know. But glibc falls back only after ENOSYS, and
-    so could not even start a thread. The calls stay refused; only their error changes.
+    Call this before starting any thread. Docker before 20.10.10 returns EPERM for unknown calls, but glibc falls back
+    only after ENOSYS, and so could not even start a thread. The calls stay blocked; only their error changes.
     """
     if IS_LINUX and sys.maxsize > 2**32:
         newer = _NEWER_CALLS.get(os.uname().machine, ())
@@ -56,7 +59,10 @@ def report_refused_calls_as_missing() -> None:
 
 
 def fail_calls(numbers: list[int], code: int) -> None:
-    """Let system calls fail with this error in this thread and all that it starts, if the kernel has seccomp(2)."""
+    """Install a seccomp(2) filter that makes these system calls fail with the errno `code`.
+
+    The filter applies to this thread and to all threads and processes that it starts. Does nothing without seccomp.
+    """
     steps = [(_LOAD_NUMBER, 0, 0, 0)]
     for number in numbers:
         steps += (_JUMP_IF_EQUAL, 0, 1, number), (_RETURN, 0, 0, _FAIL | code)

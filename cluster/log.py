@@ -1,7 +1,7 @@
-"""The log: one JSON object per line on standard error, timestamps in UTC.
+"""Logging: one JSON object per line on standard error, with timestamps in UTC.
 
-JSON escapes control characters, so no value can start a line of its own. Callers never log secrets; as a second
-defence, values whose names suggest a secret are replaced. No logger call fails: on a full disk, lines are lost.
+JSON escapes control characters, so no value can forge a log line. Callers never log secrets; as a second defence,
+values whose names suggest a secret are redacted. Logging never fails: on a full disk, lines are lost.
 """
 
 import io
@@ -17,7 +17,7 @@ from typing import Any, TextIO, cast
 from cluster import import_lazily, import_with
 
 logging.logAsyncioTasks = False  # type: ignore[attr-defined] # otherwise structlog's first record imports asyncio
-# structlog imports two large modules that this program does not need: rich for colours, and asyncio.
+# structlog imports two large modules that Trilith does not need: rich for colours, and asyncio.
 import_with({"rich": None, "asyncio": import_lazily("asyncio")}, "structlog")
 
 import structlog  # noqa: E402
@@ -25,7 +25,7 @@ from structlog.typing import FilteringBoundLogger  # noqa: E402
 
 _SECRET_NAMES = ("secret", "password", "passwd", "token", "authorization", "private_key", "credential", "cookie")
 _TEXT_MAX = 16 * 1024
-"""Characters of one value; longer ones are truncated, so that a peer cannot fill the disk through the log."""
+"""The maximum length of one logged value. Longer values are truncated, so that a peer cannot fill the disk."""
 
 
 def configure(role: str, node: str) -> None:
@@ -53,7 +53,7 @@ def redirect(file: TextIO) -> None:
 
 
 def get_logger(part: str) -> FilteringBoundLogger:
-    """A logger for one part of the program, which is named in each line."""
+    """Return a logger for one component, whose name is added to each line as `part`."""
     return cast(FilteringBoundLogger, structlog.get_logger(part=part))
 
 
@@ -70,25 +70,25 @@ def _fence(_logger: Any, _method: str, event: MutableMapping[str, Any]) -> Mutab
 def _dump(event: Any, **_ignored: Any) -> str:
     try:
         return json.dumps(event, default=str, skipkeys=True, allow_nan=False)
-    except ValueError:  # NaN, or a circular reference
+    except ValueError:  # the event contains NaN or a circular reference
         return json.dumps({str(name): repr(value) for name, value in event.items()})
 
 
 class LineLogger:
-    """Writes each line with one system call. A line that fails is dropped, because a buffer would fail again at exit.
+    """A logger that writes each line with one system call, and drops lines that cannot be written.
 
-    A slow reader fills its pipe, and a write to a full pipe would block the whole process. So a line is written to a
-    pipe in pieces of PIPE_BUF bytes, which a pipe with any space takes at once (pipe(7)). If the pipe is full, the rest
-    of the line is dropped.
+    Buffering a failed line would only fail again at exit. A slow reader fills its pipe, and a write to a full pipe
+    would block the entire process. So a line is written to a pipe in pieces of PIPE_BUF bytes, which a pipe with any
+    free space accepts without blocking (pipe(7)). If the pipe is full, the rest of the line is dropped.
     """
 
     def __init__(self, file: TextIO | None) -> None:
-        """`file` is None if the process was started without standard error."""
+        """Log to `file`, which is None if the process was started without standard error."""
         self._file = file
         self._in_memory = isinstance(getattr(file, "buffer", None), io.BytesIO)
         self._is_pipe = not self._in_memory and _is_pipe(file)
         self._never_blocks = file is not None and self._is_pipe and not os.get_blocking(file.fileno())
-        self._cut = b""  # ends a line that was partly lost
+        self._cut = b""  # a pending newline that terminates a partly written line
 
     def msg(self, line: str | bytes) -> None:
         """Write a line."""
@@ -107,7 +107,7 @@ class LineLogger:
 
     def _write_to_pipe(self, descriptor: int, line: bytes) -> None:
         text = self._cut + line
-        if self._never_blocks:  # the supervisor's pipe
+        if self._never_blocks:  # the supervisor's log pipe is non-blocking
             self._cut = b"\n" * (os.write(descriptor, text) < len(text))
             return
         poll = select.poll()
@@ -123,7 +123,7 @@ class LineLogger:
 
 
 def _is_pipe(file: TextIO | None) -> bool:
-    """The socket of the journal counts too."""
+    """Return whether the file is a pipe or a socket, such as the socket of the systemd journal."""
     try:
         return file is not None and stat.S_IFMT(os.fstat(file.fileno()).st_mode) in (stat.S_IFIFO, stat.S_IFSOCK)
     except (OSError, ValueError):
@@ -134,9 +134,9 @@ def _to_stderr(*_ignored: Any) -> LineLogger:
     return LineLogger(sys.stderr)
 
 
-structlog.configure(logger_factory=_to_stderr)  # standard output is for the output of commands, also before `configure`
+structlog.configure(logger_factory=_to_stderr)  # keeps logs off standard output even before `configure` is called
 
 
 def quiet() -> None:
-    """Log only errors. Commands use this, because connection events belong only in the logs of roles."""
+    """Log only errors. Commands use this, because connection events belong only in the logs of nodes."""
     structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(logging.ERROR))

@@ -1,4 +1,4 @@
-"""Tells the chunk daemons of this host that reports of missing replicas are lost (`chunkd.under_replicated_flag`)."""
+"""Flags this host's disks after reports of missing replicas may have been lost (`chunkd.under_replicated_flag`)."""
 
 from contextlib import suppress
 from functools import partial
@@ -15,7 +15,7 @@ SHORT_NAME = "short"
 
 
 async def flag_disks(config: Config, wait_s: float) -> None:
-    """Create the flag on each disk of this host that takes it in time."""
+    """Create the under-replicated flag file on each disk of this host, waiting at most `wait_s` for slow disks."""
     with move_on_after_running(wait_s):
         async with trio.open_nursery() as nursery:
             for folder in dict.fromkeys(config.path(node.directory) for node in config.chunkd):

@@ -1,4 +1,5 @@
-"""The cores and the memory that this process may use: the machine's, or less by a limit of its cgroups (cgroups(7))."""
+"""The CPU cores and memory available to this process: the machine's, or less if its cgroups set a limit
+(cgroups(7))."""
 
 import math
 import os
@@ -11,7 +12,7 @@ _PROCESS = Path("/proc/self")
 
 
 def cores() -> float:
-    """The cores of this process, or its CPU quota if that is lower."""
+    """Return the number of cores that this process may use, or its CPU quota if that is lower."""
     found = float(os.process_cpu_count() or 1)
     for group in _groups("cpu"):
         words = _words(group, "cpu.max") or _words(group, "cpu.cfs_quota_us") + _words(group, "cpu.cfs_period_us")
@@ -21,34 +22,37 @@ def cores() -> float:
 
 
 def whole_cores() -> int:
-    """How many threads or processes can compute at the same time."""
+    """Return the available cores rounded up, which is how many threads or processes can compute in parallel."""
     return math.ceil(cores())
 
 
 def memory_bytes() -> int:
-    """The machine's memory, or the limit if there is one."""
+    """Return the cgroup memory limit if there is one, and otherwise the machine's memory."""
     return memory_limit() or _installed_bytes()
 
 
 def memory_limit() -> int | None:
-    """The lowest limit in bytes, if it is below the machine's memory. `memory.high` counts as a limit, because the
-    kernel nearly stops the processes above it."""
+    """Return the lowest cgroup memory limit in bytes, or None if no limit is below the machine's memory.
+
+    `memory.high` counts as a limit, because the kernel throttles processes above it almost to a halt.
+    """
     found: list[str] = []
     for group in _groups("memory"):
         found += _words(group, "memory.max") + _words(group, "memory.high")
-        if own := _words(group, "memory.limit_in_bytes"):  # version 1 also shows the limit of invisible ancestors
+        # Cgroup v1 also reports the limits of ancestors that are not visible.
+        if own := _words(group, "memory.limit_in_bytes"):
             found += [*own, _statistics(group).get("hierarchical_memory_limit", "")]
     return min((int(word) for word in found if word.isdecimal() and int(word) < _installed_bytes()), default=None)
 
 
 def held_bytes() -> int:
-    """The memory of this process's cgroup that the kernel cannot reclaim without swap."""
+    """Return the memory of this process's cgroup that the kernel cannot reclaim without swap."""
     facts = next(filter(None, map(_statistics, _groups("memory"))), {})
     return sum(int(facts.get(name, 0)) for name in ("rss", "anon", "shmem", "sock"))
 
 
 def is_memory_used_up() -> bool:
-    """Whether the limit or the machine leaves little memory for the page cache, which also has the programs."""
+    """Return whether little memory is left for the page cache, which also holds the executable code."""
     available = re.search(r"MemAvailable: *(\d+)", _text(_PROCESS.with_name("meminfo")))
     is_machine_full = available is not None and 1024 * int(available[1]) < 0.1 * _installed_bytes()
     return is_machine_full or held_bytes() > 0.75 * (memory_limit() or math.inf)
@@ -64,7 +68,7 @@ def _installed_bytes() -> int:
 
 
 def _groups(controller: str) -> Iterator[Path]:
-    """The folders of this process's cgroup and of all its visible ancestors, in the hierarchy of a controller."""
+    """Yield the folders of this process's cgroup and of all its visible ancestors, for one controller."""
     entries = (line.split(":", 2) for line in _text(_PROCESS / "cgroup").splitlines())
     paths = {name: Path(path) for _, names, path in entries for name in names.split(",")}
     kind, own = ("cgroup", paths[controller]) if controller in paths else ("cgroup2", paths.get(""))

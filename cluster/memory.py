@@ -1,8 +1,8 @@
-"""Divides the memory limit of a host among its processes, and the part of a process among its buffers and caches.
+"""Divides a host's memory limit among its processes, and each process's share among its buffers and caches.
 
-The processes at rest and one command come first. The rest of the limit is the host's *budget*, which the processes
-divide by the weights of their roles. Each process computes its part when it starts, so nothing is stored. Without a
-limit, each buffer and cache has its full size.
+The baseline memory of the idle processes and of one command is reserved first. The rest of the limit is the host's
+*budget*, which the processes divide by the weights of their roles. Each process computes its share when it starts, so
+nothing is stored. Without a limit, each buffer and cache has its full size.
 """
 
 import math
@@ -17,20 +17,20 @@ ROLES_VARIABLE = "TRILITH_HOST_ROLES"
 """Environment variable in which the supervisor lists the roles of all its processes."""
 
 STARTED_SHARE = 0.9
-"""The share of `rest_bytes` that processes take before their first request (measured)."""
+"""The fraction of their idle memory (`rest_bytes`) that processes use before their first request (measured)."""
 
 _SHARED_BYTES = 48 * MIB
-"""The supervisor, and the modules that its forks share (measured)."""
+"""The memory of the supervisor and of the modules that its forks share (measured)."""
 
 _COMMAND_BYTES = 40 * MIB
-"""For a command, a health check or a child of a role, and for the cached code of the programs (measured)."""
+"""The memory reserved for a command, a health check or a node's child process, and for cached code (measured)."""
 
 _KERNEL_BYTES = 12 * MIB
-"""For page tables, and for the code that is running."""
+"""The memory reserved for page tables and for the code that is being executed."""
 
 
 class _Role(NamedTuple):
-    rest_bytes: int  # after some use (measured)
+    rest_bytes: int  # memory of an idle process that has served some requests (measured)
     weight: int
 
 
@@ -43,32 +43,32 @@ _ROLES = {
 }
 
 _BYTES_PER_WEIGHT_MIN = 2 * MIB
-"""With a smaller budget, the buffers that cannot shrink any additional exceed it."""
+"""The minimum memory budget per unit of role weight. The buffers at their minimum sizes exceed a smaller budget."""
 
 
 def rest_bytes(roles: Iterable[str]) -> int:
-    """The memory that a host with these roles takes without requests."""
+    """Return the memory that a host with these roles uses while idle."""
     return _SHARED_BYTES + sum(_ROLES[role].rest_bytes for role in roles)
 
 
 def needed_bytes(roles: Sequence[str]) -> int:
-    """The lowest limit that these roles keep under load, in steps of 32 MiB."""
+    """Return the lowest memory limit that these roles stay within under load, rounded up to 32 MiB."""
     needed = rest_bytes(roles) + _COMMAND_BYTES + _BYTES_PER_WEIGHT_MIN * _weight(roles)
     return needed + -needed % (32 * MIB)
 
 
 def shortage(limit: int, roles: Sequence[str]) -> str:
-    """What is wrong with a limit for these roles, or an empty string."""
+    """Return a warning if the memory limit is too low for these roles, or the empty string otherwise."""
     if limit >= (needed := needed_bytes(roles)):
         return ""
     return (
-        f"the memory limit of {limit // MIB} MiB is too low: this host takes about {rest_bytes(roles) // MIB} MiB at "
-        f"rest, and needs {needed // MIB} MiB under load; raise the limit of its container or service"
+        f"the memory limit of {limit // MIB} MiB is too low: this host uses about {rest_bytes(roles) // MIB} MiB when "
+        f"idle, and needs {needed // MIB} MiB under load; raise the limit of its container or service"
     )
 
 
 def announce_roles(roles: Iterable[str]) -> None:
-    """Pass the roles of this host to the processes that start from now on."""
+    """Export the roles of this host's processes to the environment, for the processes that start later."""
     if os.environ.get(ROLES_VARIABLE) != (text := " ".join(roles)):
         os.environ[ROLES_VARIABLE] = text
 
@@ -78,14 +78,17 @@ def _weight(roles: Iterable[str]) -> int:
 
 
 class MemoryBudget:
-    """The `limit` and the `roles` of this host, its budget `host_bytes`, and this process's part `own_bytes`."""
+    """The memory available for buffers and caches: `host_bytes` for the host, and `own_bytes` for this process.
+
+    Both derive from the host's memory `limit` and from the `roles` of its processes.
+    """
 
     limit: int | None = None
     roles: Sequence[str] = ()
     host_bytes = own_bytes = math.inf
 
     def adopt(self, role: str) -> None:
-        """Read the limit for a process of this role. A process without a supervisor has the limit to itself."""
+        """Read the memory limit and compute this process's share. Without a supervisor, the process gets all of it."""
         self.limit = machine.memory_limit()
         if self.limit is not None:
             announced = [one for one in os.environ.get(ROLES_VARIABLE, "").split() if one in _ROLES]
@@ -96,29 +99,34 @@ class MemoryBudget:
             self.own_bytes = self.host_bytes * _weight([role]) // _weight(self.roles)
 
     def size(self, share: float, most: int, least: int = 0) -> int:
-        """This share of the process's part in bytes, within the bounds."""
+        """Return the fraction `share` of this process's budget in bytes, clamped between `least` and `most`."""
         return int(max(least, min(most, share * self.own_bytes)))
 
     def count(self, each_bytes: int, most: int, least: int = 1) -> int:
-        """One for every `each_bytes` of the process's part, within the bounds."""
+        """Return how many times `each_bytes` fits into this process's budget, clamped between `least` and `most`."""
         return self.size(1 / each_bytes, most, least)
 
     def socket_bytes(self, number: int) -> int | None:
-        """What the kernel may buffer in each direction for the n-th open connection. None: as much as it likes, which
-        is several MiB. Version 2 of cgroups counts these buffers against the limit."""
+        """Return the socket buffer size, in each direction, for the n-th open connection.
+
+        None leaves the kernel's default, which is several MiB. cgroup v2 counts these buffers against the memory limit.
+        """
         least = self.size(1 / (4 * number), 128 * KIB, 64 * KIB)
         size = self.size(1 / (16 * number), MIB, least)
         return size if size < MIB else None
 
     def has_room(self, size: int) -> bool:
-        """Whether the limit allows `size` more bytes at this moment. For rare work that the budget does not cover."""
+        """Return whether `size` more bytes fit under the memory limit right now. For rare work outside the budget."""
         return self.limit is None or machine.held_bytes() + size + _KERNEL_BYTES <= self.limit
 
     def wait_s(self, usual_s: float) -> float:
-        """How long a request waits for a buffer or a place. Few buffers make an ordinary burst a long queue."""
+        """Return how long a request may wait for a buffer or a slot.
+
+        The wait is longer with little memory, because an ordinary burst then causes a long queue.
+        """
         return usual_s if self.own_bytes >= 512 * MIB else 4 * usual_s
 
-    # The limits that follow the memory, unless the configuration sets them.
+    # Limits that scale with the memory budget, unless the configuration sets them.
 
     def transfer_memory_bytes_max(self, limits: Limits) -> int:
         return _set_or(limits.transfer_memory_bytes_max, self.size(1 / 2, 256 * MIB, 3 * CHUNK_BYTES) // MIB * MIB)
@@ -150,4 +158,4 @@ def _set_or[T](configured: T | None, automatic: T) -> T:
 
 
 memory_budget = MemoryBudget()
-"""The budget of this process. It has no bound until a server calls `adopt`."""
+"""The memory budget of this process. It is unlimited until the node calls `adopt`."""

@@ -24,7 +24,7 @@ _NAME = re.compile(r"(.+)\.([0-9]+)\.([0-9a-f]{16})(\.partial)?")
 
 
 class MirrorFolder(NamedTuple):
-    """The folder of one mirror, on the disk in the folder `disk`."""
+    """The folder of one metadata mirror. `disk` is the chunk daemon's folder that contains it."""
 
     disk: Path
     cluster_id: str
@@ -34,7 +34,7 @@ class MirrorFolder(NamedTuple):
 
     @classmethod
     def new(cls, disk: Path, cluster_id: str, slot: int) -> Self:
-        """A partial folder that does not exist yet."""
+        """Return a new, uniquely named partial mirror folder. The folder is not created."""
         return cls(disk, cluster_id, slot, secrets.token_hex(8), is_partial=True)
 
     @property
@@ -42,15 +42,16 @@ class MirrorFolder(NamedTuple):
         return self.disk / MIRRORS / f"{self.cluster_id}.{self.slot}.{self.random}{'.partial' * self.is_partial}"
 
     def rename(self, *, is_partial: bool) -> Self:
-        """Make the mirror visible to readers, or hide it, durably. Raises OSError."""
+        """Durably add or remove the `.partial` suffix, which hides the mirror from readers. Raises OSError on
+        failure."""
         renamed = self._replace(is_partial=is_partial)
         self.path.rename(renamed.path)
         sync_directory(self.path.parent)
         return renamed
 
     def remove(self) -> None:
-        """Remove the mirror. An interruption leaves a partial folder. Raises OSError."""
-        with suppress(FileNotFoundError):  # another process removes it too
+        """Remove the mirror. An interruption leaves a partial folder behind. Raises OSError on failure."""
+        with suppress(FileNotFoundError):  # another process may be removing it concurrently
             shutil.rmtree(self.rename(is_partial=True).path)
 
 
@@ -62,7 +63,10 @@ class _Format(msgspec.Struct, frozen=True):
 
 
 def own_disk_id(disk: Path, cluster_id: str) -> str:
-    """The id of a disk of this cluster. No other folder may be changed. Raises Unavailable (NoDisk), OSError."""
+    """Return the id of the disk in a folder, verifying that it belongs to this cluster and so may be modified.
+
+    Raises Unavailable (NoDisk) if it does not, and OSError if the disk cannot be read.
+    """
     with suppress(FileNotFoundError, NotADirectoryError, *UNDECODABLE):
         found = read_twins(disk / FORMAT_NAME, lambda text: msgspec.json.decode(text, type=_Format))
         if found.cluster_id == cluster_id:
@@ -71,7 +75,7 @@ def own_disk_id(disk: Path, cluster_id: str) -> str:
 
 
 def mirror_folders(disk: Path) -> list[MirrorFolder]:
-    """The folders of all clusters and members on a disk. Raises OSError."""
+    """List the mirror folders of all clusters and members on a disk. Raises OSError if the disk cannot be read."""
     try:
         names = sorted(os.listdir(disk / MIRRORS))
     except (FileNotFoundError, NotADirectoryError):

@@ -1,8 +1,8 @@
-"""Looks up the names of hosts, also with a slow name service.
+"""Resolves host names, and tolerates a slow name service.
 
-A lookup may take longer than the timeout of a connection, for example while the first name server is down. So after a
-slow lookup, the next caller gets the same answer at once, and a thread repeats the lookup. An old address does no
-harm, because nodes know each other by their certificates.
+A lookup may take longer than the connect timeout, for example while the first name server is down. So after a slow
+lookup, the next caller immediately gets the cached answer, and a thread repeats the lookup. An outdated address does no
+harm, because nodes authenticate each other by their certificates.
 """
 
 import socket
@@ -10,17 +10,20 @@ import threading
 import time
 
 SLOW_S = 0.5
-"""A lookup that takes this long is slow (a quarter of the timeout of a connection)."""
+"""The duration from which a name lookup counts as slow: a quarter of the connect timeout."""
 
 AGAIN_S = 1.0
-"""Shortest time between two lookups of a name in the background."""
+"""The minimum interval between two background lookups of the same name."""
 
 _answers: dict[str, tuple[float, list[str] | None]] = {}  # when the lookup began, and its answer if it was slow
 _repeated_at: dict[str, float] = {}
 
 
 def addresses_of(name: str) -> list[str]:
-    """The addresses of a name; none if it does not resolve. Blocking, unless the last lookup was slow."""
+    """Return the IP addresses of a host name, or an empty list if it does not resolve.
+
+    Blocks, unless the last lookup was slow, in which case the cached answer is returned.
+    """
     _, known = _answers.get(name, (0.0, None))
     if known is None:
         return _look_up(name)
@@ -31,7 +34,7 @@ def addresses_of(name: str) -> list[str]:
 
 
 def is_slow(name: str) -> bool:
-    """Whether the last lookup of a name was slow."""
+    """Return whether the last lookup of a host name was slow."""
     return name in _answers and _answers[name][1] is not None
 
 

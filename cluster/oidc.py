@@ -12,18 +12,20 @@ _ROLE_NAME = re.compile(r"[A-Za-z0-9_+=,.@-]{1,64}")
 
 
 class OidcConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True, omit_defaults=True):
-    """An OpenID Connect issuer, whose tokens for one of the `audiences` can be exchanged for temporary credentials
-    (AssumeRoleWithWebIdentity). Its keys are read from `jwks_url`, an https address, or http on this host; by default
-    from the one that the issuer publishes. `ca_file` has the only authorities that are trusted for these requests, and
-    `token_file` a bearer token for them.
+    """An OpenID Connect issuer whose tokens can be exchanged for temporary credentials (AssumeRoleWithWebIdentity).
 
-    With `client_id`, the console offers sign-in by this issuer, under the name `label`. A user gets the first of the
-    `roles` in root's account that trusts that user. A confidential client has a `client_secret_file` or a
+    A token must be for one of the `audiences`. The issuer's keys are read from `jwks_url`, which must use https, or
+    http on this host; the default is the URL that the issuer publishes. `ca_file` has the only CA certificates that are
+    trusted for these requests, and `token_file` has a bearer token for them.
+
+    With `client_id`, the console offers sign-in through this issuer, under the name `label`. A user gets the first of
+    the `roles` in root's account that trusts that user. A confidential client has a `client_secret_file` or a
     `client_secret`. `redirect_url` is the address that is registered at the issuer, relative to the console's page.
 
-    Instead of a role, each user can get the `policies`, or the policies that the claim `policy_claim` names. With
-    `user_info`, STS also asks the issuer for claims. `discovery_url` reaches such an issuer by an inner address: that
-    document then gives the issuer's name, and the scopes if `scopes` is empty."""
+    Instead of a role, each user can get the `policies`, or the policies that the claim `policy_claim` lists. With
+    `user_info`, STS also requests claims from the issuer. `discovery_url` reaches such an issuer at an internal
+    address: the discovery document then provides the issuer's name, and the scopes if `scopes` is empty.
+    """
 
     issuer: str
     jwks_url: str = ""
@@ -47,18 +49,18 @@ class OidcConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_onl
 
     @property
     def gives_policies(self) -> bool:
-        """Whether its users get policies without a role."""
+        """Whether the issuer's users get policies directly, without assuming a role."""
         return bool(self.policies or self.policy_claim)
 
 
 def role_name(client_id: str) -> str:
-    """The name by which MinIO's clients ask for the `policies` of a client, as if they were a role."""
+    """Return the pseudo role name with which MinIO clients request the `policies` of an OIDC client."""
     digest = hashlib.sha1(client_id.encode(), usedforsecurity=False).digest()
     return base64.urlsafe_b64encode(digest).decode().rstrip("=")
 
 
 def invalid_oidc(issuers: tuple[OidcConfig, ...]) -> str | None:
-    """Why the sections are not valid, or None."""
+    """Return the reason why the `[[oidc]]` sections are invalid, or None if they are valid."""
     for each in issuers:
         if not _ISSUER.fullmatch(each.issuer):
             return f"oidc.issuer is {each.issuer!r}; it must be https://HOST or https://HOST/PATH"
@@ -71,7 +73,11 @@ def invalid_oidc(issuers: tuple[OidcConfig, ...]) -> str | None:
         if reason := _invalid_policies(each, issuers) or _invalid_sign_in(each):
             return reason
     names = [each.issuer for each in issuers if not each.gives_policies]
-    return None if len({*names}) == len(names) else "an oidc.issuer is given twice"
+    return (
+        None
+        if len({*names}) == len(names)
+        else "the same oidc.issuer is given twice; each issuer needs only one [[oidc]] section"
+    )
 
 
 def _invalid_policies(oidc: OidcConfig, issuers: tuple[OidcConfig, ...]) -> str | None:
@@ -83,7 +89,7 @@ def _invalid_policies(oidc: OidcConfig, issuers: tuple[OidcConfig, ...]) -> str 
     if oidc.discovery_url and not _ISSUER.fullmatch(oidc.discovery_url):
         return f"oidc.discovery_url is {oidc.discovery_url!r}; it must be https://HOST/PATH"
     if sum(each.gives_policies and not {*each.audiences}.isdisjoint(oidc.audiences) for each in issuers) > 1:
-        return f"two sections [[oidc]] give policies to one audience of {oidc.issuer!r}"
+        return f"two [[oidc]] sections give policies to the same audience of {oidc.issuer!r}"
     return None
 
 

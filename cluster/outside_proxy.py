@@ -1,8 +1,8 @@
 """The HTTP proxy for services outside the cluster.
 
-The section `[outbound]` names one proxy for all of them. Only the audit webhook, tracing and the import fall back to
-the variables https_proxy, http_proxy, all_proxy and no_proxy: a variable that a host has set for other programs must
-not cut a cluster off from its Vault.
+The `[outbound]` section specifies one proxy for all of them. Only the audit webhook, tracing and the import fall back
+to the variables https_proxy, http_proxy, all_proxy and no_proxy, because a variable that was set for other programs
+must not cut a cluster off from its Vault.
 """
 
 import contextlib
@@ -17,19 +17,21 @@ import msgspec
 from cluster.errors import Refused
 
 _FORM = "http://[USER:PASSWORD@]HOST:PORT"
-"""Messages show this instead of the address, which may have a password."""
+"""The form of a proxy URL. Messages show this instead of the actual URL, which may contain a password."""
 
 
 class OutboundConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True, omit_defaults=True):
-    """The URL of the `proxy`, and the hosts, domains and networks that are reached directly. The files in
-    `ca_folder` have authorities that are trusted besides the system's."""
+    """Settings for connections to external services: the `proxy` URL, and the hosts and networks that bypass it.
+
+    The files in `ca_folder` contain CA certificates that are trusted in addition to the system's.
+    """
 
     proxy: str = ""
     no_proxy: tuple[str, ...] = ()
     ca_folder: str = ""
 
     def invalid(self) -> str | None:
-        """Why the section cannot be used, or None."""
+        """Return the reason why the section is invalid, or None if it is valid."""
         if self.ca_folder and not self.ca_folder.startswith("/"):
             return "outbound.ca_folder must begin with /"
         return f"outbound.proxy must be like {_FORM}" if self.proxy and _parsed(self.proxy) is None else None
@@ -44,7 +46,7 @@ class Proxy(NamedTuple):
 
     @property
     def header_lines(self) -> str:
-        """The headers as they stand in a request."""
+        """The proxy's authentication headers, formatted as HTTP header lines."""
         return "".join(f"{name}: {value}\r\n" for name, value in self.headers.items())
 
 
@@ -52,40 +54,43 @@ _settings = OutboundConfig()
 
 
 def set_proxy(settings: OutboundConfig) -> None:
-    """Apply the section to this whole process, before it calls any service."""
-    global _settings  # noqa: PLW0603 - like the variables, it is a property of the process
+    """Apply the `[outbound]` section to this entire process. Call it before contacting any external service."""
+    global _settings  # noqa: PLW0603 - process-wide, like the proxy environment variables
     _settings = settings
 
 
 def further_authorities() -> list[str]:
-    """The files in the section's `ca_folder`; none if this host lacks that folder."""
+    """Return the paths of the CA certificates in `outbound.ca_folder`, or an empty list if the folder is missing."""
     with contextlib.suppress(OSError), os.scandir(_settings.ca_folder) as entries:
         return sorted(entry.path for entry in entries if entry.is_file())
     return []
 
 
 def proxy_url(url: str) -> str | None:
-    """The URL of the section's proxy for a service; empty if the service is exempt, and None if no proxy is set."""
+    """Return the configured proxy URL for a service: empty if `no_proxy` exempts it, and None if no proxy is set."""
     if not _settings.proxy:
         return None
     return "" if _is_exempt(url, ",".join(_settings.no_proxy)) else _settings.proxy
 
 
 def proxy_for(url: str) -> Proxy | None:
-    """The section's proxy for a service, None for a direct connection."""
+    """Return the configured proxy for a service, or None for a direct connection."""
     return _parsed(proxy_url(url) or "")
 
 
 def environment_proxy_for(url: str) -> Proxy | None:
-    """The proxy that the variables name for a service, None for a direct connection. Raises Refused (BadProxy)."""
-    from urllib.request import getproxies_environment  # slow to import
+    """Return the proxy that the environment variables specify for a service, or None for a direct connection.
+
+    Raises Refused (BadProxy) if the variable is not an http:// URL.
+    """
+    from urllib.request import getproxies_environment  # imported lazily, because the import is slow
 
     scheme, variables = urlsplit(url).scheme, getproxies_environment()
     address = variables.get(scheme) or variables.get("all")
     if not address or _is_exempt(url, variables.get("no", "")):
         return None
     if (proxy := _parsed(address if "://" in address else f"http://{address}")) is None:
-        raise Refused("BadProxy", f"{scheme}_proxy or all_proxy is not {_FORM}")
+        raise Refused("BadProxy", f"the variable {scheme}_proxy or all_proxy is not {_FORM}")
     return proxy
 
 
@@ -100,7 +105,7 @@ def _parsed(address: str) -> Proxy | None:
 
 
 def _is_exempt(url: str, no_proxy: str) -> bool:
-    """Whether no_proxy has `*`, the host, one of its domains, or a network with its address."""
+    """Return whether `no_proxy` matches the URL: by `*`, by host name, by parent domain or by network."""
     host, port = urlsplit(url).hostname or "", urlsplit(url).port
     for entry in no_proxy.lower().replace(",", " ").split():
         name = entry.removeprefix("*.").lstrip(".")

@@ -1,7 +1,7 @@
 """TLS for connections to services outside the cluster, such as another store, an issuer or a webhook.
 
-A certificate that curl accepts is accepted here. Nodes do not use this module: they trust only the cluster's own
-authority (`cluster.identity`).
+Any certificate that curl accepts is accepted here. Connections between nodes do not use this module: they trust only
+the cluster's own CA (`cluster.identity`).
 """
 
 import contextlib
@@ -12,24 +12,24 @@ import sys
 from cluster.outside_proxy import further_authorities
 
 _BUNDLE_VARIABLES = ("CURL_CA_BUNDLE", "REQUESTS_CA_BUNDLE")
-"""Variables that name additional authorities. OpenSSL itself reads SSL_CERT_FILE and SSL_CERT_DIR."""
+"""The environment variables that specify additional CA bundles. OpenSSL itself reads SSL_CERT_FILE and SSL_CERT_DIR."""
 
 _SYSTEM_BUNDLES = (
     "/etc/ssl/certs/ca-certificates.crt",  # Debian, Ubuntu, Alpine, Arch
     "/etc/pki/tls/certs/ca-bundle.crt",  # Fedora, RHEL
     "/etc/ssl/ca-bundle.pem",  # SUSE
 )
-"""A Python from conda or uv has its own OpenSSL, which may look for the system's authorities elsewhere."""
+"""The locations of the system's CA bundle. A Python from conda or uv has its own OpenSSL, which may not find it."""
 
 
 def outside_context(ca_file: str | None = None) -> ssl.SSLContext:
-    """A client context that verifies the server's certificate and name. It reads files, so it blocks.
+    """Return a TLS client context that verifies the server's certificate and name. Blocks, because it reads files.
 
-    It trusts the authorities in `ca_file` alone. Without that file, it trusts those of the system, of the usual
-    variables and of `outbound.ca_folder`. Raises OSError if `ca_file` cannot be used.
+    With `ca_file`, only the CAs in that file are trusted. Otherwise the CAs come from the system, the usual environment
+    variables and `outbound.ca_folder`. Raises OSError if `ca_file` cannot be used.
     """
     context = ssl.create_default_context(cafile=ca_file or None)
-    # Python 3.13 requires key identifiers and key usages, which many private authorities omit.
+    # Python 3.13 requires key identifiers and key usages, which many private CAs omit.
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # a trusted certificate need not be a root
     if not ca_file:
@@ -37,6 +37,6 @@ def outside_context(ca_file: str | None = None) -> ssl.SSLContext:
         if not os.environ.get("SSL_CERT_FILE"):
             bundles.update(["/etc/ssl/cert.pem"] if sys.platform == "darwin" else _SYSTEM_BUNDLES)
         for bundle in filter(None, bundles):
-            with contextlib.suppress(OSError):  # as OpenSSL skips an unusable SSL_CERT_FILE
+            with contextlib.suppress(OSError):  # skip an unusable bundle, as OpenSSL does for SSL_CERT_FILE
                 context.load_verify_locations(bundle)
     return context

@@ -1,9 +1,9 @@
-"""Placement: the disks for a chunk, in order of preference. Pure.
+"""Placement: ranks the disks for a chunk in order of preference. Does no I/O.
 
-Weighted rendezvous hashing: each disk gets a score from a hash of chunk and disk, and a disk of twice the weight wins
-twice as often. All nodes compute the same order; adding or removing a disk moves only the chunks that it gets or had.
-Distinct failure zones come first: the best disk of each zone, then the second of each zone, and so on. A disk
-moves back in that order if the disks before it already have enough files of the chunk on its drive.
+It uses weighted rendezvous hashing: each disk gets a score from a hash of chunk and disk, and a disk of twice the
+weight wins twice as often. All nodes compute the same order, and adding or removing a disk moves only the chunks that
+it gains or loses. Distinct failure zones come first: the best disk of each zone, then the second of each zone, and so
+on. A disk moves back in that order if the disks before it already put enough files of the chunk on the same drive.
 
 Sources: Thaler and Ravishankar, "Using name-based mappings to increase hit rates" (1998); Schindelhauer and Schomaker,
 "Weighted distributed hash tables" (2005) for the logarithmic method.
@@ -21,7 +21,7 @@ from typing import Protocol
 from cluster.limits import MIB
 
 ONE_CACHE_BYTES_MIN = MIB
-"""Smaller chunks are cached by all their holders."""
+"""The smallest chunk that only one disk keeps in its page cache. Smaller chunks are cached with every replica."""
 
 _PERSON = b"trilith place v1"
 _SCALE = 2.0**53
@@ -38,23 +38,24 @@ class Disk(Protocol):
 
     @property
     def seat(self) -> bytes:
-        """The id that placement hashes instead of `disk_id`, or empty. A replacement inherits it from the old disk."""
+        """The id that placement hashes instead of `disk_id`, or empty. A replacement disk inherits the old disk's id
+        here."""
 
     @property
     def zone(self) -> str:
-        """The failure zone."""
+        """The name of the disk's failure domain."""
 
     @property
     def drive(self) -> bytes:
-        """The label that the disks of a zone on one drive share, or empty."""
+        """A label that is equal for the disks of a zone that share one physical drive, or empty."""
 
     @property
     def weight(self) -> int:
-        """The share of chunks, relative to other disks."""
+        """The disk's share of chunks, relative to other disks."""
 
 
 class Placement[D: Disk]:
-    """Some disks, prepared to place many chunks. Each chunk still costs one hash for each disk."""
+    """Ranks a fixed set of disks for many chunks, reusing precomputed state. Each chunk costs one hash per disk."""
 
     def __init__(self, disks: Iterable[D]) -> None:
         weighted = sorted((disk for disk in disks if disk.weight > 0), key=lambda disk: disk.disk_id)
@@ -65,20 +66,25 @@ class Placement[D: Disk]:
         ]
 
     def scores(self, chunk_id: bytes, among: Container[bytes] | None = None) -> list[tuple[float, D]]:
-        """The disks, or those whose ids are `among` some, each with its score for a chunk. The highest comes first."""
+        """Return (score, disk) pairs for a chunk, highest score first. `among` restricts the result to those disk
+        ids."""
         scored = []
         for disk, keyed in self._keyed:
             if among is None or disk.disk_id in among:
                 digest = keyed.copy()
                 digest.update(chunk_id)
-                draw = ((_unpack(digest.digest())[0] >> 11) + 0.5) / _SCALE  # in (0, 1), all 53 bits of a float
+                # Uniform in (0, 1), using all 53 bits of a float.
+                draw = ((_unpack(digest.digest())[0] >> 11) + 0.5) / _SCALE
                 scored.append((-disk.weight / log(draw), disk))
-        scored.sort(key=itemgetter(0), reverse=True)  # stable: by id for equal scores
+        scored.sort(key=itemgetter(0), reverse=True)  # a stable sort, so ties stay in order of disk id
         return scored
 
     def order(self, chunk_id: bytes, among: Container[bytes] | None = None, per_drive: int = 1) -> list[D]:
-        """These disks, best first; each zone's first disk comes before any second one. The first `per_drive` disks of
-        each drive come before its additional disks."""
+        """Return the disks for a chunk, best first. The best disk of every zone comes before any zone's second disk.
+
+        The first `per_drive` disks of each drive come before its other disks. `among` restricts the result to those
+        ids.
+        """
         rounds = defaultdict[int, list[D]](list)
         seen: dict[str, int] = {}
         for _, disk in self.scores(chunk_id, among):
@@ -93,10 +99,10 @@ class Placement[D: Disk]:
 
 
 def cached_at(chunk_id: bytes, chunk_bytes: int, holders: Iterable[bytes]) -> bytes | None:
-    """The holder that keeps a chunk in its page cache, and that readers prefer. None means that all holders cache it.
+    """Return the id of the one disk that keeps a chunk in its page cache, and that readers prefer.
 
-    Filling the cache takes most of the CPU time of a large write. And caching three equal replicas would leave only a
-    third of the cache for distinct data.
+    None means that all replicas are cached. Filling the cache takes most of the CPU time of a large write, and caching
+    three identical replicas would leave only a third of the cache for distinct data.
     """
     if chunk_bytes < ONE_CACHE_BYTES_MIN:
         return None
@@ -104,5 +110,5 @@ def cached_at(chunk_id: bytes, chunk_bytes: int, holders: Iterable[bytes]) -> by
 
 
 def place[D: Disk](chunk_id: bytes, disks: Iterable[D]) -> list[D]:
-    """`Placement.order` for a single chunk."""
+    """Return the disks in order of preference for a single chunk. See `Placement.order`."""
     return Placement(disks).order(chunk_id)

@@ -1,7 +1,7 @@
-"""HTTP listen addresses, the check that they expose no keys, and free ports.
+"""HTTP listen addresses, the check that they expose no keys, and the choice of free ports.
 
-A port that this module chose stays free until it is bound. An HTTP port is reserved. A node's port lies outside the
-range from which the kernel takes ports for outgoing connections.
+A port that this module chose stays free until it is bound. An HTTP port is reserved with a bound socket. A node's port
+is outside the kernel's ephemeral range for outgoing connections.
 """
 
 import contextlib
@@ -26,21 +26,22 @@ _LOWEST = 10_240
 _TRIES = 2_000
 
 BACKLOG = 1024
-"""The most connections that wait in the queue of an HTTP port."""
+"""The listen backlog of an HTTP port: the most connections that can wait to be accepted."""
 
 KEPT_PORTS_VARIABLE = "TRILITH_KEPT_PORTS"
-"""Gives an API process the listening sockets that it inherits: a JSON object with a descriptor for each address."""
+"""The environment variable that passes inherited listening sockets to an API process, as JSON: address to
+descriptor."""
 
 HOST_PORT = 9010
 HOST_PORTS = 70
-"""Nodes of a cluster on several hosts listen on the ports from 9010 to 9079, so that firewalls can be set up."""
+"""The number of node ports. A multi-host cluster uses the fixed range 9010 to 9079, so that firewalls can allow it."""
 
 INVITATION_PORT = 9029
-"""No node takes this port. Hosts that join by a shared secret have no other way to find their invitation."""
+"""The port reserved for invitations. It is fixed, because hosts that join with a shared secret cannot discover it."""
 
 
 def parse_listen(text: str) -> tuple[str, int]:
-    """Split `HOST:PORT`. Raises Refused (BadAddress)."""
+    """Split `HOST:PORT` into host and port. Raises Refused (BadAddress) if the text has another form."""
     host, _, port = text.rpartition(":")
     host = host.strip("[]")
     if not host or not (port.isascii() and port.isdigit() and int(port) <= 65535):
@@ -49,42 +50,46 @@ def parse_listen(text: str) -> tuple[str, int]:
 
 
 def join_listen(host: str, port: int) -> str:
-    """`HOST:PORT`, with an IPv6 address in brackets."""
+    """Format a host and port as `HOST:PORT`, with an IPv6 address in brackets."""
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 def with_host(listen: str, host: str) -> str:
-    """`HOST:PORT` with another host. Raises Refused (BadAddress)."""
+    """Return `HOST:PORT` with the host replaced. Raises Refused (BadAddress) if `listen` is invalid."""
     return join_listen(host, parse_listen(listen)[1])
 
 
 def listen_address(host: str, port: int) -> tuple[socket.AddressFamily, socket.SocketKind, int, Any]:
-    """Resolve a listen address. `localhost` prefers 127.0.0.1, which most clients dial. Raises OSError."""
+    """Resolve a listen address. For `localhost`, prefer 127.0.0.1, which most clients use. Raises OSError on
+    failure."""
     found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
     family, kind, protocol, _, address = min(found, key=lambda one: host == "localhost" and one[0] != socket.AF_INET)
     return family, kind, protocol, address
 
 
 def socket_for(host: str, port: int) -> tuple[socket.socket, Any]:
-    """A new socket, and the address to bind it to. `::` means all addresses of IPv6 and IPv4, or only of IPv4 if the
-    kernel has no IPv6. Raises OSError."""
+    """Return a new socket and the address to bind it to. Raises OSError if the host does not resolve.
+
+    `::` means all IPv6 and IPv4 addresses, or only IPv4 addresses if the kernel has no IPv6.
+    """
     if host == "::" and not socket.has_dualstack_ipv6():
         host = "0.0.0.0"  # noqa: S104
     family, kind, protocol, address = listen_address(host, port)
     made = socket.socket(family, kind, protocol)
     if host == "::":
-        made.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)  # whatever net.ipv6.bindv6only says
+        made.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)  # overrides net.ipv6.bindv6only
     return made, address
 
 
 def plain_address(address: tuple[Any, ...]) -> tuple[str, int]:
-    """The host and port in an address of a connection. A socket on `::` shows IPv4 addresses as `::ffff:10.0.0.1`."""
+    """Return the host and port of a socket address, converting an IPv4-mapped address (`::ffff:10.0.0.1`) to IPv4."""
     host, port = address[:2]
     return host[7:] if host[:7] == "::ffff:" and "." in host else host, port
 
 
 def check_exposure(node: ApiConfig, listen: str) -> None:
-    """Raises Refused (InsecureListen) if keys would cross a network unencrypted."""
+    """Check that a listener would not let keys cross a network unencrypted. Raises Refused (InsecureListen)
+    otherwise."""
     host, _ = parse_listen(listen)
     if node.tls_cert or node.insecure_listen or is_loopback(host):
         return
@@ -96,7 +101,7 @@ def check_exposure(node: ApiConfig, listen: str) -> None:
 
 
 def is_loopback(host: str) -> bool:
-    """Whether only this machine can reach the address."""
+    """Return whether only this machine can reach the address."""
     try:
         return ipaddress.ip_address(host).is_loopback
     except ValueError:
@@ -104,13 +109,16 @@ def is_loopback(host: str) -> bool:
 
 
 def host_of(place: Address) -> str:
-    """The host in an address; empty if only this machine can reach the address."""
+    """Return the host of a node address, or the empty string for a Unix socket or a loopback address."""
     return place.host if isinstance(place, TcpAddress) and not is_loopback(place.host) else ""
 
 
 def require_reachable_name(host: str) -> None:
-    """Raises Refused (BadAddress) if this host's name resolves to a loopback address here, as it does on many systems.
-    The nodes would then listen at an address that no other host can reach."""
+    """Check that other hosts could reach nodes that listen on this name or address.
+
+    Raises Refused (BadAddress) for a wildcard, or if the name resolves to a loopback address here, as a host's own name
+    does on many systems.
+    """
     try:
         place = listen_address(host, 0)[3][0]
     except OSError:
@@ -124,7 +132,7 @@ def require_reachable_name(host: str) -> None:
 
 
 def own_addresses() -> list[str]:
-    """The IPv4 addresses of this machine. The loopback address counts only if there is no other."""
+    """Return the IPv4 addresses of this machine. The loopback address is included only if there is no other."""
     try:
         found = _LOCAL_ROUTE.findall(Path("/proc/net/fib_trie").read_text())
     except OSError:
@@ -133,23 +141,23 @@ def own_addresses() -> list[str]:
 
 
 def all_addresses(host: str) -> str:
-    """The wildcard address of the family of a host's address; that of IPv4 for a name."""
+    """Return the wildcard address of the same family as a host's address. A host name gets the IPv4 wildcard."""
     return "::" if ":" in host else "0.0.0.0"  # noqa: S104
 
 
 def reachable(listen: str) -> str:
-    """`HOST:PORT` that a client on this machine can dial, for a listen address that may be a wildcard."""
+    """Return the `HOST:PORT` at which a local client reaches a listen address. A wildcard becomes 127.0.0.1."""
     host, port = parse_listen(listen)
     return join_listen("127.0.0.1" if host in ("0.0.0.0", "::") else host, port)  # noqa: S104 - many hosts lack ::1
 
 
 def listens_on_all_addresses(port: int) -> bool:
-    """Whether a socket listens on this port of 0.0.0.0 or ::, according to proc_net(5).
+    """Return whether a socket listens on this port of 0.0.0.0 or ::, according to proc_net(5).
 
-    No file has this fact: `trilith up --admin-listen` is not stored, and endpoints.json has a loopback address instead.
+    No file records this: `trilith up --admin-listen` is not stored, and endpoints.json has a loopback address instead.
     """
     for table in ("tcp", "tcp6"):
-        with contextlib.suppress(FileNotFoundError):  # no IPv6
+        with contextlib.suppress(FileNotFoundError):  # the kernel may have no IPv6
             for line in Path("/proc/net", table).read_text("ascii").splitlines()[1:]:
                 _, local, _, state, *_ = line.split()
                 if state == _LISTEN and local.lstrip("0") == f":{port:04X}":
@@ -158,14 +166,14 @@ def listens_on_all_addresses(port: int) -> bool:
 
 
 class EarlyPort:
-    """An object port that listens from the beginning of a start, until the first API process takes its socket.
+    """An object port that listens from the very beginning of startup, until the first API process inherits its socket.
 
-    Connections wait in the socket's queue meanwhile. So a health check that gives up after three refused connections
-    does not fail a start that takes some seconds. `listen` is empty unless this process has the socket.
+    Meanwhile, connections wait in the socket's backlog. A health check that gives up after three refused connections
+    therefore does not fail a start that takes a few seconds. `listen` is empty unless this process has the socket.
     """
 
     def __init__(self, host: str = "", port: int = 0) -> None:
-        """Listen if that is possible. `reserved_ports` later reports why it is not."""
+        """Start listening if possible. A failure is ignored here, because `reserved_ports` reports it later."""
         self.listen, self.socket = "", None
         if port and _bind_error(host, port) is None:
             self.socket, address = socket_for(host, port)
@@ -187,11 +195,12 @@ class EarlyPort:
 
 @contextlib.contextmanager
 def reserved_ports(apis: Sequence[ApiConfig], early: EarlyPort | None = None) -> Iterator[dict[str, tuple[str, str]]]:
-    """Actual `host:port` of each API's object and operator listener, reserved until the context is left.
+    """Reserve the object and operator ports of the API processes, and yield their actual `host:port` addresses.
 
-    Port 0 becomes a free one. A socket that is bound (SO_REUSEPORT) but does not listen gets no connections, and keeps
-    the port reserved while the API restarts. Processes with the same configured address share the port. The
-    `early` port is closed unless it is the object port of the first API.
+    Port 0 is replaced by a free port. A socket that is bound (SO_REUSEPORT) but does not listen gets no connections,
+    and keeps the port reserved while the API process restarts. Processes with the same configured address share the
+    port. The `early` port is closed unless it is the object port of the first API process.
+
     Raises Refused (InsecureListen, BadAddress, PortInUse, CannotListen).
     """
     for api in apis:
@@ -213,7 +222,7 @@ def reserved_ports(apis: Sequence[ApiConfig], early: EarlyPort | None = None) ->
 def _hold(listen: str, stack: contextlib.ExitStack, *, is_own: bool) -> str:
     host, port = parse_listen(listen)
     try:
-        if port and not is_own and (error := _bind_error(host, port)):  # another listener would share the port
+        if port and not is_own and (error := _bind_error(host, port)):  # SO_REUSEPORT would hide a conflict
             raise error
         held, address = socket_for(host, port)
         stack.enter_context(held)
@@ -226,8 +235,8 @@ def _hold(listen: str, stack: contextlib.ExitStack, *, is_own: bool) -> str:
     except OSError as error:
         if error.errno == errno.EADDRINUSE:
             hint = (
-                "stop its program, or choose another: with --port or --admin-port for `up` (0: any free one), with "
-                "--address or --console-address for `server`, or else in cluster.toml"
+                "stop the program that uses it, or choose another port: with --port or --admin-port for `up` (0: "
+                "any free one), with --address or --console-address for `server`, or else in cluster.toml"
             )
             raise Refused("PortInUse", f"cannot listen on {listen}: the port is in use; {hint}") from error
         raise Refused("CannotListen", f"cannot listen on {listen}: {error.strerror}") from error
@@ -235,12 +244,15 @@ def _hold(listen: str, stack: contextlib.ExitStack, *, is_own: bool) -> str:
 
 
 def free_ports(count: int) -> list[int]:
-    """Free loopback ports, which no outgoing connection takes later (see above). Raises Refused (NoFreePorts)."""
+    """Return free loopback ports below the ephemeral range, so that no outgoing connection takes them later.
+
+    Raises Refused (NoFreePorts) if there are not enough.
+    """
     top = int(_EPHEMERAL_FILE.read_text().split()[0])
     candidates = range(_LOWEST, top) if top - _LOWEST >= 4 * count else range(_LOWEST, 65536)
     found: set[int] = set()
     for _ in range(_TRIES):
-        port = random.choice(candidates)  # noqa: S311 - no secret; random, so that clusters created at once differ
+        port = random.choice(candidates)  # noqa: S311 - random only so that concurrently created clusters differ
         if port not in found and _bind_error("127.0.0.1", port) is None:
             found.add(port)
         if len(found) == count:
@@ -249,8 +261,11 @@ def free_ports(count: int) -> list[int]:
 
 
 def host_ports(host: str, count: int, reserved: Collection[int] = (), *, invites: bool = False) -> list[int]:
-    """The first free ports from `HOST_PORT` on at an address of this host, other than the `reserved` ones. Raises
-    Refused (BadAddress, NoFreePorts)."""
+    """Return the first `count` free ports from `HOST_PORT` on at an address of this host, skipping `reserved` ports.
+
+    Raises Refused (BadAddress) if this host cannot listen on that address, and Refused (NoFreePorts) if too few are
+    free.
+    """
     found: list[int] = []
     for port in range(HOST_PORT, HOST_PORT + HOST_PORTS):
         if port in reserved or (port == INVITATION_PORT and not invites):
@@ -268,7 +283,7 @@ def host_ports(host: str, count: int, reserved: Collection[int] = (), *, invites
 
 
 def is_taken(place: Address) -> bool:
-    """Whether a process listens at this address of this host."""
+    """Return whether a process is listening at this local address."""
     if isinstance(place, TcpAddress):
         error = _bind_error(place.host, place.port)
         return error is not None and error.errno == errno.EADDRINUSE
@@ -277,8 +292,10 @@ def is_taken(place: Address) -> bool:
 
 
 def _bind_error(host: str, port: int) -> OSError | None:
-    """Why a process could not listen at this address, or None. The probe omits SO_REUSEPORT, so a shared port counts as
-    in use too."""
+    """Return the error that binding this address would cause, or None.
+
+    The probe omits SO_REUSEPORT, so a shared port also counts as in use.
+    """
     try:
         probe, address = socket_for(host, port)
         with probe:

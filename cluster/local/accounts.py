@@ -8,12 +8,12 @@ from cluster.linux import pwd
 
 
 def chown_hint(folder: Path) -> str:
-    """The command that gives a folder to this user."""
+    """Return the shell command that makes the current user the owner of a folder."""
     return f"`sudo chown -R {name_of(os.geteuid())} {shlex.quote(str(folder))}`"
 
 
 def account_of(uid: int) -> "pwd.struct_passwd | None":
-    """The user ids in a container often have no account."""
+    """Return the passwd entry of a user id, or None. User ids in a container often have no entry."""
     try:
         return pwd.getpwuid(uid)
     except KeyError:
@@ -25,5 +25,5 @@ def name_of(uid: int) -> str:
 
 
 def was_root() -> bool:
-    """Whether root has typed this command, which acts as another user and can still use root's permissions."""
+    """Return whether root started this command and it switched to another user, so it can regain root's permissions."""
     return os.getresuid()[2] == 0 != os.geteuid()

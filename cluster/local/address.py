@@ -1,8 +1,8 @@
-"""Gives this host another address, in its own files. `api.steward.host_sync.new_address` then tells the cluster.
-Blocking.
+"""Changes this host's address in its local files. `api.steward.host_sync.new_address` then informs the cluster.
 
-The change is recorded first (`cluster.local.hosts.AddressChange`), and each start applies the record until the cluster
-knows it. So a kill at any point needs no more than the next start. Ports, keys and folders stay as they are.
+The change is recorded first (`cluster.local.hosts.AddressChange`), and every start applies the record until the cluster
+has accepted it. If the process is killed at any point, the next start therefore completes the change. Ports, keys and
+folders do not change. All functions block.
 """
 
 import os
@@ -18,24 +18,24 @@ from cluster.local.sections import Document, edit_config
 from cluster.ports import host_of, is_loopback, listen_address, own_addresses, with_host
 
 PENDING = (
-    "the change of addresses ends when this host reaches a majority of the members; if other hosts have new addresses "
-    "too, run `trilith up` with `--peer ADDRESS` for each"
+    "the address change completes when this host reaches a majority of the members; "
+    "if other hosts have new addresses too, run `trilith up` with `--peer ADDRESS` for each"
 )
 
 type Server = MemberConfig | ChunkdConfig
 
 
 def place_of(config: Config, node: Server) -> str:
-    """Where the others connect to a node of this host."""
+    """Return the address at which other nodes connect to a node of this host."""
     return moved_to(config, node) or node.dial or node.listen
 
 
 def own_servers(config: Config) -> tuple[str, list[Server]]:
-    """The address that the files give this host, which it may have lost, and its members and disks. Both are empty on
-    a single machine, and if the files do not tell.
+    """Return this host's configured address, and the members and chunk daemons that run on this host.
 
-    In a cluster that was set up by hand, a host may also have keys and folders of the other hosts' nodes. A host
-    that joins has the key of a member before that member moves.
+    The host may have lost that address. Both values are empty for a single-machine cluster, and if the local files are
+    ambiguous. They can be ambiguous because a host of a manually configured cluster may also have the keys and folders
+    of other hosts' nodes, and a joining host has a member's key before that member moves.
     """
     hosts: dict[str, list[Server]] = {}
     nodes: list[Server] = [*config.member, *config.chunkd]
@@ -51,7 +51,7 @@ def own_servers(config: Config) -> tuple[str, list[Server]]:
         return (isinstance(node, ChunkdConfig) and has_run(node)) or os.path.exists(config.path(node.directory))
 
     def evidence(host: str) -> tuple[bool, bool, bool]:
-        have_run = [*filter(has_run, hosts[host])]  # a member may have moved away since, a disk cannot
+        have_run = [*filter(has_run, hosts[host])]  # a member may have moved away since it ran here, but a disk cannot
         return any(isinstance(node, ChunkdConfig) for node in have_run), bool(have_run), is_this_host(host)
 
     hosts = {host: nodes for host, nodes in hosts.items() if any(map(is_kept_here, nodes))}
@@ -62,24 +62,25 @@ def own_servers(config: Config) -> tuple[str, list[Server]]:
 
 
 def lost_address(config: Config) -> str:
-    """The address that this host's members and disks need, if the host does not have it; otherwise empty."""
+    """Return the address that this host's nodes are configured for if the host lost it, or else the empty string."""
     host, nodes = own_servers(config)
     return "" if any(map(is_this_host, {required_host(config, node) or host for node in nodes})) else host
 
 
 def likely_address(lost: str) -> str:
-    """The address that this host has instead of a lost one, or a placeholder if that is not clear."""
+    """Guess the address that replaced the `lost` one on this host. Returns a placeholder if there is no clear
+    choice."""
     with suppress(OSError, UnicodeError):
         family, _, _, place = listen_address(lost, 9)
         with socket.socket(family, socket.SOCK_DGRAM) as probe:
-            probe.connect(place)  # sends nothing
+            probe.connect(place)  # a UDP connect only selects a route, and sends nothing
             return str(probe.getsockname()[0])
     found = set(own_addresses())
     return host if len(found) == 1 and not is_loopback(host := found.pop()) else "NEW_ADDRESS"
 
 
 def address_advice(config: Config) -> str:
-    """The cause and the command if this host has lost its address; otherwise empty."""
+    """Return a message with the command to run if this host has lost its address, or the empty string otherwise."""
     if not (lost := lost_address(config)):
         return ""
     return (
@@ -89,7 +90,7 @@ def address_advice(config: Config) -> str:
 
 
 def changed_url(url: str, change: AddressChange) -> str:
-    """A URL with the new address, if it has the one that the host is leaving."""
+    """Return the URL with the host's new address if it contains the old one, and unchanged otherwise."""
     parts = urlsplit(url)
     if parts.hostname not in change.leaving:
         return url
@@ -98,7 +99,7 @@ def changed_url(url: str, change: AddressChange) -> str:
 
 
 def apply_change(config: Config, change: AddressChange) -> Config:
-    """Write the new address to cluster.toml. Returns and raises as `edit_config`."""
+    """Write the new address to `cluster.toml` and return the updated configuration. See `edit_config` for errors."""
 
     def edit(document: Document) -> None:
         for kind in ("member", "chunkd", "api", "steward"):

@@ -1,4 +1,4 @@
-"""How many API processes a host runs, and what they are called."""
+"""The number of API processes that a host runs, and their names."""
 
 from collections.abc import Iterator
 from contextlib import suppress
@@ -16,25 +16,30 @@ from cluster.local.sections import Document, edit_config
 DEFAULT_APIS_MAX = 16
 
 MEMORY_PER_API = 2 * GIB
-"""A busy process takes up to a quarter of this. The rest is for the other processes and for the page cache."""
+"""The machine memory required for each API process by default.
+
+A busy process uses up to a quarter of this. The rest is for the other processes and for the page cache.
+"""
 
 AUTOMATIC_FILE = "apis.automatic"
-"""A file beside the logs with the number of API processes, if nobody has chosen that number. It is no key of the
-configuration, which earlier releases would refuse."""
+"""The file next to the logs that records the number of API processes if that number was chosen automatically.
+
+This is a file and not a configuration key, because earlier releases would refuse an unknown key.
+"""
 
 
 def default_apis() -> int:
-    """One API process for every two cores, as far as the memory allows.
+    """Return the default number of API processes: one for every two cores, as far as the memory allows.
 
-    An API process uses at most one core, and the other processes together need as much again.
+    An API process uses at most one core, and the other processes together need the same amount again.
     """
     return max(1, min(DEFAULT_APIS_MAX, int(machine.cores() / 2), machine.memory_bytes() // MEMORY_PER_API))
 
 
 def note_automatic(config: Config, number: int | None) -> None:
-    """Record that this host's API processes follow its machine and are `number` now. None: they are fixed."""
+    """Record that this host's `number` of API processes was chosen automatically. None marks the number as fixed."""
     file = config.shown(config.run) / AUTOMATIC_FILE
-    with suppress(OSError):  # the number then stays as it is
+    with suppress(OSError):  # without the file, the number is just not adjusted later
         if number is None:
             file.unlink()
         else:
@@ -43,14 +48,17 @@ def note_automatic(config: Config, number: int | None) -> None:
 
 
 def fit_apis(config: Config, given: int | None, *, follows_load: bool = False) -> Config:
-    """Give this host the API processes for a start: the `given` number, or the default for the present machine. A
-    number that was given earlier stays, and so do edited sections. A single host that `follows_load` with extra
-    processes has the default 1. Raises as `set_apis`."""
+    """Adjust the number of this host's API processes before a start, and return the configuration.
+
+    Uses the `given` number, or else the default for the current machine. A number that was given earlier is kept, and
+    so are edited sections. With `follows_load`, a single-host cluster defaults to 1, because it starts extra processes
+    on demand. See `set_apis` for errors.
+    """
     if given is not None:
         config = set_apis(config, given)
         note_automatic(config, None)
         return config
-    with suppress(OSError, ValueError, TrilithError):  # not automatic, or the host cannot change its files
+    with suppress(OSError, ValueError, TrilithError):  # the number is fixed, or the files are not writable
         noted = int((config.shown(config.run) / AUTOMATIC_FILE).read_text())
         wanted = 1 if follows_load and not is_open_to_hosts(config) else default_apis()
         own = local_nodes_only(config).api if noted != wanted else ()
@@ -61,20 +69,23 @@ def fit_apis(config: Config, given: int | None, *, follows_load: bool = False) -
 
 
 def further_names(first: str) -> Iterator[str]:
-    """Names for the host whose first API process is called `first`. No other host can choose them."""
+    """Yield names for a host's additional API processes. They derive from `first`, so they are unique to that host."""
     return (f"{first}-{number}" for number in count(2))
 
 
 def set_apis(config: Config, wanted: int) -> Config:
-    """Add or remove sections until this host has that many API processes. It must not be running.
+    """Add or remove `[[api]]` sections until this host has `wanted` API processes. The host must be stopped.
 
-    The host's first process registers the new keys. Raises Refused (ShapeFixed, NoAuthority, BadConfig).
+    The host's first process registers the new keys. Raises Refused with ShapeFixed if there is no section to copy,
+    NoAuthority if the host cannot issue certificates, or BadConfig if the result is invalid.
     """
     own = local_nodes_only(config).api
     if wanted == len(own):
         return config
     if not own:
-        raise Refused("ShapeFixed", "this host has no section [[api]], which --apis could copy; add one first")
+        raise Refused(
+            "ShapeFixed", "this host has no [[api]] section for --apis to copy; add one to cluster.toml first"
+        )
     taken, surplus = {node.name for node in config.nodes}, {api.name for api in own[wanted:]}
     added = [*islice((name for name in further_names(own[0].name) if name not in taken), max(0, wanted - len(own)))]
     for name in added if speaks_tcp(config) else ():

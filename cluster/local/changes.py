@@ -13,9 +13,10 @@ POLL_S = 1.0
 
 
 async def wait_configured[T](config: Config, find: Callable[[Config], T | None]) -> T:
-    """Return the first value that `find` finds, in `config` or in a later version of its file.
+    """Wait until `find` returns a value for `config` or for a later version of `cluster.toml`, and return that value.
 
-    A file that cannot be read, or for which `find` raises Refused, is skipped: a person may be editing it.
+    A version that cannot be read, or for which `find` raises Refused, is skipped, because someone may be editing the
+    file.
     """
     file, seen = Path(config.base, FILE_NAME), None
     found = find(config)

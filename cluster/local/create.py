@@ -1,11 +1,11 @@
 """Creates a cluster: configuration, keys and prepared folders (`trilith init`, and the first `trilith up`).
 
-A draft of the configuration is written first, and is renamed into place when everything that it names exists. So `up`
-never starts a cluster that an interrupted `init` left incomplete. The folders that a leftover draft names never
-belonged to a cluster, and are created again from scratch.
+A draft of the configuration is written first, and is renamed to `cluster.toml` once everything that it references
+exists. So `up` never starts a cluster that an interrupted `init` left incomplete. The folders listed in a leftover
+draft never belonged to a cluster, and are recreated from scratch.
 
-A member's journal is created only here or for a successor (`metaraft.members.folders`). A member without a journal
-never votes.
+A member's journal is created only here or for a replacement member (`metaraft.members.folders`). A member without a
+journal never votes.
 """
 
 import errno
@@ -63,24 +63,26 @@ from cluster.process import end_with_parent
 from cluster.twin_files import FORMAT_NAME, disks_below, has_format, twins
 
 STEWARD_NAME = "steward-1"
-"""The one steward of a new cluster."""
+"""The name of the only steward of a new cluster."""
 
 FOUNDING_LEVEL = 6
-"""Feature level of a new cluster: the highest that this program knows."""
+"""The feature level of a new cluster, which is the highest that this version supports."""
 
 DRAFT_NAME = f".{FILE_NAME}.draft"
 _COPIES = 3
 _DISK_FOLDERS = ("space-*/??", "space-*", "temp/space-*/??", "temp/space-*", "temp", "quarantine", "trash")
-"""What `chunkd.store.layout.prepare` creates, inner folders first."""
-_SOCKET_NAME_BYTES = 32  # for the longest node name and the suffix
+"""Glob patterns of the folders that `chunkd.store.layout.prepare` creates on a disk, with subfolders first."""
+_SOCKET_NAME_BYTES = 32  # reserved for the longest node name plus ".sock"
 
 
 @dataclass(frozen=True)
 class Shape:
-    """Processes and addresses of a new cluster. `address` is this host's address, and is set if other hosts will
-    join. `disks` has the absolute folders of the chunk daemons, unless they are in the cluster's folder. The
-    members' folders are spread over the absolute folders in `member_dir`. `is_server` marks the folder as one of
-    `trilith server`."""
+    """The options for creating a cluster: its processes, folders and addresses.
+
+    `address` is this host's address, and is set if other hosts will join. `disks` lists the absolute folders of the
+    chunk daemons, unless they are inside the cluster folder. The members' folders are spread over the absolute folders
+    in `member_dir`. `is_server` marks the cluster folder as belonging to `trilith server`.
+    """
 
     members: int = 3
     chunkds: int = 3
@@ -102,8 +104,10 @@ class Shape:
 
 @dataclass(frozen=True)
 class Origin:
-    """What a restored cluster starts from: a verified backup of the old cluster's metadata, and facts about the old
-    cluster. The old key files are set only if the new cluster is to use them. The settings come from `setup`."""
+    """The source of a restored cluster: a verified backup of the old cluster's metadata, and details of that cluster.
+
+    The old key files are set only if the new cluster is to use them. The settings come from `setup`.
+    """
 
     snapshot: Path
     facts: Restored
@@ -113,25 +117,31 @@ class Origin:
 
     @property
     def secrets(self) -> Secrets:
-        """Those of the setup, if the cluster key opens them."""
+        """The secrets in the backed-up `setup`. Empty if there is no setup or the cluster key cannot decrypt them."""
         return (self.setup and self.setup.secrets(self.cluster_key)) or Secrets()
 
 
 def create(
     directory: Path, shape: Shape, origin: Origin | None = None, *, forks: bool = False, **fields: Any
 ) -> Config:
-    """Create a cluster in `directory` and return its configuration. Only one caller at a time (see `locked`). A process
-    that goes on as the supervisor saves time with `forks`. `fields` are additional values of the configuration.
+    """Create a cluster in `directory` and return its configuration.
+
+    The caller must hold the folder's lock (see `locked`). With `forks`, folders are prepared in forked processes, which
+    saves time if this process then becomes the supervisor. `fields` are additional configuration values.
 
     Raises Refused (ClusterExists, BadConfig, BadFolder, FolderNotEmpty, InsecureListen, BadKeys, BadName,
     PrepareFailed; with an origin also NoKeys, NoClusterKey, KeyDiffers).
     """
-    directory = directory.resolve()  # an absolute path, for the roles that prepare their folders
+    directory = directory.resolve()  # the child processes that prepare folders need an absolute path
     require_utf8_path(directory)
     if (directory / FILE_NAME).exists():
-        raise Refused("ClusterExists", f"{directory / FILE_NAME} exists already; a cluster is created once")
+        raise Refused(
+            "ClusterExists", f"{directory / FILE_NAME} already exists, so this directory already has a cluster"
+        )
     if not shape.address and (shape.copies or 0) > shape.chunkds:
-        raise Refused("BadConfig", f"--copies {shape.copies} needs as many disks, and the cluster has {shape.chunkds}")
+        raise Refused(
+            "BadConfig", f"--copies {shape.copies} needs at least that many disks, but the cluster has {shape.chunkds}"
+        )
     directory.mkdir(parents=True, exist_ok=True)
     draft = directory / DRAFT_NAME
     _clear_interrupted(draft)
@@ -153,7 +163,7 @@ def create(
             (directory / APPLIED_VARIABLES_FILE).touch()
         _create_keys(config, shape, origin)
         _prepare_all(draft, config, origin, forks=forks and prepare_forks())
-        if origin is None and not shape.is_server:  # a recovered cluster gets the file from its setup
+        if origin is None and not shape.is_server:  # a recovery restores this file from the backup
             write_file(directory / FIRST_LAYOUT_FILE, LAYOUTS[False].encode())
     except BaseException:
         _clear_interrupted(draft)
@@ -165,16 +175,20 @@ def create(
 
 
 def require_utf8_path(directory: Path) -> None:
-    """Raises Refused (BadFolder) if the path is not UTF-8, because the configuration file could not contain it."""
+    """Check that the path is valid UTF-8, as `cluster.toml` requires. Raises Refused (BadFolder) otherwise."""
     try:
         str(directory).encode()
     except UnicodeEncodeError:
-        raise Refused("BadFolder", f"the path {os.fsencode(directory)!r} is not UTF-8; name another folder") from None
+        raise Refused(
+            "BadFolder", f"the path {os.fsencode(directory)!r} is not UTF-8; choose another directory"
+        ) from None
 
 
 def require_shared_maps(folder: Path) -> None:
-    """Raises Refused (BadFolder) if LMDB cannot map a database in this folder. If the folder has a configuration, this
-    writes nothing."""
+    """Check that the folder's file system supports the shared mmap that LMDB needs.
+
+    Raises Refused (BadFolder) otherwise. Writes nothing if the folder already has a configuration.
+    """
     existing = next(one for one in (folder, *folder.parents) if os.path.exists(one))
     try:
         is_new = not (folder / FILE_NAME).exists()
@@ -192,7 +206,11 @@ def require_shared_maps(folder: Path) -> None:
 
 
 def _refuse_remains(directory: Path, shape: Shape, origin: Origin | None) -> None:
-    """Never overwrite data whose configuration is missing. Raises Refused (FolderNotEmpty, PrepareFailed)."""
+    """Check that the new cluster would not overwrite data whose configuration is missing.
+
+    Raises Refused (FolderNotEmpty) for a leftover node folder, and Refused (PrepareFailed) for a disk that is already
+    formatted.
+    """
     used = [disk for disk in shape.disks if has_format(disk)]
     command = recover(str(directory), used, shape.member_dir)
     members = (member_folder(shape.member_dir, f"meta-{n + 1}", n) for n in range(shape.members))
@@ -203,7 +221,7 @@ def _refuse_remains(directory: Path, shape: Shape, origin: Origin | None) -> Non
             advice = f"restore that file, or move the folder away. If the file is lost, run {command}"
             raise Refused("FolderNotEmpty", f"{directory / name} exists but {FILE_NAME} does not; {advice}")
     if used:
-        found = f"{used[0]} is a disk of a cluster, and {directory} has no {FILE_NAME}"
+        found = f"{used[0]} is a disk of an existing cluster, but {directory} has no {FILE_NAME}"
         raise Refused("PrepareFailed", f"{found}. Nothing was created. If that cluster's folder is lost, run {command}")
 
 
@@ -212,12 +230,12 @@ def _is_empty_disk(folder: Path, shape: Shape) -> bool:
 
 
 def member_folder(member_dir: tuple[str, ...], name: str, position: int) -> str:
-    """The folder of the member at this position among those of its host, counted from 0."""
+    """Return the folder of a member. `position` is the member's index among the members of its host, from 0."""
     return str(Path(member_dir[position % len(member_dir)], name)) if member_dir else name
 
 
 def _clear_interrupted(draft: Path) -> None:
-    """Remove what an interrupted `create` left: folders, facts of a restored cluster, and last the draft."""
+    """Remove the leftovers of an interrupted `create`: node folders, the restore record, and finally the draft."""
     if not draft.exists():
         return
     (draft.parent / RESTORED_FILE).unlink(missing_ok=True)
@@ -227,7 +245,7 @@ def _clear_interrupted(draft: Path) -> None:
             shutil.rmtree(draft.parent / folder, ignore_errors=True)
             continue
         if any(folder == node.directory for node in config.member):
-            # A drive with the member of another cluster may have been mounted since.
+            # Check the cluster id, because a drive with another cluster's member may have been mounted here since.
             if all(config.cluster_id.encode() in file.read_bytes() for file in Path(folder).glob("journal/*.segment")):
                 shutil.rmtree(folder, ignore_errors=True)
                 with suppress(OSError):
@@ -235,25 +253,25 @@ def _clear_interrupted(draft: Path) -> None:
             continue
         with suppress(OSError):
             _clear_disk(Path(folder), config.cluster_id)
-    sync_directory(draft.parent)  # a folder that outlasted the draft would count as data
+    sync_directory(draft.parent)  # without the draft, a surviving folder would look like real data
     draft.unlink()
 
 
 def _clear_disk(folder: Path, cluster_id: str) -> None:
-    """Undo the preparation of a disk, durably. The operator's folder may have anything, so no other file is removed."""
+    """Durably undo the formatting of a disk. No other file is removed, because the folder may hold unrelated data."""
     formats = [*reversed(twins(folder / FORMAT_NAME))]
     if any(file.exists() and cluster_id.encode() not in file.read_bytes() for file in formats):
         return
     for file in (*formats, *twins(folder / "temp" / FORMAT_NAME)):
         file.unlink(missing_ok=True)
     for inner in (one for pattern in _DISK_FOLDERS for one in [*folder.glob(pattern)]):
-        with suppress(OSError):  # it is not empty
+        with suppress(OSError):  # folders that are not empty are kept
             inner.rmdir()
     sync_directory(folder)
 
 
 def _node_folders(shape: Shape, origin: Origin | None) -> Iterator[str]:
-    """New disks get other names than the old ones that a restored cluster still knows."""
+    """Yield the folder names of the new members and disks. Skips the names of a restored cluster's old disks."""
     taken = {disk.node for disk in origin.facts.disks} if origin and not origin.facts.run else set()
     yield from (f"meta-{n}" for n in range(1, shape.members + 1))
     yield from islice((name for n in count(1) if (name := f"chunk-{n}") not in taken), shape.chunkds)
@@ -271,14 +289,14 @@ def _plan(directory: Path, shape: Shape, origin: Origin | None) -> Config:
         host = shape.address or "127.0.0.1"
         ports = host_ports(host, len(names)) if shape.address else free_ports(len(names))
         listens = {name: str(TcpAddress(host, port)) for name, port in zip(names, ports, strict=True)}
-    # The port in a loopback URL is this host's own port. So that port serves TLS itself, and no other port opens.
+    # A loopback public URL refers to this host's object port. That port then serves TLS, and no other port opens.
     loopback = shape.public.loopback if shape.public else ""
     listen = loopback if loopback and shape.listen == Shape.listen else shape.listen
     sizes = [drive_bytes(directory / folder) for folder in shape.disks or chunkds]
     return Config(
         format=FORMAT,
         cluster_id=cluster_id,
-        founding_level=FOUNDING_LEVEL if origin is None else 1,  # a restored cluster has the level of its rows
+        founding_level=FOUNDING_LEVEL if origin is None else 1,  # a restore takes the level from the backup
         copies=shape.copies or (_COPIES if shape.address else max(1, min(_COPIES, shape.chunkds + old_disks))),
         member=tuple(
             MemberConfig(
@@ -290,7 +308,7 @@ def _plan(directory: Path, shape: Shape, origin: Origin | None) -> Config:
             )
             for slot, name in enumerate(members, 1)
         ),
-        chunkd=tuple(  # on one host, each daemon is its own zone, so that replicas go to different daemons
+        chunkd=tuple(  # one zone per daemon on a single host, so that replicas go to different daemons
             ChunkdConfig(
                 name=name,
                 disk_id=secrets.token_hex(16),
@@ -321,7 +339,7 @@ def _plan(directory: Path, shape: Shape, origin: Origin | None) -> Config:
 
 
 def _with_old_settings(config: Config, shape: Shape, origin: Origin | None) -> Config:
-    """Add the settings of the cluster that is restored. Options of the new cluster win."""
+    """Return `config` with the settings of the cluster being restored. The new cluster's options take precedence."""
     if origin is None or origin.setup is None:
         return config
     old, change = origin.secrets.added_to(origin.setup.config), msgspec.structs.replace
@@ -336,7 +354,7 @@ def _with_old_settings(config: Config, shape: Shape, origin: Origin | None) -> C
 
 
 def _write_old_files(config: Config, shape: Shape, origin: Origin) -> None:
-    """Write the files of the old setup that are missing. Without the old certificate, clients get a new one."""
+    """Restore the missing host files from the backup. Issues a new client-facing certificate if the old one is lost."""
     for name, content in origin.secrets.files.items():
         if is_inside(name) and not (file := Path(config.base, name)).exists():
             file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -347,10 +365,10 @@ def _write_old_files(config: Config, shape: Shape, origin: Origin) -> None:
 
 
 def socket_folder(directory: Path, cluster_id: str) -> str:
-    """The folder of the Unix sockets.
+    """Return the folder for the cluster's Unix sockets.
 
-    It is normally `run`, relative to the configuration, so that the cluster's folder can be moved. If that path is too
-    long for a socket, it is a short temporary path that only this cluster uses.
+    It is normally `run`, relative to the configuration, so that the cluster folder can be moved. If that path is too
+    long for a socket, a short temporary path that is unique to this cluster is used.
     """
     own = directory / RUN_NAME
     if len(str(own).encode()) + _SOCKET_NAME_BYTES <= UNIX_PATH_BYTES_MAX:
@@ -359,11 +377,14 @@ def socket_folder(directory: Path, cluster_id: str) -> str:
 
 
 def ensure_private_folder(folder: Path) -> None:
-    """Create a folder, or change its mode, so that only this user can enter it. Raises Refused (UnsafeFolder)."""
+    """Create a folder, or change its mode, so that only this user can enter it.
+
+    Raises Refused (UnsafeFolder) if the path is not a directory that this user owns.
+    """
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     facts = folder.lstat()
     if not stat.S_ISDIR(facts.st_mode) or facts.st_uid != os.getuid():
-        raise Refused("UnsafeFolder", f"{folder} is not a folder of this user")
+        raise Refused("UnsafeFolder", f"{folder} is not a directory that the current user owns")
     if stat.S_IMODE(facts.st_mode) != 0o700:
         folder.chmod(0o700)
 
@@ -392,7 +413,10 @@ def _create_keys(config: Config, shape: Shape, origin: Origin | None) -> None:
 
 
 def _prepare_all(draft: Path, config: Config, origin: Origin | None, *, forks: bool) -> None:
-    """Let each role prepare its folder, several at once. Raises Refused (PrepareFailed)."""
+    """Run each member and chunk daemon with `--prepare` to initialize its folder, several in parallel.
+
+    Raises Refused (PrepareFailed) if one of them fails.
+    """
     nodes = [node for node in config.nodes if isinstance(node, MemberConfig | ChunkdConfig)]
     tie = end_with_parent()
     for batch in batched(nodes, max(1, min(whole_cores(), memory_bytes() // (128 * MIB))), strict=False):
@@ -402,7 +426,7 @@ def _prepare_all(draft: Path, config: Config, origin: Origin | None, *, forks: b
                 command = role_command(role_of(node), draft, node.name, "--prepare")
                 if origin is not None and isinstance(node, MemberConfig):
                     command += ["--snapshot", str(origin.snapshot.resolve())]
-                process = subprocess.Popen(  # noqa: S603 - our own modules
+                process = subprocess.Popen(  # noqa: S603 - runs Trilith's own modules
                     command,
                     stdin=subprocess.DEVNULL,
                     stdout=subprocess.PIPE,

@@ -1,6 +1,6 @@
-"""`endpoints.json`: the URLs of a folder's cluster. The file exists from the end of its start until it stops.
+"""`endpoints.json`, which holds the URLs of the cluster in a folder. It exists only while the cluster is up.
 
-It names the identity of its folder, so that commands on a copy do not reach the original.
+The file records the identity of its folder, so that commands that run on a copy do not reach the original cluster.
 """
 
 import os
@@ -19,15 +19,17 @@ from cluster.work_folder import identity_of, is_supervised, live_folder
 ENDPOINTS_FILE = "endpoints.json"
 
 STARTING_FILE = "starting"
-"""In the folder of the roles' pid files. The health checks fail while it exists, because a start is creating
-buckets. A takeover from MinIO writes its progress there."""
+"""A marker file next to the pid files that makes the health checks fail while a start is creating buckets.
+
+A takeover from MinIO writes its progress to this file.
+"""
 
 FAILED_FILE = "failed"
-"""In the same folder. All health checks fail while it exists, because the host cannot serve without an operator."""
+"""A marker file next to the pid files that makes all health checks fail, because the host needs an operator."""
 
 
 class Missing(msgspec.Struct, frozen=True):
-    """Why a host has not become ready: a sentence for each of its `nodes` that fails, and one about the `cluster`."""
+    """The reasons why a host has not become ready: a message for each failing node, and one for the cluster."""
 
     serves: bool
     nodes: dict[str, str]
@@ -44,13 +46,16 @@ class Endpoints(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 def write_endpoints(directory: Path, endpoints: Endpoints) -> None:
-    """Publish the cluster's URLs."""
+    """Write the cluster's URLs to `endpoints.json`."""
     values = msgspec.to_builtins(endpoints) | {"folder": identity_of(directory)}
     write_file(directory / ENDPOINTS_FILE, msgspec.json.format(msgspec.json.encode(values)) + b"\n")
 
 
 def is_copy(directory: Path) -> bool:
-    """Whether the folder has the endpoints of another one. Older releases name no folder, so there the lock decides."""
+    """Return whether the folder is a copy of a running cluster's folder, judging by its `endpoints.json`.
+
+    Older releases do not record the folder in that file, so for them the supervisor's lock decides.
+    """
     with suppress(OSError, ValueError, msgspec.DecodeError):
         values = msgspec.json.decode((directory / ENDPOINTS_FILE).read_bytes(), type=dict[str, object])
         return values.get("folder") != identity_of(directory) and not is_supervised(directory)
@@ -58,7 +63,11 @@ def is_copy(directory: Path) -> bool:
 
 
 def read_endpoints(directory: Path, *, needs_api: bool = True) -> Endpoints:
-    """The URLs of the cluster in `directory`. Raises Unavailable (NotRunning, NoApiHere), Refused (BadEndpoints)."""
+    """Return the URLs of the cluster in `directory`.
+
+    Raises Unavailable (NotRunning) if the cluster is not up, Unavailable (NoApiHere) if this host has no API process,
+    and Refused (BadEndpoints) if the file is invalid.
+    """
     directory = live_folder(directory)
     file = directory / ENDPOINTS_FILE
     try:
@@ -66,16 +75,17 @@ def read_endpoints(directory: Path, *, needs_api: bool = True) -> Endpoints:
         if is_copy(directory):
             raise FileNotFoundError(file)
     except FileNotFoundError:
-        others = "--dir FOLDER names one in another folder, and --endpoint URL one on another host"
-        others += " (`trilith login URL` remembers it)"
+        others = "--dir FOLDER selects a cluster in another directory, and --endpoint URL selects one on another host"
+        others += " (`trilith login URL` saves that URL)"
         message = f"no cluster is ready in {directory}; {start(directory)} starts one, {others}"
-        if not os.path.exists(directory / FILE_NAME):  # the folder is more likely wrong than the cluster missing
-            message = f"{directory} has no cluster. {others}. Only to create a new one, run {start(directory)}"
+        if not os.path.exists(directory / FILE_NAME):  # a wrong path is more likely than a missing cluster
+            message = f"{directory} has no cluster. {others}. To create a new cluster instead, run {start(directory)}"
         raise Unavailable("NotRunning", describe_wait(directory) or message) from None
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise Refused("BadEndpoints", f"{file} was not written by `trilith up`: {error}") from error
     if needs_api and not found.operator:
         raise Unavailable(
-            "NoApiHere", "no API of the cluster runs on this host; name one by --endpoint URL, or run this on its host"
+            "NoApiHere",
+            "no API process runs on this host; specify another host with --endpoint URL, or run this command there",
         )
     return found

@@ -1,7 +1,7 @@
-"""Starts roles as forks of this process, which then share the time and the memory of their imports.
+"""Starts nodes as forks of this process, so that they share the time and the memory of their imports.
 
-A fork runs the program that this process has imported. So only the first process of a node is a fork, and a restart
-executes the program that is installed by then.
+A fork runs the version that this process has imported. Only the first process of a node is therefore a fork; a restart
+executes whichever version is installed at that time.
 """
 
 import atexit
@@ -20,20 +20,24 @@ from cluster.installed import note_packages
 from cluster.process import READY_VARIABLE, end_with_parent, release_memory
 
 _SHARED_ROLES = (CHUNK_DAEMON, MEMBER, STEWARD)
-"""An API process imports its additional modules itself, while the members elect their leader."""
+"""The roles whose modules are imported before forking.
 
-_NAMES_AHEAD = 15_000  # an API process interns fewer additional strings (measured)
+An API process imports its additional modules after the fork, while the members elect their leader.
+"""
+
+_NAMES_AHEAD = 15_000  # more than the number of strings that an API process interns after the fork (measured)
 
 
 def prepare_forks() -> bool:
-    """Import what the roles share, and return whether this process can be forked. Call it outside of `trio.run`."""
+    """Import the modules that nodes share, and return whether this process can be forked. Call it outside
+    `trio.run`."""
     if len(os.listdir("/proc/self/task")) > 1:  # a lock that another thread holds would stay locked in the fork
         return False
     try:
         for role in _SHARED_ROLES:
             _import_main(role)
         importlib.import_module("setproctitle")
-    except ImportError:  # the role then fails in its own process, with the reason in its log
+    except ImportError:  # the node then fails in its own process, and logs the reason
         return False
     note_packages()
     _make_room_for_names()
@@ -44,9 +48,11 @@ def prepare_forks() -> bool:
 def as_fork(
     command: list[str], ready: int | None = None, kept: Collection[int] = (), /, **variables: str
 ) -> Callable[[], None]:
-    """A `preexec_fn` that runs a `role_command` in the child, in place of the exec. Like `end_with_parent`, it ends the
-    child with this thread. `ready` is the pipe for `notify_ready`. The child also inherits the `kept` descriptors.
-    The `variables` are added to its environment."""
+    """Return a `preexec_fn` that runs a `role_command` directly in the forked child, without an exec.
+
+    As with `end_with_parent`, the child is terminated when this thread exits. `ready` is the pipe for `notify_ready`.
+    The child also inherits the `kept` descriptors, and `variables` are added to its environment.
+    """
     tie = end_with_parent()
 
     def run() -> NoReturn:
@@ -58,7 +64,7 @@ def as_fork(
             os.environ.update(variables)
             code = _import_main(sys.argv[0])()
             atexit._run_exitfuncs()
-        except BaseException:  # noqa: BLE001 - the callers on the stack belong to the parent
+        except BaseException:  # noqa: BLE001 - must not unwind into the parent's stack frames
             traceback.print_exc()
         finally:
             os._exit(code)
@@ -67,8 +73,11 @@ def as_fork(
 
 
 def _make_room_for_names() -> None:
-    """Let Python's table of interned strings grow now if it is nearly full. Otherwise each process that goes on to
-    import modules or to parse paths builds a table of its own, of 2 MiB. A freed string still uses up its place."""
+    """Grow Python's table of interned strings before forking, if it is nearly full.
+
+    Otherwise each child that imports modules or parses paths builds its own table of 2 MiB. A freed string still
+    occupies its table entry.
+    """
     for number in range(_NAMES_AHEAD):
         sys.intern(str(number))
 
@@ -77,10 +86,11 @@ def _leave_parent(command: list[str], ready: int | None, kept: Collection[int]) 
     """Give this process the descriptors, signals and command line that it would have after an exec."""
     from setproctitle import setproctitle
 
-    # These include the supervisor's lock, and the pipe whose end lets `Popen` return in the parent.
+    # The closed descriptors include the supervisor's lock, and the pipe whose closing lets `Popen` return in the
+    # parent.
     for descriptor in {*map(int, os.listdir("/proc/self/fd"))} - {0, 1, 2, ready, *kept}:
-        os.closerange(descriptor, descriptor + 1)  # the descriptor of the listing is closed already
-    for number in (signal.SIGPIPE, signal.SIGXFSZ):  # Python ignores them, and `Popen` has undone that
+        os.closerange(descriptor, descriptor + 1)  # unlike close, ignores the already closed descriptor of listdir
+    for number in (signal.SIGPIPE, signal.SIGXFSZ):  # `Popen` has reset these signals, which Python normally ignores
         signal.signal(number, signal.SIG_IGN)
     if ready is not None:
         os.environ[READY_VARIABLE] = str(ready)
@@ -91,7 +101,11 @@ def _leave_parent(command: list[str], ready: int | None, kept: Collection[int]) 
 
 
 def _import_main(role: str) -> Callable[[], int]:
-    """A collection writes to each object that it visits, and so copies the shared pages. It skips frozen objects."""
+    """Import a role's `main` function, then freeze the garbage collector's objects.
+
+    A garbage collection writes to each object that it visits, which would copy the pages shared between forks. Frozen
+    objects are skipped.
+    """
     gc.disable()
     try:
         main: Callable[[], int] = importlib.import_module(f"{role}.__main__").main

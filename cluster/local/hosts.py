@@ -1,8 +1,8 @@
-"""Decides which nodes of a configuration run on this host.
+"""Determines which nodes of a configuration run on this host.
 
 A node whose `host` is set runs on the host with that name or address. Otherwise a member or chunk daemon runs on the
-host that has the address which other nodes dial. No node dials an API or a steward, so these run on the host that has
-their key. A member that has moved keeps its new address in its folder.
+host that has the address to which other nodes connect. No node connects to an API process or a steward, so these run on
+the host that has their key. A member that has moved stores its new address in its folder.
 """
 
 import contextlib
@@ -43,8 +43,11 @@ ADDRESS_FILE = "address.json"
 
 
 class AddressChange(msgspec.Struct, frozen=True):
-    """The `nodes` of a host have got this `address`. `former` has all its earlier addresses, and `leaving` those that
-    the cluster may still use for it. Until the change `is_published`, members are also looked for at the `peers`."""
+    """A record that the `nodes` of a host have moved to a new `address`.
+
+    `former` lists all earlier addresses of the host, and `leaving` lists those that the cluster may still be using.
+    Until the change `is_published`, the host also tries to reach members at the `peers`.
+    """
 
     cluster_id: str
     address: str = ""
@@ -55,14 +58,14 @@ class AddressChange(msgspec.Struct, frozen=True):
     is_published: bool = False
 
     def translated(self, place: str) -> str:
-        """`tcp:HOST:PORT` or `HOST:PORT` with the new address in place of a previous one. Other text stays."""
+        """Replace a previous address in `tcp:HOST:PORT` or `HOST:PORT` with the new one. Other text is unchanged."""
         listen = place.removeprefix("tcp:")
         is_former = listen.rpartition(":")[0].strip("[]") in self.former
         return place.removesuffix(listen) + with_host(listen, self.address) if is_former else place
 
 
 def read_change(config: Config) -> AddressChange | None:
-    """The last change of this host's address, if this cluster has had one."""
+    """Return the last change of this host's address, or None if there was none in this cluster."""
     with contextlib.suppress(OSError, *UNDECODABLE):
         found = msgspec.json.decode(Path(config.base, ADDRESS_FILE).read_bytes(), type=AddressChange)
         return found if found.cluster_id == config.cluster_id else None
@@ -70,18 +73,18 @@ def read_change(config: Config) -> AddressChange | None:
 
 
 def pending_change(config: Config) -> AddressChange | None:
-    """That change, if the cluster does not know it yet."""
+    """Return the last change of this host's address if it has not been published to the cluster yet, or else None."""
     change = read_change(config)
     return None if change is None or change.is_published else change
 
 
 def write_change(config: Config, change: AddressChange) -> None:
-    """Raises OSError."""
+    """Store an address change in the cluster folder. Raises OSError if the file cannot be written."""
     write_file(Path(config.base, ADDRESS_FILE), msgspec.json.encode(change), 0o644)
 
 
 def local_nodes_only(config: Config) -> Config:
-    """The configuration with only the nodes of this host."""
+    """Return a copy of the configuration that contains only the nodes of this host."""
     members = tuple(node for node in config.member if _is_here(config, node))
     chunkds = tuple(node for node in config.chunkd if _is_here(config, node))
     whole = (members, chunkds) == (config.member, config.chunkd)
@@ -101,29 +104,37 @@ def local_nodes_only(config: Config) -> Config:
 
 
 def note_location(config: Config) -> None:
-    """Record the path of the cluster's folder in that folder, so that a copy knows its original."""
+    """Record the cluster folder's own path in that folder, so that a copy of the folder can find its original."""
     with contextlib.suppress(OSError):
         Path(config.base, _LOCATION_FILE).write_bytes(os.fsencode(os.path.realpath(config.base)))
 
 
 def refuse_copy(config: Config) -> None:
-    """Raises Refused (CopiedFolder) if the folder is a copy whose paths lead to the drives of the original, or whose
-    addresses lead to the running original."""
+    """Check that the folder is not a copy that would conflict with its original.
+
+    Raises Refused (CopiedFolder) if the copy uses the original's drives, or the addresses of the running original.
+    """
     if (original := _original_of(config)) and (shared := _node_folders(config) & _node_folders(original)):
         raise Refused(
             "CopiedFolder",
-            f"{config.base} is a copy of {original.base}, and both use {', '.join(sorted(shared))}. Copy that too, and "
-            f"correct `directory` in the copy's {FILE_NAME}. If the copy replaces the original, rename the original",
+            f"{config.base} is a copy of {original.base}, and both use {', '.join(sorted(shared))}. Copy that data "
+            f"too, and correct `directory` in the copy's {FILE_NAME}. If the copy replaces the original, "
+            "rename the original",
         )
     if is_copy(Path(config.base)):
         local = local_nodes_only(config)
         if any(is_taken(address(node.listen, config.base)) for nodes in (local.member, local.chunkd) for node in nodes):
-            message = f"{config.base} is a copy of a cluster that runs at the same addresses; stop that one first"
+            message = (
+                f"{config.base} is a copy of a cluster that runs at the same addresses; stop the original cluster first"
+            )
             raise Refused("CopiedFolder", message)
 
 
 def _original_of(config: Config) -> Config | None:
-    """The original may have another cluster id, because it was recovered after the copy was made."""
+    """Return the configuration of the folder from which this one was copied, or None.
+
+    The original may have another cluster id, if it was recovered after the copy was made.
+    """
     with contextlib.suppress(OSError, ValueError, Refused):
         folder = Path(os.fsdecode(Path(config.base, _LOCATION_FILE).read_bytes()))
         if folder.is_absolute() and not folder.samefile(config.base):
@@ -137,8 +148,10 @@ def _node_folders(config: Config) -> set[str]:
 
 
 def has_moved(config: Config) -> bool:
-    """Whether the folder is one of a server's, and its disk is not where the configuration says. Then the paths in the
-    configuration may lead to the drives of the original."""
+    """Return whether this is a `trilith server` folder whose disk is not at its configured path.
+
+    In that case, the configured paths may lead to the drives from which the folder was copied.
+    """
     for node in config.chunkd:
         own, configured = Path(config.base, node.name), Path(config.base, node.directory)
         if configured.name == node.name and os.path.exists(own / "format") and config.is_server:
@@ -147,7 +160,7 @@ def has_moved(config: Config) -> bool:
 
 
 def own_host(config: Config) -> str:
-    """The address at which other hosts reach the nodes of this one; empty in a cluster on one machine."""
+    """Return the address at which other hosts reach this host. It is empty in a single-machine cluster."""
     local = local_nodes_only(config)
     nodes: list[MemberConfig | ChunkdConfig] = [*local.member, *local.chunkd]
     return next(filter(None, (host_of(address(node.dial or node.listen, config.base)) for node in nodes)), "")
@@ -158,7 +171,7 @@ def _is_here(config: Config, node: MemberConfig | ChunkdConfig) -> bool:
 
 
 def required_host(config: Config, node: MemberConfig | ChunkdConfig) -> str | None:
-    """The name or address that a host must have to run the node. None for a node on a Unix socket."""
+    """Return the name or address that a host must have to run the node, or None for a node on a Unix socket."""
     if node.host != _ANYWHERE:
         return node.host
     moved = moved_to(config, node) if may_use_tcp(config, node) else ""
@@ -167,13 +180,16 @@ def required_host(config: Config, node: MemberConfig | ChunkdConfig) -> str | No
 
 
 def may_use_tcp(config: Config, node: MemberConfig | ChunkdConfig) -> bool:
-    """False if the cluster has only Unix sockets. Nobody then has to read the node's drive, which may be asleep."""
+    """Return False if the cluster has only Unix sockets. Callers can then avoid reading a drive that may be spun
+    down."""
     return node.listen.startswith("tcp:") or os.path.exists(config.place(config.identity.tls) / "ca.pem")
 
 
 def moved_to(config: Config, node: MemberConfig | ChunkdConfig) -> str:
-    """The address in a member's folder, if the member was created for another address than the configured one. For all
-    other nodes, an empty string."""
+    """Return the address stored in a member's folder, which overrides the configured address.
+
+    The result is empty unless the node is a member that was created for a different address.
+    """
     if isinstance(node, MemberConfig):
         with contextlib.suppress(OSError):  # a failed drive must not keep the other nodes from starting
             place = Path(config.path(node.directory), LISTEN_FILE).read_text("utf-8").strip()
@@ -183,16 +199,15 @@ def moved_to(config: Config, node: MemberConfig | ChunkdConfig) -> str:
 
 
 def is_this_host(name: str) -> bool:
-    """Whether a name or an address is this machine's: its host name, or an address that it has.
-
-    False if the name cannot be resolved.
-    """
+    """Return whether a name or address refers to this machine. Returns False if the name cannot be resolved."""
     return is_named(name) or any(map(_is_own, addresses_of(name)))
 
 
 def is_named(name: str) -> bool:
-    """Whether a name is this host's name, or a prefix of its fully qualified name. For example,
-    `trilith-0.trilith-hosts` matches `trilith-0.trilith-hosts.default.svc.cluster.local`."""
+    """Return whether a name is this host's name, or a prefix of its fully qualified name.
+
+    For example, `trilith-0.trilith-hosts` matches `trilith-0.trilith-hosts.default.svc.cluster.local`.
+    """
     own, name = socket.gethostname().lower(), name.lower()
     return name in (own, own.partition(".")[0]) or (
         "." in name and f"{socket.getfqdn().lower()}.".startswith(f"{name}.")
@@ -200,22 +215,22 @@ def is_named(name: str) -> bool:
 
 
 def _is_own(host: str) -> bool:
-    """Whether this host has an address. If so, the kernel chooses that same address as the source of packets to it.
+    """Return whether an IP address belongs to this host.
 
-    Binding the address would prove nothing, because some hosts can bind addresses that they do not have
-    (net.ipv4.ip_nonlocal_bind).
+    The kernel uses a local address as the source of packets to that same address. Binding would prove nothing, because
+    some hosts can bind addresses that they do not have (net.ipv4.ip_nonlocal_bind).
     """
     address = ipaddress.ip_address(host.partition("%")[0])
     if address.is_unspecified or address.is_loopback:
         return True
     try:
         with socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET, socket.SOCK_DGRAM) as probe:
-            probe.connect((host, 9))  # sends nothing
+            probe.connect((host, 9))  # a UDP connect only selects a route, and sends nothing
             return bool(probe.getsockname()[0] == host)
     except OSError:
         return False
 
 
 def is_open_to_hosts(config: Config) -> bool:
-    """Whether other hosts can reach the members. The file does not show whether such hosts have joined."""
+    """Return whether the members listen on addresses that other hosts can reach, whether or not any host has joined."""
     return any(host_of(address(member.dial or member.listen, config.base)) for member in config.member)

@@ -1,9 +1,9 @@
 """The files of the root key and of the cluster keys on one host, and how commands replace them while API processes run.
 
-Each API process reads the files again when they change, and records in `run/NAME.keys` which versions it uses. So a
-command can wait until every process accepts a new secret before any client or process uses that secret. While the root
-key's secret is being replaced, `credentials.json.accepted` lists the secrets that are accepted in addition to the one
-in `credentials.json`.
+Each API process rereads the files when they change, and records in `run/NAME.keys` which versions it uses. A command
+can therefore wait until every process accepts a new secret before any client or process uses that secret. While the
+root secret is being rotated, `credentials.json.accepted` lists the secrets that are accepted in addition to the one in
+`credentials.json`.
 """
 
 import hashlib
@@ -24,17 +24,19 @@ from cluster.local.supervisor import wait_until_stored
 from cluster.process import read_pid, start_time
 
 OVERLAP_S = 2 * 3600
-"""How long the previous secret of the root key is accepted: temporary credentials that were made with it last an hour,
-and clients need time to change."""
+"""How long the previous root secret is still accepted after a rotation.
+
+Temporary credentials that were created with it last an hour, and clients need time to switch.
+"""
 
 LOAD_S = 60.0
-"""How long a command waits for the API processes, which check the files every 2 s."""
+"""How long a command waits for the API processes to load new keys. They check the files every 2 s."""
 
 EXTRA_MARK = "+"
-"""An extra process notes its keys under the name of its node, this mark, and its number."""
+"""The separator between node name and number in the name under which an extra API process records its keys."""
 
 _ACCEPTED_MAX = 16
-"""The most secrets of the root key that are accepted at the same time."""
+"""The maximum number of root secrets that are accepted at the same time."""
 
 type Versions = tuple[tuple[int, int] | None, ...]
 
@@ -50,7 +52,7 @@ class AcceptedSecret(msgspec.Struct, frozen=True):
 
 
 class _Loaded(msgspec.Struct, frozen=True):
-    """An API process, with its start time, and the versions of the files that it uses."""
+    """The content of `run/NAME.keys`: an API process's pid and start time, and the key file versions that it uses."""
 
     pid: int
     since: int | None
@@ -58,18 +60,19 @@ class _Loaded(msgspec.Struct, frozen=True):
 
 
 def accepted_file(config: Config) -> Path:
-    """The file with other secrets of the root key."""
+    """Return the path of the file that lists the additionally accepted root secrets."""
     return config.host_file("credentials.json.accepted")
 
 
 def versions(config: Config) -> Versions:
-    """The current versions of the key files."""
+    """Return the current versions of the key files."""
     files = (config.path(config.identity.credentials), accepted_file(config), config.path(config.identity.cluster_key))
     return tuple(file_version(file) for file in files)
 
 
 def read_accepted(config: Config, now: float) -> tuple[AcceptedSecret, ...]:
-    """The other secrets of the root key that are accepted now. Raises Refused (NoKeys)."""
+    """Return the additional root secrets that are still accepted. Raises Refused (NoKeys) if their file is
+    unreadable."""
     file = accepted_file(config)
     try:
         found = msgspec.json.decode(file.read_bytes(), type=tuple[AcceptedSecret, ...])
@@ -81,8 +84,10 @@ def read_accepted(config: Config, now: float) -> tuple[AcceptedSecret, ...]:
 
 
 def note_loaded(config: Config, name: str, used: Versions) -> None:
-    """Record which versions this API process uses. Empty `used` means that it has not read the files yet. Raises
-    OSError."""
+    """Record which versions of the key files this API process uses.
+
+    An empty `used` means that the process has not read the files yet. Raises OSError if the record cannot be written.
+    """
     file = _noted(config, name)
     file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     temporary = file.with_name(f"{file.name}.tmp")
@@ -91,8 +96,11 @@ def note_loaded(config: Config, name: str, used: Versions) -> None:
 
 
 def wait_until_loaded(config: Config) -> None:
-    """Wait until all API processes of this host use the present files, and the drives have them. Raises Unavailable
-    (KeysNotLoaded, NotStored)."""
+    """Wait until the current key files are durable on the drives, and all API processes of this host use them.
+
+    Raises Unavailable (NotStored) if the files do not reach the drives, and Unavailable (KeysNotLoaded) if a process
+    does not load them in time.
+    """
     wait_until_stored(Path(config.base))
     deadline = time.monotonic() + LOAD_S
     while late := apis_with_other_keys(config):
@@ -106,7 +114,7 @@ def wait_until_loaded(config: Config) -> None:
 
 
 def apis_with_other_keys(config: Config) -> list[str]:
-    """The API processes of this host that do not use the present files yet."""
+    """Return the names of this host's API processes that have not loaded the current key files yet."""
     present = versions(config)
     extras = [file.stem for file in config.path(config.run).glob(f"*{EXTRA_MARK}*.keys")]
     late = {name.partition(EXTRA_MARK)[0] for name in extras if not _uses(config, name, present)}
@@ -114,7 +122,8 @@ def apis_with_other_keys(config: Config) -> list[str]:
 
 
 def _uses(config: Config, name: str, wanted: Versions) -> bool:
-    """Whether an API process uses these versions, or does not run on this host."""
+    """Return whether an API process uses the `wanted` key file versions. Also True if it is not running on this
+    host."""
     pid = read_pid(config.path(config.run) / f"{name}.pid")
     try:
         noted = msgspec.json.decode(_noted(config, name).read_bytes(), type=_Loaded)
@@ -130,11 +139,11 @@ def _noted(config: Config, name: str) -> Path:
 
 
 def replace_root_secret(config: Config, secret: str, spread: Callable[[], None], *, revoke: bool) -> int:
-    """Replace the secret of the root key, so that a secret in use is never refused in between. `spread` is called after
-    each change of this host's files, and returns when all API processes use them.
+    """Rotate the root secret without ever refusing a secret that is in use.
 
-    Returns the Unix time until which the previous secret is accepted. With `revoke`, the previous secret is refused at
-    once.
+    `spread` is called after each change of this host's files, and must return once all API processes use them. Returns
+    the Unix time until which the previous secret is accepted. With `revoke`, the previous secret is refused
+    immediately.
 
     Raises Refused (NoKeys, TooManySecrets), Unavailable (ConfigInUse, KeysNotLoaded).
     """
@@ -144,11 +153,11 @@ def replace_root_secret(config: Config, secret: str, spread: Callable[[], None],
         others = {one.secret_key: one for one in read_accepted(config, now)}
         others |= {one: AcceptedSecret(one, now + OVERLAP_S) for one in (present.secret_key, secret)}
         if len(others) > _ACCEPTED_MAX:
-            message = f"{len(others) - 1} former secrets are still accepted; use --revoke to end them"
+            message = f"{len(others) - 1} previous root secrets are still accepted; use --revoke to invalidate them"
             raise Refused("TooManySecrets", message)
         write_file(accepted, msgspec.json.encode([*others.values()]), 0o600)
         spread()
-        if config.is_server:  # its variables may still have the previous secret
+        if config.is_server:  # the server's environment may still contain the previous secret
             retired = sorted({*_retired(config), _hash(present.secret_key)})
             write_file(Path(config.base, RETIRED_FILE), "\n".join(retired).encode(), 0o600)
         write_credentials(file, msgspec.structs.replace(present, secret_key=secret))
@@ -160,7 +169,8 @@ def replace_root_secret(config: Config, secret: str, spread: Callable[[], None],
 
 
 def is_retired(config: Config, secret: str) -> bool:
-    """Whether `replace_root_secret` has ever replaced this secret. Raises OSError."""
+    """Return whether `replace_root_secret` has ever replaced this secret. Raises OSError if the record is
+    unreadable."""
     return bool(retired := _retired(config)) and _hash(secret) in retired
 
 
@@ -170,5 +180,9 @@ def _retired(config: Config) -> list[str]:
 
 
 def _hash(secret: str) -> str:
-    """It is slow, because people reuse passwords. A restored cluster has another id, so the salt is not that id."""
+    """Return the hash under which a retired secret is recorded.
+
+    The hash is deliberately slow, because people reuse passwords. The salt is not the cluster id, because a restored
+    cluster has another id.
+    """
     return hashlib.pbkdf2_hmac("sha256", secret.encode(), RETIRED_FILE.encode(), 50_000).hex()

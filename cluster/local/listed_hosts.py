@@ -1,4 +1,4 @@
-"""The list of hosts of `trilith autojoin`. The status compares it with the hosts that the cluster has."""
+"""The host list given to `trilith autojoin`. The status compares this list with the hosts that have joined."""
 
 import os
 import re
@@ -7,14 +7,20 @@ from cluster.errors import Refused
 from cluster.typed_files import read_text
 
 LISTED_VARIABLE = "TRILITH_LISTED_HOSTS"
-"""Gives the roles the value of `--hosts`. Unlike TRILITH_HOSTS, it is set only if `trilith autojoin` runs them."""
+"""The environment variable that passes the value of `--hosts` to the nodes.
+
+Unlike TRILITH_HOSTS, it is set only if `trilith autojoin` started the nodes.
+"""
 
 AUTOJOIN_FILE = "autojoin.process"
-"""In `run`: the pid file of `trilith autojoin`, by which `trilith down` waits for the end of that command."""
+"""The pid file of `trilith autojoin` in `run`. `trilith down` uses it to wait for that command to exit."""
 
 
 def read_hosts(hosts: str) -> list[str]:
-    """The names in the value of `--hosts`, or in the file that it names. Raises Refused (BadHosts)."""
+    """Return the host names in the value of `--hosts`, which is a list or the path of a file.
+
+    Raises Refused (BadHosts) if the file is unreadable, or the list is empty or has duplicates.
+    """
     text = hosts
     if "/" in hosts:
         try:
@@ -28,5 +34,6 @@ def read_hosts(hosts: str) -> list[str]:
 
 
 def pass_on_hosts(hosts: str) -> None:
-    """Give the value of `--hosts` to the processes that this one starts, whose working directory may differ."""
+    """Export the value of `--hosts` to child processes. A path is made absolute, as their working directory may
+    differ."""
     os.environ[LISTED_VARIABLE] = os.path.abspath(hosts) if "/" in hosts else hosts

@@ -1,7 +1,8 @@
-"""Carries the output of a process to its log file, through a pipe and the supervisor.
+"""Forwards the output of a process to its log file, through a pipe and the supervisor.
 
-A write to a frozen or hanging drive cannot be interrupted, and a process with such a thread cannot even end. So only a
-thread of the supervisor touches the file. Lines are dropped while the drive does not take them.
+A write to a frozen or hanging drive cannot be interrupted, and a process with a thread in such a write cannot even
+exit. Only a thread of the supervisor therefore accesses the file. Lines are dropped while the drive does not accept
+them.
 """
 
 import os
@@ -18,11 +19,11 @@ from cluster.local.exits import readable
 from cluster.local.role_logs import last_entry, reason_in, set_aside
 
 FILE_BYTES_MAX = 64 * MIB
-"""A larger log is rotated, so each process has at most two logs of this size."""
+"""The size at which a log is rotated. Each process has at most two logs of this size."""
 
-_PIPE_BYTES = 512 * KIB  # the lines of 2,000 requests; a user may have 64 MiB in all pipes (pipe(7))
+_PIPE_BYTES = 512 * KIB  # holds the log lines of 2,000 requests; all pipes of a user may total 64 MiB (pipe(7))
 _TAIL_BYTES = 32 * KIB
-_BATCH_S = 0.2  # each write costs as much as a small request
+_BATCH_S = 0.2  # lines are batched, because each write costs as much as a small request
 _WRITE_S = 1.0  # a slower write continues in the background
 
 
@@ -32,7 +33,7 @@ class LogPipe:
     def __init__(self) -> None:
         self._ends: tuple[int, int] | None = None
         self._tail = self._pending = b""
-        self._refused = b""  # by a failed drive; these lines go before the next ones, for which another drive may serve
+        self._refused = b""  # lines that failed to be written; retried first, possibly on another drive
         self._file: Callable[[], Path] = Path
         self._show: Callable[[bytes], None] | None = None
         self._busy: set[Path] = set()
@@ -41,7 +42,7 @@ class LogPipe:
         self._is_open = trio.Event()
 
     def open(self) -> int:
-        """The descriptor to write to. Raises OSError."""
+        """Return the write end of the pipe, creating the pipe if needed. Raises OSError if that fails."""
         if self._ends is None:
             self._ends = os.pipe2(os.O_CLOEXEC | os.O_NONBLOCK)
             with suppress(OSError):
@@ -50,7 +51,8 @@ class LogPipe:
         return self._ends[1]
 
     def last_reason(self) -> str:
-        """As `role_logs.last_reason`, also if the file could not be written."""
+        """Return the reason for the process's last failure from its recent output, even if the log file was
+        unwritable."""
         return reason_in(self._tail)
 
     def last_event(self) -> object:
@@ -60,8 +62,10 @@ class LogPipe:
     async def written_to(
         self, file: Callable[[], Path], show: Callable[[bytes], None] | None = None
     ) -> AsyncIterator[None]:
-        """Append the output to the file that `file` names at the time, and pass it to `show`. The end of the context
-        closes the pipe."""
+        """Append the output to the log file while the context is active, and also pass it to `show`.
+
+        `file` is called for each write to get the current path. Leaving the context closes the pipe.
+        """
         self._file, self._show = file, show
         try:
             async with trio.open_nursery() as nursery:
@@ -75,11 +79,12 @@ class LogPipe:
                 os.close(end)
 
     async def flush(self) -> None:
-        """Write what is in the pipe."""
+        """Write the pipe's current content to the log file."""
         async with self._flushing:
             with suppress(BlockingIOError):
                 new = os.read(self._ends[0], _PIPE_BYTES) if self._ends else b""
-                # Several busy processes may share the pipe, so the pause is shortened until they fill a quarter.
+                # Several busy processes may share the pipe, so shorten the interval until a batch fills a quarter of
+                # it.
                 self._batch_s = min(_BATCH_S, self._batch_s * min(2, _PIPE_BYTES / 4 / (1 + len(new))) + 0.001)
                 self._tail = (self._tail + new)[-_TAIL_BYTES:]
                 if new and self._show:
@@ -88,7 +93,7 @@ class LogPipe:
             if self._pending and (file := self._file()) not in self._busy:
                 lines, self._pending = self._pending, b""
                 with trio.move_on_after(_WRITE_S, shield=True):
-                    thread = trio.CapacityLimiter(1)  # abandoned threads must not use up the common limiter
+                    thread = trio.CapacityLimiter(1)  # abandoned threads must not exhaust trio's default limiter
                     await trio.to_thread.run_sync(self._append, file, lines, abandon_on_cancel=True, limiter=thread)
 
     async def _run(self) -> None:
@@ -107,6 +112,6 @@ class LogPipe:
             with file.open("ab") as log:
                 log.write(lines)
         except OSError as error:
-            if error.errno not in FULL:  # a full drive may have taken a part
+            if error.errno not in FULL:  # a full drive may have stored a part, so do not retry
                 self._refused = lines if len(lines) <= _PIPE_BYTES else b""
         self._busy.discard(file)

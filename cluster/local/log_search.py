@@ -24,16 +24,19 @@ LEVELS: tuple[Level, ...] = get_args(Level.__value__)
 
 LINES_MAX = 1000
 BYTES_MAX = 2 * MIB
-"""The limits of one host's result (it fits into a frame)."""
+"""The maximum size of one host's search result, so that it fits into one RPC frame."""
 
 _BLOCK_BYTES = 256 * KIB
 _TIME = re.compile(rb'"time": ?"([-0-9T:.Z]+)"')
 
 
 class LogFilter(msgspec.Struct, frozen=True):
-    """Selects the last `limit` lines of at least this `level` that contain `text`. `since` is a time in the form of the
-    log. The lines of requests need `requests` or a `text`. `after` is the `ends` of an earlier result.
-    With `audit`, the lines come from the audit log, where a refused request is a warning."""
+    """The criteria of a log search: the last `limit` lines of at least this `level` that contain `text`.
+
+    `since` is a timestamp in the log's format. Request lines are included only with `requests` or a `text`. `after`
+    takes the `ends` of an earlier result, to continue from there. With `audit`, the audit log is searched, in which a
+    refused request counts as a warning.
+    """
 
     limit: Annotated[int, msgspec.Meta(ge=1, le=LINES_MAX)] = 100
     level: Level = "info"
@@ -46,7 +49,7 @@ class LogFilter(msgspec.Struct, frozen=True):
 
 
 class LogLine(msgspec.Struct):
-    """A line of a log. A line that is not JSON, as in the report of a crash, is the `event` of an error."""
+    """One line of a log. A line that is not JSON, such as part of a crash report, becomes the `event` of an error."""
 
     time: str
     host: str
@@ -57,8 +60,12 @@ class LogLine(msgspec.Struct):
 
 
 class HostLog(msgspec.Struct):
-    """The `lines` of a host, the oldest first. With `more`, older lines match too. `ends` has the size of each log, and
-    `unreadable` the error of each log that could not be read. An older host ignores the `audit` of a filter."""
+    """The result of a log search on one host, with the oldest line first.
+
+    `more` is set if older lines match too. `ends` has the size of each log, and `unreadable` has the error of each log
+    that could not be read. `audit` confirms that the audit log was searched, because earlier releases ignore that
+    option.
+    """
 
     lines: list[LogLine] = []
     more: bool = False
@@ -68,8 +75,11 @@ class HostLog(msgspec.Struct):
 
 
 class LogPage(msgspec.Struct):
-    """The `lines` of all hosts, the oldest first. With `more`, older lines match too. `missing` says which logs could
-    not be read. A request with the `cursor` gets only later lines."""
+    """The result of a log search on all hosts, with the oldest line first.
+
+    `more` is set if older lines match too. `missing` lists the logs that could not be read. A request with the `cursor`
+    returns only later lines.
+    """
 
     lines: list[LogLine]
     more: bool
@@ -78,7 +88,7 @@ class LogPage(msgspec.Struct):
 
 
 def search_logs(config: Config, wanted: LogFilter) -> HostLog:
-    """Blocking. Raises nothing."""
+    """Search the logs of this host. Errors are reported in the result, not raised. Blocks; call it in a thread."""
     found, files = HostLog(audit=wanted.audit), list[Path]()
     if wanted.audit and not (config.audit.enabled and config.place(config.audit.directory).exists()):
         return found
@@ -112,11 +122,11 @@ def _is_read_only(file: Path) -> bool:
 
 
 def _matches(file: Path, wanted: LogFilter, found: HostLog) -> Iterator[LogLine]:
-    """The matching lines of a log and of its predecessor, the newest first. Notes the log's end or error in `found`."""
+    """Yield the matching lines of a log and of its rotated file, newest first. Records its size or error in `found`."""
     start = wanted.after.get(file.stem)
     try:
         found.ends[file.stem] = end = file.stat().st_size
-        reads_older = start is None or start > end  # a log that has shrunk was set aside
+        reads_older = start is None or start > end  # a log that has shrunk was rotated
         yield from _matches_between(file, 0 if reads_older else start or 0, end, wanted)
         if reads_older and (older := file.with_name(f"{file.name}.1")).exists():
             yield from _matches_between(older, start or 0, older.stat().st_size, wanted)
@@ -134,7 +144,7 @@ def _matches_between(file: Path, start: int, end: int, wanted: LogFilter) -> Ite
             at -= len(raw)
             if (skips_requests and b'"event":"request"' in raw) or text not in raw or raw.isspace():
                 continue
-            dated = _TIME.search(block, at)  # a line without a time gets the time of the next line
+            dated = _TIME.search(block, at)  # a line without a timestamp gets the timestamp of the next line
             line = _parse(raw, file.name.partition(".")[0], dated[1].decode() if dated else time)
             if line.level in levels and line.time >= wanted.since:
                 yield line
@@ -143,7 +153,7 @@ def _matches_between(file: Path, start: int, end: int, wanted: LogFilter) -> Ite
 
 
 def _blocks(file: Path, start: int, end: int) -> Iterator[bytes]:
-    """A range of a file from its end, in blocks of whole lines. Only a line that is longer than a block is cut."""
+    """Read a range of a file backwards, in blocks of complete lines. Only a line longer than a block is split."""
     while end > start:
         with file.open("rb") as log:
             offset = log.seek(max(start, end - _BLOCK_BYTES))
@@ -156,7 +166,7 @@ def _blocks(file: Path, start: int, end: int) -> Iterator[bytes]:
 def _parse(raw: bytes, process: str, time: str) -> LogLine:
     with suppress(KeyError, *UNDECODABLE):
         fields = msgspec.json.decode(raw, type=dict[str, Any])
-        if "event" not in fields:  # a line of the audit log
+        if "event" not in fields:  # audit log lines have no event field
             fields["event"] = fields.pop("action", "") or fields.get("operation") or fields["method"]
             fields["level"] = "warning" if fields["status"] in (401, 403) else "info"
         time, level, event = (str(fields.pop(name)) for name in ("time", "level", "event"))

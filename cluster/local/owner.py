@@ -1,6 +1,6 @@
-"""Only the owner of a cluster writes in its folders, because the owner's processes could not use another user's files.
+"""Ensures that only a cluster's owner writes in its folders, because its processes could not use another user's files.
 
-A command calls `act_as_owner` before it writes. Root then becomes the owner (`sudo`), and other users are refused.
+A command calls `act_as_owner` before it writes. Root then switches to the owner (`sudo`), and other users are refused.
 """
 
 import fnmatch
@@ -17,19 +17,20 @@ from cluster.work_folder import LOCK_FILE, RUN_NAME, home_of, is_supervised, liv
 
 _CLUSTER_MARK = f"{RUN_NAME}/{LOCK_FILE}"
 _WRITTEN = ("tls", RUN_NAME, "*.lock", "*.new", "tls/*.lock", f"{RUN_NAME}/*.lock", f"{RUN_NAME}/*.changed")
-_READ = (*(name for name in OWN_FILES if name != "metrics.token"), COPY_FILE, "tls/*")  # a scraper may own the token
+# A metrics scraper may own metrics.token.
+_READ = (*(name for name in OWN_FILES if name != "metrics.token"), COPY_FILE, "tls/*")
 
 
 def act_as_owner(folder: Path, *, starts: bool = False, mark: str = _CLUSTER_MARK) -> None:
-    """Continue as the owner of the cluster in a folder. Raises Refused (WrongOwner).
+    """Ensure that this process runs as the owner of the cluster in a folder, switching from root if needed.
 
-    A command that `starts` a stopped cluster also admits a user to whom the modes open that cluster, as Kubernetes'
-    fsGroup does for a pod with a new user id.
+    Raises Refused (WrongOwner) for any other user. A command that `starts` a stopped cluster also admits a user whose
+    file permissions allow access, as Kubernetes' fsGroup does for a pod with a new user id.
     """
     if (owner := other_owner(folder, mark)) is None:
         return
     if os.geteuid() == 0:
-        from cluster.local.sudo import become  # a supervisor would keep it in memory
+        from cluster.local.sudo import become  # imported lazily to save memory in the supervisor
 
         if become(owner, folder):
             return
@@ -41,12 +42,14 @@ def act_as_owner(folder: Path, *, starts: bool = False, mark: str = _CLUSTER_MAR
 
 
 def other_owner(folder: Path, mark: str = _CLUSTER_MARK) -> os.stat_result | None:
-    """As `owner_of`, but None if this user can write in the folder without locking the owner out. Raises Refused
-    (WrongOwner)."""
+    """Return the cluster's owner (see `owner_of`), or None if this user can write there without locking the owner out.
+
+    Raises Refused (WrongOwner) if root would write through another user's symbolic link.
+    """
     live = live_folder(folder)
     try:
         owner = owner_of(live, mark)
-    except OSError:  # the command creates the folder, or reports the error
+    except OSError:  # the command creates the folder later, or reports the error
         owner = None
     if owner is None or owner.st_uid == os.geteuid():
         if os.geteuid() == 0:
@@ -54,16 +57,17 @@ def other_owner(folder: Path, mark: str = _CLUSTER_MARK) -> os.stat_result | Non
         return None
     if not is_supervised(live):
         with suppress(OSError), tempfile.TemporaryFile(dir=folder) as trial:
-            if os.fstat(trial.fileno()).st_uid == owner.st_uid:  # a share that gives all files to one user
+            if os.fstat(trial.fileno()).st_uid == owner.st_uid:  # a network share that assigns all files to one user
                 return None
     return owner
 
 
 def owner_of(folder: Path, mark: str = _CLUSTER_MARK) -> os.stat_result:
-    """The user and group of a cluster. Raises OSError.
+    """Return the stat result whose uid and gid identify the owner of a cluster. Raises OSError if stat fails.
 
-    A volume often belongs to another user than the cluster on it. So the subfolder in `mark`, which is
-    SUBFOLDER/PATTERN, decides. It counts only with such an entry, because a user can rename root's `lost+found`.
+    A volume often belongs to a different user than the cluster on it. So the subfolder in `mark`, which has the form
+    SUBFOLDER/PATTERN, decides. It counts only if it has a matching entry, because a user could rename root's
+    `lost+found`.
     """
     name, pattern = os.path.split(mark)
     with suppress(OSError):
@@ -82,12 +86,15 @@ def owner_of(folder: Path, mark: str = _CLUSTER_MARK) -> os.stat_result:
 def _refuse_links_of_users(folder: Path) -> None:
     for link in filter(os.path.islink, (folder, *folder.parents)):
         if uid := link.lstat().st_uid:
-            advice = f"if you mean {os.path.realpath(folder)}, give that path"
-            raise Refused("WrongOwner", f"root does not write through {link}, a link of user {name_of(uid)}; {advice}")
+            advice = f"if you mean {os.path.realpath(folder)}, specify that path"
+            raise Refused(
+                "WrongOwner",
+                f"refusing to write as root through {link}, a symbolic link of user {name_of(uid)}; {advice}",
+            )
 
 
 def wrong_user(folder: Path) -> Refused:
-    """The refusal for a user who is neither the owner nor root."""
+    """Return the error for a user who is neither the cluster's owner nor root."""
     uid = owner_of(next(filter(os.path.exists, (folder, *folder.absolute().parents)))).st_uid
     return Refused(
         "WrongOwner",
@@ -96,8 +103,10 @@ def wrong_user(folder: Path) -> Refused:
 
 
 def refuse_files_of_root(folder: Path) -> None:
-    """Raises Refused (WrongOwner) if a cluster cannot use some of its files because root owns them. The commands of
-    earlier releases left such files under sudo."""
+    """Check that no file that the cluster needs is inaccessible because root owns it.
+
+    Raises Refused (WrongOwner) otherwise. The commands of earlier releases left such files when run with sudo.
+    """
     found = []
     for patterns, bits in ((_WRITTEN, os.W_OK), (_READ, os.R_OK)) if os.geteuid() else ():
         for file in (file for pattern in patterns for file in folder.glob(pattern)):
@@ -106,4 +115,6 @@ def refuse_files_of_root(folder: Path) -> None:
                     found.append(str(file.relative_to(folder)))
     if found and os.access(folder, os.W_OK):
         names, user = ", ".join(sorted({*found})), name_of(os.geteuid())
-        raise Refused("WrongOwner", f"user {user} cannot use root's {names} in {folder}; run {chown_hint(folder)}")
+        raise Refused(
+            "WrongOwner", f"user {user} cannot use {names} in {folder}, which root owns; run {chown_hint(folder)}"
+        )

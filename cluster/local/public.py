@@ -1,15 +1,16 @@
-"""The certificate that the hosts show to clients, and the authority that issues it if the operator brings none.
+"""The TLS certificate that hosts present to clients, and the CA that issues it unless the operator provides one.
 
-That authority is not the CA of the nodes, and nodes do not trust it. So a certificate for clients never passes as a
-node's, and the authority can be replaced without touching the connections between the hosts.
+This client-facing CA is separate from the CA of the nodes, and nodes do not trust it. A client-facing certificate can
+therefore never pass as a node's, and this CA can be replaced without affecting the connections between hosts.
 
-The authority has name constraints (RFC 5280 4.2.1.10), so its key cannot pose as other sites. They leave room for later
-hosts. A client refuses a whole certificate for one name outside them, so such a name is left out. The authority of an
-earlier release has no constraints.
+The CA has name constraints (RFC 5280 4.2.1.10), so its key cannot be used to impersonate other sites. The constraints
+are wide enough for hosts that join later. A client rejects the entire certificate if one name violates them, so such a
+name is left out. A CA created by an earlier release has no constraints.
 
-Each host renews its own copy of the certificate. So renewal needs no quorum, and a wrong clock harms only one host.
+Each host renews its own copy of the certificate. Renewal therefore needs no quorum, and a wrong clock harms only one
+host.
 
-All functions take the folder `tls` of a host, and block.
+All functions accept the `tls` folder of a host, and block.
 """
 
 from __future__ import annotations
@@ -38,7 +39,7 @@ if TYPE_CHECKING:
     from cryptography.hazmat.primitives import serialization
     from cryptography.hazmat.primitives.asymmetric import ec
     from cryptography.x509 import oid
-else:  # most processes need only the names of the files
+else:  # imported lazily, because most processes need only the file names
     x509 = import_lazily("cryptography.x509")
     oid = import_lazily("cryptography.x509.oid")
     serialization = import_lazily("cryptography.hazmat.primitives.serialization")
@@ -46,19 +47,22 @@ else:  # most processes need only the names of the files
 
 CERTIFICATE, KEY = "public.pem", "public.key"
 AUTHORITY, AUTHORITY_KEY = "public-ca.pem", "public-ca.key"
-KEY_PASSWORD_VARIABLE = "TRILITH_TLS_KEY_PASSWORD"  # noqa: S105 - a name
-"""`trilith server` passes the password of an encrypted private key in this variable."""
+KEY_PASSWORD_VARIABLE = "TRILITH_TLS_KEY_PASSWORD"  # noqa: S105 - a variable name, not a secret
+"""The environment variable in which `trilith server` passes the password of an encrypted private key."""
 
 PUBLIC_FILES = (AUTHORITY_KEY, AUTHORITY, KEY, CERTIFICATE)
 
 AUTHORITY_PATH = "/.well-known/trilith/ca.pem"
-"""Where both HTTP ports serve the authority's certificate to everybody. No bucket's name begins with a dot."""
+"""The URL path at which both HTTP ports serve the CA certificate without authentication.
+
+It cannot collide with a bucket, because bucket names never begin with a dot.
+"""
 
 LIFETIME_MAX = timedelta(days=397)
-"""Apple's systems refuse a server's certificate that is valid for long, also from a private authority."""
+"""The maximum lifetime of the certificate. Apple's systems reject long-lived certificates, even from a private CA."""
 
 RENEWAL = timedelta(days=130)
-"""The certificate is issued again when less than this is left (a third of its life)."""
+"""The remaining lifetime at which the certificate is renewed: about a third of the total."""
 
 _DNS_NAME = re.compile(r"(\*\.)?[A-Za-z0-9_]([A-Za-z0-9_.-]{0,249}[A-Za-z0-9])?")
 
@@ -66,7 +70,7 @@ _PRIVATE_NETWORKS = (
     *("10.0.0.0/8", "100.64.0.0/10", "127.0.0.0/8", "169.254.0.0/16", "172.16.0.0/12", "192.168.0.0/16"),
     *("192.0.2.0/24", "198.18.0.0/15", "198.51.100.0/24", "203.0.113.0/24", "::1/128", "fc00::/7", "fe80::/10"),
 )
-"""No site on the Internet has one of these addresses (RFC 6890)."""
+"""The address ranges that are not routed on the Internet (RFC 6890), which the CA may therefore always certify."""
 
 
 @dataclass(frozen=True)
@@ -81,14 +85,17 @@ class PublicAccess:
 
     @property
     def loopback(self) -> str:
-        """The address in the URL if only this machine can reach it; otherwise empty."""
+        """The loopback address that the URL refers to, or the empty string if the URL is not a loopback URL."""
         host = urlsplit(self.url).hostname or ""
         return "127.0.0.1" if host.rpartition(".")[2] == "localhost" else host if is_loopback(host) else ""
 
 
 def provide(folder: Path, access: PublicAccess, hosts: Iterable[str]) -> None:
-    """Install the operator's certificate, or issue one that is also valid for the addresses of these `hosts`. Raises as
-    `install` and `require_permitted`."""
+    """Install the operator's certificate, or issue one that is also valid for the addresses of these `hosts`.
+
+    Raises Refused (BadKeys) for an unusable certificate or key, and Refused (BadName) for a name that the CA may not
+    certify.
+    """
     folder.mkdir(mode=0o700, exist_ok=True)
     if access.certificate is not None:
         install(folder, access.certificate, access.key or access.certificate)
@@ -99,7 +106,7 @@ def provide(folder: Path, access: PublicAccess, hosts: Iterable[str]) -> None:
 
 
 def check_access(folder: Path, access: PublicAccess) -> None:
-    """Raise what `provide` would raise for this certificate or these names, and change nothing."""
+    """Validate the certificate or names in `access` without changing anything. Raises the same errors as `provide`."""
     if access.certificate is not None:
         _checked_chain(access.certificate, access.key or access.certificate)
     else:
@@ -107,7 +114,7 @@ def check_access(folder: Path, access: PublicAccess) -> None:
 
 
 def install(folder: Path, certificate: Path, key: Path) -> None:
-    """Use a certificate of another authority. Raises Refused (BadKeys)."""
+    """Install a certificate from an external CA. Raises Refused (BadKeys) if the certificate or key is unusable."""
     chain = _checked_chain(certificate, key)
     write_public(folder, KEY, key.read_bytes())
     write_public(folder, CERTIFICATE, b"".join(one.public_bytes(serialization.Encoding.PEM) for one in chain))
@@ -118,21 +125,24 @@ def install(folder: Path, certificate: Path, key: Path) -> None:
 def _checked_chain(certificate: Path, key: Path) -> list[x509.Certificate]:
     try:
         ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER).load_cert_chain(certificate, key, password="")
-        return x509.load_pem_x509_certificates(certificate.read_bytes())  # without a key in the same file
+        # Drops any private key that is in the same file.
+        return x509.load_pem_x509_certificates(certificate.read_bytes())
     except (OSError, ValueError) as error:
         raise Refused("BadKeys", f"the certificate {certificate} and the key {key} cannot be used: {error}") from error
 
 
 def has_authority(folder: Path) -> bool:
-    """Whether the cluster has issued the certificate itself, and can issue another one."""
+    """Return whether the cluster issued the client-facing certificate itself, and so can issue another one."""
     if not all((folder / name).exists() for name in PUBLIC_FILES):
         return False
     return _read(folder, CERTIFICATE).issuer == _read(folder, AUTHORITY).subject
 
 
 def issue(folder: Path, names: Iterable[str], hosts: Iterable[str] = ()) -> list[str]:
-    """Make the certificate valid for these names and addresses too, and return those that the authority may not
-    certify. The first call creates the authority and the key, as `renew` does. Raises Refused (BadName)."""
+    """Add these names and addresses to the certificate, and return those that the CA may not certify.
+
+    The first call creates the CA and the key, as `renew` does. Raises Refused (BadName) for an invalid name.
+    """
     names = [*names]
     if not has_authority(folder):
         renew(folder, names, hosts)
@@ -144,20 +154,25 @@ def issue(folder: Path, names: Iterable[str], hosts: Iterable[str] = ()) -> list
 
 
 def renew(folder: Path, names: Iterable[str], hosts: Iterable[str] = ()) -> None:
-    """Replace the authority, the key and the certificate, which is then valid for just these names and addresses. The
-    authority may also certify the neighbours of the `hosts`. Raises Refused (BadName)."""
+    """Replace the CA, the key and the certificate, which is then valid for exactly these names and addresses.
+
+    The new CA may also certify the subnets and parent domains of the `hosts`. Raises Refused (BadName) for an invalid
+    name.
+    """
     wanted = [*map(_general_name, names)]
     _issue_anew(folder, wanted, _constraints(wanted, [_general_name(host) for host in hosts if host]))
 
 
 def extend(folder: Path) -> None:
-    """Issue the certificate again with new dates. Its names, its key and its authority stay, and so do pins."""
+    """Reissue the certificate with new validity dates. Its names, key and CA do not change, so key pins stay valid."""
     _certify(folder, _names(folder))
 
 
 def extend_if_due(folder: Path) -> None:
-    """Extend a certificate of the cluster's authority if it ends soon, lasts too long, or has not begun. Raises
-    OSError, Refused (BadKeys)."""
+    """Reissue a cluster-issued certificate if it expires soon, has too long a lifetime, or is not valid yet.
+
+    Raises OSError or Refused (BadKeys) if its files are unusable.
+    """
     try:
         if has_authority(folder):
             found, now = _read(folder, CERTIFICATE), datetime.now(UTC)
@@ -169,7 +184,8 @@ def extend_if_due(folder: Path) -> None:
 
 
 def is_extension_of(folder: Path, pem: bytes) -> bool:
-    """Whether the cluster has issued the certificate, with the same names, key and authority as this one."""
+    """Return whether the installed certificate is a cluster-issued renewal of `pem`, with the same names, key and
+    CA."""
     try:
         other = x509.load_pem_x509_certificate(pem)
         return has_authority(folder) and [*other.extensions] == [*_read(folder, CERTIFICATE).extensions]
@@ -178,30 +194,30 @@ def is_extension_of(folder: Path, pem: bytes) -> bool:
 
 
 def require_permitted(folder: Path, names: Iterable[str]) -> None:
-    """Raises Refused (BadName) if the cluster has an authority that may not certify one of these names."""
+    """Check that the cluster's CA, if there is one, may certify all these names. Raises Refused (BadName) otherwise."""
     if advice := advice_for(folder, names):
         raise Refused("BadName", advice)
 
 
 def advice_for(folder: Path, wanted: Iterable[str]) -> str | None:
-    """What to do if the cluster has an authority that may not certify one of these names, or None."""
+    """Return advice for the operator if the cluster's CA may not certify one of these names, or else None."""
     if not has_authority(folder) or not (names := _not_permitted(folder, wanted)):
         return None
     command = shlex.join(["trilith", "certificate", "renew", "--new-authority", *names])
     return (
-        f"the authority for clients may not certify {', '.join(names)}; if clients connect there, run `{command}`, "
-        "and give them the new authority"
+        f"the CA for clients may not certify {', '.join(names)}; if clients connect there, run `{command}`, "
+        "and give them the new CA certificate"
     )
 
 
 def limits_of(folder: Path) -> list[str] | None:
-    """The domains and public networks that the authority may certify. None if it may certify any."""
+    """Return the domains and public networks that the CA may certify, or None if the CA is unconstrained."""
     subtrees = _subtrees(folder)
     return None if subtrees is None else [text for one in subtrees if (text := str(one.value)) not in _PRIVATE_NETWORKS]
 
 
 def names_of(folder: Path) -> list[str]:
-    """The names and addresses in the certificate for clients."""
+    """Return the DNS names and IP addresses in the client-facing certificate."""
     try:
         return [str(name.value) for name in _names(folder)]
     except x509.ExtensionNotFound:
@@ -209,29 +225,32 @@ def names_of(folder: Path) -> list[str]:
 
 
 def read_public(folder: Path) -> dict[str, bytes]:
-    """Those of `PUBLIC_FILES` that exist, by name."""
+    """Return the content of each existing file of `PUBLIC_FILES`, by name."""
     return {name: (folder / name).read_bytes() for name in PUBLIC_FILES if (folder / name).exists()}
 
 
 def write_public(folder: Path, name: str, content: bytes) -> None:
-    """Replace one of `PUBLIC_FILES`."""
+    """Write one of the `PUBLIC_FILES`. Private keys get mode 0600."""
     write_file(folder / name, content, 0o600 if name in (KEY, AUTHORITY_KEY) else 0o644)
 
 
 def key_pin(folder: Path) -> str:
-    """The hash of the certificate's public key, as curl's --pinnedpubkey takes it (RFC 7469 2.4)."""
+    """Return the hash of the certificate's public key, in the format of curl's --pinnedpubkey (RFC 7469 2.4)."""
     return pin_of(_read(folder, CERTIFICATE).public_bytes(serialization.Encoding.DER))
 
 
 def pin_of(certificate: bytes) -> str:
-    """As `key_pin`, for a certificate in DER."""
+    """Return the public key pin of a DER certificate, in the format of curl's --pinnedpubkey."""
     key = x509.load_der_x509_certificate(certificate).public_key()
     encoded = key.public_bytes(serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo)
     return f"sha256//{base64.b64encode(hashlib.sha256(encoded).digest()).decode()}"
 
 
 def _constraints(names: list[x509.GeneralName], hosts: list[x509.GeneralName]) -> x509.NameConstraints:
-    """A type of name without any subtree would be unlimited, so `localhost` is always among them."""
+    """Return the name constraints for a new CA that must cover these names and hosts.
+
+    `localhost` is always included, because DNS names would be unconstrained if no DNS subtree were listed.
+    """
     subtrees: list[x509.GeneralName] = [x509.IPAddress(ipaddress.ip_network(one)) for one in _PRIVATE_NETWORKS]
     for name in (*hosts, *names, x509.DNSName("localhost")):
         if any(_is_within(name, subtree) for subtree in subtrees):
@@ -265,12 +284,13 @@ def _not_permitted(folder: Path, names: Iterable[str]) -> list[str]:
 
 
 def _issue_anew(folder: Path, names: list[x509.GeneralName], constraints: x509.NameConstraints) -> None:
-    (folder / CERTIFICATE).unlink(missing_ok=True)  # written last, so that an interrupted call starts over
+    # The certificate is written last, so an interrupted call starts over.
+    (folder / CERTIFICATE).unlink(missing_ok=True)
     write_public(folder, KEY, make_key()[0])
     write_public(folder, AUTHORITY_KEY, make_key()[0])
     key = _read_key(folder, AUTHORITY_KEY)
     digest = x509.SubjectKeyIdentifier.from_public_key(key.public_key()).digest
-    subject = _subject(f"Trilith authority for clients {digest.hex()[:12]}")
+    subject = _subject(f"Trilith CA for clients {digest.hex()[:12]}")
     authority = sign_certificate(subject, subject, key.public_key(), key, _only_for_servers(), constraints, is_ca=True)
     write_public(folder, AUTHORITY, authority.public_bytes(serialization.Encoding.PEM))
     _certify(folder, names)
@@ -284,7 +304,7 @@ def _certify(folder: Path, names: list[x509.GeneralName]) -> None:
         _read_key(folder, AUTHORITY_KEY),
         _only_for_servers(),
         x509.SubjectAlternativeName(dict.fromkeys(names)),
-        valid=LIFETIME_MAX - timedelta(days=2),  # it begins a day ago, and its last second counts
+        valid=LIFETIME_MAX - timedelta(days=2),  # allows for backdating by a day and an inclusive end
     )
     write_public(folder, CERTIFICATE, certificate.public_bytes(serialization.Encoding.PEM))
 
@@ -302,7 +322,9 @@ def _general_name(text: str) -> x509.GeneralName:
         return x509.IPAddress(ipaddress.ip_address(text.partition("%")[0]))
     except ValueError:
         if not _DNS_NAME.fullmatch(text):
-            raise Refused("BadName", f"{text!r} is neither an address nor a name such as s3.example.com") from None
+            raise Refused(
+                "BadName", f"{text!r} is neither an IP address nor a DNS name such as s3.example.com"
+            ) from None
         return x509.DNSName(text.lower())
 
 

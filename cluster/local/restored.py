@@ -1,6 +1,6 @@
-"""`restored.json`, beside the configuration of a restored cluster: facts about the cluster that made the backup.
+"""`restored.json`, next to the configuration of a restored cluster, which describes the cluster that made the backup.
 
-The file decides which disks can be adopted. Hosts that join get a copy.
+The file determines which disks can be adopted. Joining hosts get a copy.
 """
 
 from itertools import count
@@ -20,19 +20,19 @@ RESTORED_FILE = "restored.json"
 
 _RESTORING_FILE = "restoring"
 RECOVERING = "recovering"
-"""The work folder of `trilith recover`. Its `PLAN_FILE` becomes `MADE_FILE` when the new cluster may start."""
+"""The working folder of `trilith recover`. Its `PLAN_FILE` is renamed to `MADE_FILE` once the new cluster may start."""
 
 PLAN_FILE, MADE_FILE = "plan.json", "made.json"
 
 ASIDE = "before-recovery"
-"""Begins the names of the folders that keep the configuration and the keys of an old cluster."""
+"""The name prefix of the folders to which a recovery moves the old cluster's configuration and keys."""
 
 JOINING_FILE = "joining.json"
-"""The state of an unfinished `trilith join`."""
+"""The file that records the state of an unfinished `trilith join`."""
 
 
 class OldDisk(msgspec.Struct, frozen=True):
-    """A disk in the old metadata; its id has 32 hex digits."""
+    """A disk as the old cluster's metadata lists it. Its id has 32 hex digits."""
 
     disk_id: str
     node: str
@@ -43,7 +43,7 @@ class OldDisk(msgspec.Struct, frozen=True):
 
 
 class Snapshot(msgspec.Struct, frozen=True):
-    """The cluster of the snapshot, and the position in its log."""
+    """Identifies a metadata snapshot: the cluster that made it, and its position in that cluster's log."""
 
     cluster_id: str
     index: int
@@ -53,19 +53,19 @@ class Snapshot(msgspec.Struct, frozen=True):
 
 
 class Restored(msgspec.Struct, frozen=True):
-    """The whole file."""
+    """The content of `restored.json`: the snapshot that the cluster was restored from, and the old cluster's disks."""
 
     snapshot: Snapshot
     disks: tuple[OldDisk, ...]
     run: str = ""
-    """The run of a full backup. The cluster then has none of the old disks."""
+    """The id of the full backup run that was restored, if any. In that case the cluster has none of the old disks."""
 
     def find(self, disk_id: str) -> OldDisk | None:
-        """A disk by its id. The old cluster may have got additional disks after the backup."""
+        """Return the old disk with this id, or None. Disks that were added after the backup are not listed."""
         return next((disk for disk in self.disks if disk.disk_id == disk_id), None)
 
     def disk(self, disk_id: str, config: Config) -> OldDisk:
-        """A disk by its id. One that the backup lacks gets a free name, and the usual zone of a new disk."""
+        """Return the old disk with this id. An unlisted disk gets an unused name and the default zone of a new disk."""
         if known := self.find(disk_id):
             return known
         taken = {*(disk.node for disk in self.disks), *(node.name for node in config.nodes)}
@@ -76,12 +76,12 @@ class Restored(msgspec.Struct, frozen=True):
 
 
 def write_restored(folder: Path, facts: Restored) -> None:
-    """Write the file atomically."""
+    """Write `restored.json` atomically."""
     write_file(folder / RESTORED_FILE, msgspec.json.format(msgspec.json.encode(facts)) + b"\n")
 
 
 def read_restored(folder: Path) -> Restored:
-    """Read the file. Raises Refused (NotRestored)."""
+    """Read `restored.json`. Raises Refused (NotRestored) if the file is missing or invalid."""
     file = folder / RESTORED_FILE
     try:
         return msgspec.json.decode(file.read_bytes(), type=Restored)
@@ -92,12 +92,16 @@ def read_restored(folder: Path) -> Restored:
 
 
 def restored_run(folder: Path) -> str:
-    """The run of a full backup from which the cluster was created, or nothing. Raises as `read_restored`."""
+    """Return the id of the full backup run from which the cluster was created, or the empty string.
+
+    Raises Refused (NotRestored) if `restored.json` is invalid.
+    """
     return found.run if (found := find_restored(folder)) else ""
 
 
 def note_restoring(folder: Path, source: str) -> None:
-    """Record the full backup from which the content has yet to come. No `source` means that it has come."""
+    """Record the full backup from which objects are still being restored. An empty `source` marks the restore
+    complete."""
     if source:
         write_file(folder / _RESTORING_FILE, source.encode())
     else:
@@ -105,7 +109,7 @@ def note_restoring(folder: Path, source: str) -> None:
 
 
 def restoring_from(folder: Path) -> str:
-    """The full backup of an unfinished restore, or nothing."""
+    """Return the location of the full backup that an unfinished restore reads from, or the empty string."""
     try:
         source = (folder / _RESTORING_FILE).read_text("utf-8", "replace")
     except FileNotFoundError:
@@ -114,22 +118,26 @@ def restoring_from(folder: Path) -> str:
 
 
 def find_restored(folder: Path) -> Restored | None:
-    """As `read_restored`; None for a cluster that was not restored."""
+    """Read `restored.json`, or return None if the cluster was not restored."""
     return read_restored(folder) if (folder / RESTORED_FILE).exists() else None
 
 
 def refuse_unfinished_recovery(folder: Path) -> None:
-    """Raises Refused (RecoveryUnderWay) if the folder has parts of an old and of a new cluster."""
+    """Check that no recovery has left the folder with parts of both an old and a new cluster.
+
+    Raises Refused (RecoveryUnderWay) otherwise.
+    """
     if (folder / RECOVERING / PLAN_FILE).exists():
         raise Refused(
-            "RecoveryUnderWay", f"a recovery in {folder} is not finished; {recover(str(folder))} completes it"
+            "RecoveryUnderWay", f"a recovery in {folder} is not finished; run {recover(str(folder))} to complete it"
         )
 
 
 def place_disk(config: Config, disk: OldDisk, folder: Path, name: str | None, sockets: str) -> ChunkdConfig:
-    """The chunk daemon for the disk in `folder`: a new one, or the present one with that folder and name.
+    """Return the chunk daemon configuration for adopting the old disk in `folder`.
 
-    A new daemon's Unix socket, if it uses one, is in the folder `sockets`. Raises Refused (BadConfig).
+    If the disk is already configured, its section is returned with the new folder and name. A new daemon's Unix socket,
+    if it uses one, is in the folder `sockets`. Raises Refused (BadConfig) if the result is invalid.
     """
     base = Path(config.base)
     where = str(folder.relative_to(base)) if folder.is_relative_to(base) else str(folder)
@@ -152,12 +160,12 @@ def place_disk(config: Config, disk: OldDisk, folder: Path, name: str | None, so
     others = (chunkd for chunkd in config.chunkd if chunkd is not placed)
     reason = invalid(msgspec.structs.replace(config, chunkd=(*others, node)))
     if reason is not None:
-        raise Refused("BadConfig", f"{reason}; --name gives the daemon another name")
+        raise Refused("BadConfig", f"{reason}; use --name to give the chunk daemon another name")
     return node
 
 
 def write_disk(folder: str, node: ChunkdConfig) -> None:
-    """Add or update the section of the daemon from `place_disk`. Raises as `edit_config`."""
+    """Add or update the `[[chunkd]]` section that `place_disk` returned. See `edit_config` for errors."""
 
     def change(document: Document) -> None:
         for section in document.setdefault("chunkd", []):

@@ -1,4 +1,4 @@
-"""Reads and rotates the logs of the roles, which the supervisor writes to files."""
+"""Reads and rotates the log files of the nodes, which the supervisor writes."""
 
 import os
 import shutil
@@ -12,12 +12,12 @@ _REASON_BYTES = 16 * 1024  # read from the end of a log to find its last line
 
 
 def last_reason(log_file: Path) -> str:
-    """The `reason` (else the event) in the last line of a role's log, or nothing."""
+    """Return the `reason` field, or else the event, of the last line of a node's log. Empty if there is none."""
     return reason_in(_read_end(log_file))
 
 
 def last_error(log_file: Path) -> str:
-    """Like `last_reason`, but empty unless the last line of the log is an error."""
+    """Return the reason in the last line of a node's log if that line is an error, or else the empty string."""
     text = _read_end(log_file)
     return reason_in(text) if last_entry(text).get("level") in ("error", "critical") else ""
 
@@ -32,14 +32,13 @@ def _read_end(log_file: Path) -> bytes:
 
 
 def reason_in(text: bytes) -> str:
-    """The `reason` (else the event) in the last line of a log's text. A last line that is not JSON is returned as it
-    is."""
+    """Return the `reason` field, or else the event, of the last line of log text. A non-JSON line is returned as is."""
     entry = last_entry(text)
     return str(entry.get("reason") or entry.get("event") or "")
 
 
 def last_entry(text: bytes) -> dict[str, object]:
-    """The fields in the last line of a log's text."""
+    """Parse the last line of log text into its fields."""
     line = text.splitlines()[-1] if text else b""
     try:
         return msgspec.json.decode(line, type=dict[str, object])
@@ -48,8 +47,10 @@ def last_entry(text: bytes) -> dict[str, object]:
 
 
 def set_aside(log_file: Path, bytes_max: int) -> None:
-    """If a log exceeds `bytes_max`, copy it to `.log.1` and truncate it. The role keeps appending to the same file, so
-    lines that are written between the copy and the truncation are lost."""
+    """Rotate a log that exceeds `bytes_max`, by copying it to `.log.1` and truncating it.
+
+    The node keeps appending to the same file, so lines that are written between the copy and the truncation are lost.
+    """
     if log_file.exists() and log_file.stat().st_size > bytes_max:
         shutil.copyfile(log_file, log_file.with_suffix(".log.1"))
         os.truncate(log_file, 0)

@@ -1,6 +1,6 @@
-"""Changes `cluster.toml`, and keeps all else that a person wrote there.
+"""Edits `cluster.toml` while preserving its comments and formatting.
 
-Every change goes through `edit_config`, and returns and raises as that function does.
+Every change goes through `edit_config`, and has that function's return value and errors.
 """
 
 import os
@@ -23,14 +23,14 @@ from cluster.work_folder import RUN_NAME, UNSTORED_FILE
 LOCK_FILE = "cluster.toml.lock"
 
 type Document = dict[str, Any]
-"""The values of the file, as `tomllib` gives them."""
+"""The parsed content of `cluster.toml`, as `tomllib` returns it."""
 
 
 def edit_config(folder: str, change: Callable[[Document], None], source: Path | None = None) -> Config:
-    """Lock the file, let `change` alter its values, and replace the file atomically. Returns the new configuration.
+    """Lock `cluster.toml`, let `change` modify its values, and replace it atomically. Return the new configuration.
 
-    Raises Refused (BadConfig) and changes nothing if the result is not valid; the message names `source` if the values
-    come from that file. Raises Unavailable (ConfigInUse).
+    Raises Refused (BadConfig) and changes nothing if the result is invalid; the message mentions `source` if the values
+    come from that file. Raises Unavailable (ConfigInUse) if another command holds the lock.
     """
     file = Path(folder, FILE_NAME).resolve()  # replace the target of a symbolic link, not the link
     with locked_for_change(file.with_name(LOCK_FILE)):
@@ -40,26 +40,29 @@ def edit_config(folder: str, change: Callable[[Document], None], source: Path | 
         config = checked(deepcopy(wanted) | base, source or file)
         if wanted != present:
             after = dump_values(wanted).encode()
-            if before != dump_values(present).encode() or parse_toml(after, file) != wanted:  # edited by a person
-                from cluster.local.toml_text import with_values  # all forks of a supervisor would keep tomlkit
+            # The file was edited by hand.
+            if before != dump_values(present).encode() or parse_toml(after, file) != wanted:
+                from cluster.local.toml_text import with_values  # imported lazily to save memory in all forks
 
                 after = encode_like(before, with_values(decode_text(before), wanted))
             if checked(parse_toml(after, file) | base, file) != config:
-                raise Refused("BadConfig", f"{file} is written in a way that cannot be changed automatically")
+                raise Refused(
+                    "BadConfig", f"{file} uses TOML syntax that cannot be changed automatically; edit the file by hand"
+                )
             mode = file.stat().st_mode & (0o700 if "@" in config.audit.webhook or config.has_secrets else 0o777)
             write_file(file, after, mode)
-            with suppress(PermissionError):  # a share with fixed modes
+            with suppress(PermissionError):  # network shares may have fixed modes
                 file.chmod(mode)  # the umask may have removed bits
     return config
 
 
 def add_section(folder: str, node: ChunkdConfig) -> Config:
-    """Append the section of a chunk daemon."""
+    """Append the section of a chunk daemon to `cluster.toml`."""
     return edit_config(folder, lambda document: document.setdefault("chunkd", []).append(msgspec.to_builtins(node)))
 
 
 def remove_section(folder: str, name: str) -> Config:
-    """Remove the section of a chunk daemon with its comments."""
+    """Remove the section of a chunk daemon, including its comments, from `cluster.toml`."""
 
     def change(document: Document) -> None:
         document["chunkd"] = [section for section in document.get("chunkd", ()) if section["name"] != name]
@@ -68,7 +71,7 @@ def remove_section(folder: str, name: str) -> Config:
 
 
 def write_members(folder: str, wanted: Config) -> Config:
-    """Add and remove sections, so that the file has the members of `wanted`, and its `founders`."""
+    """Update the `[[member]]` sections and `founders` in `cluster.toml` to match `wanted`."""
     config, members = load(Path(folder, FILE_NAME)), {member.name: member for member in wanted.member}
     if members.keys() == {member.name for member in config.member}:
         return config
@@ -97,7 +100,7 @@ def move_member(folder: str, name: str, place: TcpAddress) -> Config:
 
 
 def set_dials(folder: str, places: Mapping[str, TcpAddress]) -> Config:
-    """Set `dial` of the members and chunk daemons with these names, in one step."""
+    """Set the `dial` addresses of the named members and chunk daemons, in one atomic edit."""
 
     def change(document: Document) -> None:
         for section in (*document["member"], *document.get("chunkd", ())):
@@ -109,15 +112,20 @@ def set_dials(folder: str, places: Mapping[str, TcpAddress]) -> Config:
 
 @contextmanager
 def locked_for_change(lock: Path) -> Iterator[None]:
-    """Hold the lock `FILE.lock` while a command changes FILE. Raises Unavailable (ConfigInUse, NotStored)."""
+    """Hold the lock `FILE.lock` while a command changes FILE.
+
+    Raises Unavailable (ConfigInUse) if another command holds the lock, and Unavailable (NotStored) if no drive accepts
+    writes.
+    """
     with suppress(OSError):
         cause = (lock.parent / RUN_NAME / UNSTORED_FILE).read_text()
         if (
             read_pid(lock.parent / RUN_NAME / PID_FILE) != os.getpid()
-        ):  # the supervisor repeats its changes at each start
-            raise Unavailable("NotStored", f"{lock.stem} was not changed, because no drive takes writes: {cause}")
+        ):  # the supervisor is exempt, because it repeats its changes at each start
+            raise Unavailable("NotStored", f"{lock.stem} was not changed, because no drive accepts writes: {cause}")
     held = lock_file(
-        lock, busy=Unavailable("ConfigInUse", f"another command changes {lock.with_suffix('')}; run this again")
+        lock,
+        busy=Unavailable("ConfigInUse", f"another command is changing {lock.with_suffix('')}; run this command again"),
     )
     try:
         yield

@@ -1,6 +1,7 @@
-"""The layout of `trilith server`: its default protection, and what it remembers while it gains or loses a drive.
+"""The layout of `trilith server`: its default redundancy, and the state that it keeps while adding or removing a drive.
 
-A **default** is the scheme of new buckets as a text: a number of copies such as `3`, or a coding such as `2+2`.
+A **default** is the redundancy scheme of new buckets as a string: a number of copies such as `3`, or an erasure coding
+such as `2+2`.
 """
 
 from collections.abc import Callable
@@ -16,39 +17,49 @@ from cluster.host_files import LAYOUT_FILE
 from cluster.local.sections import locked_for_change
 
 MEMBERS = 3
-"""A server with three or more drives runs three metadata members, each on a drive of its own. A server with one or two
-drives runs one member."""
+"""The number of metadata members of a server with three or more drives. Each member is on a separate drive.
+
+A server with one or two drives runs one member.
+"""
 
 COPIES = 3
-"""The most copies that a server chooses by itself. Three hosts need that many to survive the loss of one."""
+"""The highest number of copies that a server chooses automatically. Three hosts need three to survive losing one."""
 
 _WIDTH_MAX = 16
 _TWO_PARITIES_MAX = 8
-"""Up to this number of drives, objects survive the loss of two. A larger server survives three."""
+"""The largest number of drives for which the default has two parity fragments. A larger server gets three."""
 
 
 class ServerLayout(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The content of `LAYOUT_FILE`."""
+    """The size of a server and the state of any resize in progress, as stored in `layout.json`."""
 
     drives: int = 0
-    """The number of drives to which the members and the default were last fitted."""
+    """The number of drives for which the members and the default redundancy were last adjusted."""
     automatic: tuple[str, ...] = ()
-    """The defaults that the server has chosen itself, the present one last. Empty if the owner has chosen."""
+    """The redundancy schemes that the server chose automatically, ending with the current one.
+
+    Empty if the operator has chosen the scheme.
+    """
     is_changing: bool = False
     leaving: tuple[str, ...] = ()
-    """The nodes of the folder that is being taken out."""
+    """The names of the nodes in the folder that is being removed from the server."""
     retired: tuple[str, ...] = ()
-    """The folders that were taken out, or are leaving. The server does not take one back unless it is empty."""
+    """The folders that were removed or are being removed. The server accepts such a folder again only if it is
+    empty."""
 
     def follows(self, config: Config) -> bool:
-        """Whether the default changes with the number of drives."""
+        """Return whether the default redundancy is adjusted automatically when the number of drives changes."""
         default = default_of(config)
         return bool(self.automatic) and default in (*self.automatic, default_for(self.drives))
 
 
 def default_for(drives: int, parity: int = 0) -> str:
-    """The default of a new server. From four drives on it is a coding over all drives, with at least this `parity`
-    as far as that fits. MinIO has two parity drives of four or five, three of six or seven, and four of more."""
+    """Return the default redundancy scheme for a new server with this many drives.
+
+    With four or more drives, it is erasure coding across all drives, with at least `parity` parity fragments if they
+    fit. For comparison, MinIO uses two parity drives out of four or five, three out of six or seven, and four out of
+    more.
+    """
     if drives <= COPIES:
         return str(drives)
     width = min(drives, _WIDTH_MAX)
@@ -61,18 +72,21 @@ def default_of(config: Config) -> str:
 
 
 def parity_of(default: str) -> int:
-    """The number of parity fragments; 0 for replicas."""
+    """Return the number of parity fragments of a redundancy scheme, which is 0 for plain replicas."""
     return int(default.partition("+")[2] or 0)
 
 
 def settings_of(default: str) -> dict[str, int | str]:
-    """The values of the settings `copies` and `coded` for a default."""
+    """Return the values of the settings `copies` and `coded` that select a redundancy scheme."""
     return {"copies": COPIES, "coded": default} if "+" in default else {"copies": int(default), "coded": ""}
 
 
 def assumed_layout(config: Config, drives: int) -> ServerLayout:
-    """The layout of a server that has no file yet. Its default counts as the owner's choice, unless a release or a
-    takeover has given that default to servers of this size."""
+    """Infer the layout of a server that has no `layout.json` yet.
+
+    Its redundancy scheme counts as the operator's choice, unless some release or a takeover would have chosen that
+    scheme for a server of this size.
+    """
     default = default_of(config)
     usual = str(min(drives, COPIES)), default_for(drives, parity_of(default))
     is_automatic = default in usual or (bool(config.takeover) and "+" in default)
@@ -80,29 +94,35 @@ def assumed_layout(config: Config, drives: int) -> ServerLayout:
 
 
 def awaits_copies(config: Config) -> bool:
-    """Whether this host is a server that has chosen fewer than three copies by itself, and so is to get three when
-    additional hosts have joined. Blocking."""
+    """Return whether this server should switch to three copies once additional hosts have joined.
+
+    That is the case if it chose fewer copies automatically. Blocks; call it in a thread.
+    """
     if config.copies >= COPIES or not config.is_server:
         return False
     return not (layout := read_layout(config)).drives or layout.follows(config)
 
 
 def decode_layout(content: bytes) -> ServerLayout:
-    """A file that is missing or not valid gives a layout without drives."""
+    """Parse the content of `layout.json`. Empty or invalid content yields a layout with no drives."""
     with suppress(*UNDECODABLE):
         return msgspec.json.decode(content, type=ServerLayout)
     return ServerLayout()
 
 
 def read_layout(config: Config) -> ServerLayout:
-    """Blocking."""
+    """Read `layout.json`, or return a layout with no drives if that fails. Blocks; call it in a thread."""
     with suppress(OSError):
         return decode_layout(Path(config.base, LAYOUT_FILE).read_bytes())
     return ServerLayout()
 
 
 def change_layout(config: Config, change: Callable[[ServerLayout], ServerLayout]) -> ServerLayout:
-    """Store and return a changed layout. Blocking. Raises Unavailable (ConfigInUse, NotStored), OSError."""
+    """Apply `change` to `layout.json` under its lock, and return the new layout. Blocks; call it in a thread.
+
+    Raises Unavailable (ConfigInUse) if the lock is held, and Unavailable (NotStored) or OSError if the file cannot be
+    written.
+    """
     with locked_for_change(Path(config.base, f"{LAYOUT_FILE}.lock")):
         if (layout := change(before := read_layout(config))) != before:
             write_file(Path(config.base, LAYOUT_FILE), msgspec.json.encode(layout), 0o600)

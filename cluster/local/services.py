@@ -1,6 +1,6 @@
-"""The installed systemd units of clusters, and the folders that their sandboxes make read-only (systemd.exec(5)).
+"""Finds the installed systemd units of clusters, and the folders that their sandboxes make read-only (systemd.exec(5)).
 
-This reads the unit files, so it works for every user, and also while a service is stopped.
+This module reads the unit files, so it works for every user, and also while a service is stopped.
 """
 
 import os
@@ -14,20 +14,21 @@ from cluster.errors import Refused
 from cluster.local.systemd import HOME_FOLDERS, SYSTEM_FOLDERS, unit_word
 
 UNIT_FOLDERS = (Path("/usr/lib/systemd/system"), Path("/run/systemd/system"), Path("/etc/systemd/system"))
-"""A file in a later folder replaces a file of the same name."""
+"""The folders that contain systemd units. A file in a later folder overrides a file of the same name."""
 
 _OFF = ("no", "false", "off", "0")
 
 
 class Service(NamedTuple):
-    """A unit that runs `trilith up` on a folder. `settings` has the words of each key."""
+    """A systemd unit that runs `trilith up` on a folder. `settings` maps each key of the unit to its list of values."""
 
     name: str
     folder: Path
     settings: dict[str, list[str]]
 
     def can_write(self, path: Path) -> bool:
-        """The rule with the longest path decides."""
+        """Return whether the unit's sandbox allows writing to the path. The rule with the longest matching path
+        applies."""
         system, home = ((self.settings.get(key) or ["no"])[-1] for key in ("ProtectSystem", "ProtectHome"))
         levels = {"strict": ("/",), "full": SYSTEM_FOLDERS} | dict.fromkeys(_OFF, ())
         rules = dict.fromkeys(levels.get(system, {*SYSTEM_FOLDERS} - {"/etc"}), False)
@@ -39,7 +40,7 @@ class Service(NamedTuple):
 
 
 def services() -> Iterator[Service]:
-    """The units of the Debian package and of `trilith service`, under any name."""
+    """Yield the installed Trilith units, from the Debian package or from `trilith service`, whatever their names."""
     for name, file in _files("*.service").items():
         with suppress(OSError, ValueError):
             if "\nDescription=Trilith object store " in (text := file.read_text()):
@@ -51,7 +52,10 @@ def services() -> Iterator[Service]:
 
 
 def refuse_outside_sandbox(cluster: Path, folder: Path) -> None:
-    """Raises Refused (BadFolder) if the service of the cluster in the folder `cluster` could not write to `folder`."""
+    """Check that the systemd service of the cluster in `cluster` may write to `folder`.
+
+    Raises Refused (BadFolder) if the service's sandbox makes the folder read-only.
+    """
     for one in services():
         real = Path(os.path.realpath(folder))
         if os.path.realpath(one.folder) == os.path.realpath(cluster) and not one.can_write(real):
@@ -71,6 +75,6 @@ def _parse(text: str) -> dict[str, list[str]]:
     settings: dict[str, list[str]] = {}
     for line in text.replace("\\\n", " ").splitlines():
         key, _, value = map(str.strip, line.partition("="))
-        with suppress(ValueError):  # a comment with an apostrophe
+        with suppress(ValueError):  # an unbalanced quote, such as an apostrophe in a comment
             settings[key] = [*settings.get(key, ()), *shlex.split(value.replace("%%", "%"))] if value else []
     return settings

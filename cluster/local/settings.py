@@ -1,7 +1,7 @@
-"""Changes single settings in `cluster.toml`. The lines of all other settings, and their comments, stay as they are.
+"""Changes individual settings in `cluster.toml`, preserving all other lines and comments.
 
 A setting's key is `SECTION.NAME`, or one of `copies`, `coded` and `oidc`. The value of `oidc` is the list of its
-sections. The value None removes a setting, so that it has its default.
+sections. The value None removes a setting, which restores its default.
 """
 
 from collections.abc import Mapping
@@ -24,7 +24,7 @@ SHARED = (
 
 
 def setting_keys(config: Config) -> list[str]:
-    """The keys of all shared settings."""
+    """Return the keys of all settings that are shared between hosts."""
     keys: list[str] = []
     for name in SHARED:
         value = getattr(config, name)
@@ -33,7 +33,7 @@ def setting_keys(config: Config) -> list[str]:
 
 
 def setting_value(config: Config, key: str) -> Any:
-    """The value of a setting, in the types of JSON."""
+    """Return the value of a setting as JSON-compatible types."""
     value: Any = config
     for name in key.split("."):
         value = getattr(value, name)
@@ -41,18 +41,22 @@ def setting_value(config: Config, key: str) -> Any:
 
 
 def read_sections(text: bytes, file: Path) -> dict[str, Any]:
-    """The shared settings in the text of a file. Raises Refused (BadConfig)."""
+    """Parse a TOML file of shared settings. Raises Refused (BadConfig) if it is invalid or contains other keys."""
     found = parse_toml(text, file)
     for name in found:
         if name not in SHARED:
-            raise Refused("BadConfig", f"{file} has {name!r}; shared settings are: {', '.join(SHARED)}")
+            raise Refused(
+                "BadConfig",
+                f"{file} has {name!r}, which is not shared between hosts; shared settings are: {', '.join(SHARED)}",
+            )
     return found
 
 
 def change_settings(config: Config, values: Mapping[str, Any], *, write: bool) -> Config:
-    """The configuration of the file with these values. `write` stores it.
+    """Return the configuration with these settings changed, and store it in `cluster.toml` if `write` is set.
 
-    Raises Refused (BadConfig) and changes nothing if a value is not valid. Raises Unavailable (ConfigInUse).
+    Raises Refused (BadConfig) and changes nothing if a value is invalid. Raises Unavailable (ConfigInUse) if another
+    command is changing the file.
     """
 
     def change(document: Document) -> None:
@@ -78,7 +82,7 @@ def change_settings(config: Config, values: Mapping[str, Any], *, write: bool) -
 
 
 def use_certificate(config: Config) -> Config:
-    """Point each API process that has a certificate of its own to `tls/public.pem`. Raises as `change_settings`."""
+    """Switch each API process that has its own certificate to `tls/public.pem`. See `edit_config` for errors."""
     files = {"tls_cert": CERTIFICATE, "tls_key": KEY}
 
     def change(document: Document) -> None:

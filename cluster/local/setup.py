@@ -1,7 +1,7 @@
-"""The setup of a host: its configuration and the files that go with it, as mirrors and backups carry them. Blocking.
+"""The setup of a host: its configuration and related files, in the form that mirrors and backups store.
 
-The configuration is plain. The root key, the certificate for clients and all other secrets are sealed under the cluster
-key. The cluster key itself and the keys of nodes are left out.
+The configuration is stored in plain text. The root key, the client-facing certificate and all other secrets are
+encrypted with the cluster key. The cluster key itself and the keys of nodes are left out. All functions block.
 """
 
 import re
@@ -22,13 +22,16 @@ from cluster.local.hosts import local_nodes_only, own_host
 from cluster.sealing import Sealer
 
 _PURPOSE = "setup of a host"
-"""The associated data of the seal. No access key has a space."""
+"""The associated data with which the secrets are encrypted. It contains spaces, so it cannot equal an access key."""
 _LAYOUTS = {True: "layout server", False: "layout up"}
-"""A setup states its layout among its `nodes`, because earlier releases refuse a new field. No node has such a name."""
+"""Pseudo node names that record a host's layout in `Setup.nodes`, keyed by whether the host is a server.
+
+A new field is not possible, because earlier releases would refuse it. No real node can have such a name.
+"""
 
 
 class Secrets(msgspec.Struct, frozen=True):
-    """`files` has contents by their paths in a new cluster's folder. The other fields are the secret settings."""
+    """The secret part of a host's setup: secret settings, and `files` by their path in a new cluster folder."""
 
     files: dict[str, bytes] = {}
     audit_webhook: str = ""
@@ -43,7 +46,11 @@ class Secrets(msgspec.Struct, frozen=True):
         return cls(files, *urls, config.ldap.bind_password, tuple(one.client_secret for one in config.oidc))
 
     def added_to(self, config: Config) -> Config:
-        """The configuration of a setup with these secrets. The setup of an earlier release has two of them plain."""
+        """Return `config` with these secrets filled in.
+
+        Earlier releases stored the proxy and the LDAP password in the plain configuration, so those values serve as
+        fallbacks.
+        """
         clients = iter(self.client_secrets)
         return replace(
             config,
@@ -59,8 +66,11 @@ class Secrets(msgspec.Struct, frozen=True):
 
 
 class Setup(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """`values` are those of `cluster.toml`. `nodes` names the nodes of the host, whose address is `host`; that is empty
-    in a cluster on one machine. `sealed` has the `Secrets`, and is empty if the host has no cluster key."""
+    """A host's configuration and secrets, as stored in mirrors and backups.
+
+    `values` is the content of `cluster.toml`. `nodes` lists the host's nodes. `host` is its address, which is empty in
+    a single-machine cluster. `sealed` holds the encrypted `Secrets`, and is empty if the host has no cluster key.
+    """
 
     values: dict[str, Any]
     host: str
@@ -70,17 +80,20 @@ class Setup(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     @property
     def config(self) -> Config:
-        """The configuration. Raises Refused (BadConfig)."""
+        """The stored configuration, parsed and validated. Raises Refused (BadConfig) if it is invalid."""
         return checked(self.values, Path(FILE_NAME))
 
     @property
     def is_server(self) -> bool:
-        """Whether the host had the layout of `trilith server`. In a setup of release 0.3 or earlier, only the dialect
-        shows that."""
+        """Whether the host had the layout of `trilith server`. For release 0.3 or earlier, `like_minio` indicates
+        this."""
         return _LAYOUTS[True] in self.nodes or (_LAYOUTS[False] not in self.nodes and self.config.s3.like_minio)
 
     def secrets(self, key_file: Path | None) -> Secrets | None:
-        """None if the cluster key in the file does not open them. Raises Refused (NoClusterKey) for an invalid file."""
+        """Decrypt the secrets with the cluster key in `key_file`, or return None if that key does not match.
+
+        Raises Refused (NoClusterKey) if the key file is invalid.
+        """
         if key_file is not None:
             with suppress(Corrupt):
                 plain = Sealer(*read_cluster_keys(key_file).all).unseal(self.sealed, _PURPOSE)
@@ -89,7 +102,7 @@ class Setup(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 def pack_setup(config: Config) -> bytes:
-    """The present setup of this host, encoded. A file that cannot be read is left out."""
+    """Return this host's current setup, encoded for a mirror or backup. Unreadable files are left out."""
     config = _present(config)
     files, sealed = {}, b""
     for name, file in _files(config).items():
@@ -98,12 +111,12 @@ def pack_setup(config: Config) -> bytes:
     with suppress(Refused):
         sealer = Sealer(read_cluster_keys(config.path(config.identity.cluster_key)).current)
         sealed = sealer.seal(msgspec.json.encode(Secrets.of(config, files)).decode(), _PURPOSE)
-    # The plain configuration must stay valid, and keep its proxy.
+    # Remove the secrets from the plain-text configuration, but keep it valid and keep the proxy's address.
     blank = Secrets(
         proxy=re.sub("://.*@", "://", config.outbound.proxy), bind_password=config.ldap.bind_password and "[hidden]"
     )
     values = msgspec.to_builtins(blank.added_to(config))
-    del values["alerts"]  # earlier releases refuse even the empty section
+    del values["alerts"]  # earlier releases refuse this section even if it is empty
     nodes = (*(node.name for node in local_nodes_only(config).nodes), _LAYOUTS[config.is_server])
     return msgspec.msgpack.encode(
         _with_checksum(Setup(values, own_host(config) or lost_address(config), nodes, sealed))
@@ -111,7 +124,7 @@ def pack_setup(config: Config) -> bytes:
 
 
 def unpack_setup(packed: bytes) -> Setup | None:
-    """None if there is no setup, or if it is damaged or has settings of a later release."""
+    """Decode a setup. Returns None if it is empty or corrupt, or if it has settings of a later release."""
     with suppress(Refused, *UNDECODABLE):
         setup = msgspec.msgpack.decode(packed, type=Setup)
         if (not setup.checksum or setup == _with_checksum(setup)) and setup.config.member:
@@ -120,20 +133,20 @@ def unpack_setup(packed: bytes) -> Setup | None:
 
 
 def setup_stamp(config: Config) -> object:
-    """A value that changes with the files of the setup."""
+    """Return a value that changes whenever one of the files in the host's setup changes."""
     files = (Path(config.base, FILE_NAME), config.path(config.identity.cluster_key), *_files(config).values())
     return tuple(map(file_version, files))
 
 
 def named_files(config: Config) -> list[str]:
-    """The paths of the files that settings name, as they are written."""
+    """Return the file paths that the OIDC and TLS settings reference, as written in the configuration."""
     names = [name for one in config.oidc for name in (one.ca_file, one.token_file, one.client_secret_file)]
     names += [name for api in config.api for name in (api.tls_cert, api.tls_key)]
     return [*dict.fromkeys(filter(None, names))]
 
 
 def is_inside(name: str) -> bool:
-    """Whether a path of the configuration stays in the cluster's folder."""
+    """Return whether a configured path is inside the cluster folder."""
     return not Path(name).is_absolute() and ".." not in Path(name).parts
 
 
@@ -142,7 +155,7 @@ def _with_checksum(setup: Setup) -> Setup:
 
 
 def _present(config: Config) -> Config:
-    with suppress(Refused, OSError):  # somebody is editing the file
+    with suppress(Refused, OSError):  # the file may be in the middle of an edit
         return load(Path(config.base, FILE_NAME))
     return config
 

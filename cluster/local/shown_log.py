@@ -1,6 +1,6 @@
-"""Shows the warnings of all roles on the supervisor's standard error, which is a container's log or the journal.
+"""Echoes the warnings of all nodes to the supervisor's standard error, which is a container's log or the journal.
 
-The log files have all lines. Here repeated lines are left out, and lines are dropped while nobody reads them.
+The log files contain all lines. Here, repeated lines are suppressed, and lines are dropped while nothing reads them.
 """
 
 import atexit
@@ -17,25 +17,28 @@ from contextlib import suppress
 from cluster.limits import KIB
 
 DETACHED_VARIABLE = "TRILITH_DETACHED"
-"""Set for a supervisor in the background. Its standard error is a file that nothing rotates, so it shows no lines."""
+"""The environment variable that marks a detached supervisor.
+
+Such a supervisor echoes no warnings, because its standard error is a file that is never rotated.
+"""
 
 PERIOD_S = 60.0
 REPEATS_MAX = 3
-"""Lines of one node with the same event, in one period."""
+"""The maximum number of lines with the same event that are echoed for one node in one period."""
 TEXT_LINES_MAX = 100
-"""The same for lines that are not JSON: enough for a traceback."""
+"""The maximum number of non-JSON lines that are echoed for one node in one period. It fits a traceback."""
 
-_LEVEL = re.compile(rb'"level": ?"(warning|error|critical)"')  # inside a value, the quotes would be escaped
+_LEVEL = re.compile(rb'"level": ?"(warning|error|critical)"')  # cannot match inside a value, where quotes are escaped
 _EVENT = re.compile(rb'"event": ?"(\w*)')
 _TEXT = re.compile(rb"\n[^{\n]")
-_REFUSALS = (b"refused", b"refused_to_start", b"retired")  # the supervisor reports these itself, or repairs their cause
-_PRIORITIES = {b"warning": "<4>", b"error": "<3>", b"critical": "<2>"}  # sd-daemon(3)
+_REFUSALS = (b"refused", b"refused_to_start", b"retired")  # the supervisor reports or handles these events itself
+_PRIORITIES = {b"warning": "<4>", b"error": "<3>", b"critical": "<2>"}  # journal priority prefixes from sd-daemon(3)
 _PENDING_BYTES_MAX = 256 * KIB
 _WRITE_S = 0.1  # a slower write continues in the background
 
 
 class Warnings:
-    """Selects the lines to show from the output of one node."""
+    """Selects the warnings and errors in one node's output, and echoes them with a rate limit."""
 
     def __init__(self, node: str) -> None:
         self._node = node
@@ -50,9 +53,9 @@ class Warnings:
                     sys.stderr.write("".join(f"{_PRIORITIES[level] * is_journal}{line}\n" for level, line in lines))
 
     def select(self, output: bytes, now: float) -> Iterator[tuple[bytes, str]]:
-        """The level and the text of each line to show."""
+        """Yield the level and the text of each line that should be echoed."""
         if output.startswith(b"{") and not _LEVEL.search(output) and not _TEXT.search(output):
-            return  # usually there are only requests
+            return  # fast path: the output usually has only request lines
         if now >= self._period_end:
             self._counts, self._period_end = Counter(), now + PERIOD_S
         for line in filter(None, output.splitlines()):
@@ -69,17 +72,18 @@ class Warnings:
                 yield level, prefix + line.decode(errors="replace")
             elif self._counts[kind] == most + 1:
                 what = f"`{kind.decode()}`" if kind else "such"
-                yield level, f"{self._node}: more {what} lines of this minute are only in run/{self._node}.log"
+                yield level, f"{self._node}: more {what} lines in this minute are written only to run/{self._node}.log"
 
 
 def _is_journal() -> bool:
-    """Whether standard error leads to the journal (systemd.exec(5), $JOURNAL_STREAM)."""
+    """Return whether standard error is connected to the journal (systemd.exec(5), $JOURNAL_STREAM)."""
     facts = os.fstat(2)
     return os.environ.get("JOURNAL_STREAM") == f"{facts.st_dev}:{facts.st_ino}"
 
 
 def unblock_stderr() -> None:
-    """From here on, no write to `sys.stderr` waits for a reader that has stopped, or for a drive that hangs."""
+    """Make writes to `sys.stderr` non-blocking, so that a stalled reader or a hanging drive cannot stop this
+    process."""
     if (first := sys.__stderr__) is sys.stderr and first is not None:
         writer = BackgroundWriter(first.fileno())
         sys.stderr = io.TextIOWrapper(writer, first.encoding, "backslashreplace", write_through=True)
@@ -87,8 +91,10 @@ def unblock_stderr() -> None:
 
 
 class BackgroundWriter(io.RawIOBase):
-    """Writes to a descriptor in a thread, which exists only while there is something to write. O_NONBLOCK would not
-    work for a file, and would also change the descriptor for the shell."""
+    """Writes to a descriptor from a background thread, which exists only while there is something to write.
+
+    O_NONBLOCK would not work for a file, and would also affect the shell that shares the descriptor.
+    """
 
     name = "<stderr>"
 
@@ -115,7 +121,7 @@ class BackgroundWriter(io.RawIOBase):
         return len(new)
 
     def wait(self, seconds: float) -> None:
-        """Wait until all is written, or for this long."""
+        """Wait until all queued bytes are written, or at most `seconds`."""
         if (thread := self._thread) is not None:
             thread.join(seconds)
 

@@ -1,4 +1,4 @@
-"""The shared settings as `trilith settings list` and the console show them: without secrets. Pure."""
+"""The shared settings with their secrets redacted, for `trilith settings list` and the console. Does no I/O."""
 
 import re
 from typing import Any
@@ -11,16 +11,16 @@ _PASSWORD = re.compile(r"(?<=://)([^/:@]*):[^/]*@")
 
 
 def shown_settings(config: Config, *, with_defaults: bool) -> dict[str, Any]:
-    """The values by their keys. Without `with_defaults`, only those that were changed."""
+    """Return the shared settings by key, with secrets redacted. Default values are included only `with_defaults`."""
     defaults = Config(format=1, cluster_id="")
     values = {key: setting_value(config, key) for key in setting_keys(config)}
     shown = {key: value for key, value in values.items() if with_defaults or value != setting_value(defaults, key)}
     for key in shown.keys() & {"audit.webhook", "outbound.proxy"}:
         shown[key] = _PASSWORD.sub(r"\1:[hidden]@", shown[key])
-    if url := shown.get("alerts.webhook"):  # a chat tool has its secret in the path
+    if url := shown.get("alerts.webhook"):  # the webhook URLs of chat services have a secret in the path
         shown["alerts.webhook"] = f"{urlsplit(url).scheme}://{urlsplit(url).netloc.rpartition('@')[2]}/[hidden]"
     if shown.get("ldap.bind_password"):
-        shown["ldap.bind_password"] = "[hidden]"  # noqa: S105 - it replaces the password
+        shown["ldap.bind_password"] = "[hidden]"  # noqa: S105 - a placeholder, not a secret
     for issuer in shown.get("oidc", ()):
         issuer.update(dict.fromkeys(issuer.keys() & {"client_secret"}, "[hidden]"))
     return shown

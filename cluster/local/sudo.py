@@ -1,9 +1,9 @@
-"""Lets a command that root has typed run as the owner of a cluster, and still use the paths that root has named.
+"""Lets a command that root started run as the owner of a cluster, and still use the paths that root specified.
 
-The owner controls the cluster's folder with all links in it, and the paths in `cluster.toml`. So the command has only
-the owner's permissions. Root remains the saved user id (setresuid(2)), which started programs do not inherit. The
-functions here use that id for single steps, and follow no link of the owner then. For any other user they change no
-permissions.
+The owner controls the cluster folder, all links in it, and the paths in `cluster.toml`. The command therefore runs with
+only the owner's permissions. Root remains the saved user id (setresuid(2)), which child programs do not inherit. The
+functions here switch back to root for single steps, and never follow one of the owner's links while doing so. For any
+other user they change no permissions.
 """
 
 import atexit
@@ -26,23 +26,28 @@ from cluster.local.accounts import account_of, chown_hint, name_of, was_root
 from cluster.volumes import is_mount_point
 from cluster.work_folder import home_of
 
-_PROGRAM = (sys.executable, os.__file__, __file__)  # the owner imports additional modules, and starts processes
-_LINKS_MAX = 40  # as in the kernel
-_PR_SET_DUMPABLE, _PR_SET_KEEPCAPS, _PR_CAP_AMBIENT, _PR_CAP_AMBIENT_RAISE = 4, 8, 47, 2  # linux/prctl.h
-_CAPABILITY_VERSION_3, _CAP_NET_BIND_SERVICE = 0x20080522, 10  # linux/capability.h
+# The owner must be able to read these, to import modules and start processes.
+_PROGRAM = (sys.executable, os.__file__, __file__)
+_LINKS_MAX = 40  # the kernel's limit on symbolic links in one path
+_PR_SET_DUMPABLE, _PR_SET_KEEPCAPS, _PR_CAP_AMBIENT, _PR_CAP_AMBIENT_RAISE = 4, 8, 47, 2  # constants from linux/prctl.h
+_CAPABILITY_VERSION_3, _CAP_NET_BIND_SERVICE = 0x20080522, 10  # constants from linux/capability.h
 
 
 def become(owner: os.stat_result, folder: Path) -> bool:
-    """Change from root to the owner of the cluster in a folder. Returns False if root lacks that right, as in a
-    container without capabilities. Raises Refused (WrongOwner)."""
+    """Switch from root to the owner of the cluster in a folder.
+
+    Returns False if root may not change its user id, as in a container without capabilities. Raises Refused
+    (WrongOwner) if the owner cannot read the folder or the Trilith installation.
+    """
     uid, account = owner.st_uid, account_of(owner.st_uid)
     gid = account.pw_gid if account else owner.st_gid
     groups = os.getgrouplist(account.pw_name, gid) if account else [gid]
-    groups += filter(None, os.getgroups() if folder.stat().st_uid != uid or not account else ())  # a pod's fsGroup
+    # Keeps a Kubernetes pod's fsGroup.
+    groups += filter(None, os.getgroups() if folder.stat().st_uid != uid or not account else ())
     subject = f"{home_of(str(folder))} belongs to user {name_of(uid)}"
     install = "install Trilith and its Python where all users can read them, such as in /opt"
     needed = dict.fromkeys(_PROGRAM, install)
-    needed[os.path.realpath(folder)] = "let that user enter the folders above it"
+    needed[os.path.realpath(folder)] = "give that user access to the parent directories"
     try:
         os.setgroups(groups)
         os.setresgid(gid, gid, 0)
@@ -51,37 +56,40 @@ def become(owner: os.stat_result, folder: Path) -> bool:
         return False
     for path, advice in needed.items():
         if not os.access(path, os.R_OK):
-            os.setresuid(0, 0, 0)  # printing the error may need an import
+            os.setresuid(0, 0, 0)  # back to root, because printing the error may need an import
             raise Refused("WrongOwner", f"{subject}, who cannot read {path}; {advice}")
     _allow_low_ports()
     return True
 
 
 def give_up_root() -> None:
-    """Drop root's permissions for good, before this process begins to serve."""
+    """Drop root's permissions permanently. Call it before this process begins to serve requests."""
     if was_root():
         libc.prctl(_PR_SET_KEEPCAPS, 1, 0, 0, 0)
         os.setresgid(-1, -1, os.getegid())
         os.setresuid(-1, -1, os.geteuid())
         _allow_low_ports()
-        libc.prctl(_PR_SET_DUMPABLE, 1, 0, 0, 0)  # otherwise root keeps this process's files in /proc
+        libc.prctl(_PR_SET_DUMPABLE, 1, 0, 0, 0)  # otherwise this process's files in /proc stay owned by root
 
 
 def _allow_low_ports() -> None:
-    """Give this process and its children the one capability that the systemd unit gives (capabilities(7))."""
+    """Keep CAP_NET_BIND_SERVICE for this process and its children, as the systemd unit does (capabilities(7))."""
     header = (ctypes.c_uint32 * 2)(_CAPABILITY_VERSION_3, 0)
     sets = (ctypes.c_uint32 * 6)()  # effective, permitted and inheritable; then their upper halves
     libc.capget(header, sets)
     kept = sets[1] & 1 << _CAP_NET_BIND_SERVICE
     sets[:] = [kept, sets[1], kept, 0, sets[4], 0] if was_root() else [kept, kept, kept, 0, 0, 0]
     if libc.capset(header, sets) != 0:
-        raise Refused("WrongOwner", f"root cannot drop its rights; run this command as user {name_of(os.geteuid())}")
+        raise Refused("WrongOwner", f"cannot drop root's permissions; run this command as user {name_of(os.geteuid())}")
     libc.prctl(_PR_CAP_AMBIENT, _PR_CAP_AMBIENT_RAISE, _CAP_NET_BIND_SERVICE, 0, 0)
 
 
 @contextmanager
 def as_caller() -> Iterator[None]:
-    """Give all threads the permissions of the user who has typed the command. Use no path that the owner controls."""
+    """Temporarily give all threads the permissions of the user who started the command.
+
+    Within this context, never use a path that the cluster's owner controls.
+    """
     with ExitStack() as back:
         if was_root():
             back.callback(_allow_low_ports)
@@ -93,8 +101,11 @@ def as_caller() -> Iterator[None]:
 
 
 def readable[P: Path | None](file: P) -> P | Path:
-    """An input of the command. If only root can read it, this is a private copy that lasts until the command ends.
-    Raises OSError."""
+    """Return a path from which the cluster's owner can read an input file of the command.
+
+    If only root can read the file, this is a private copy that is removed when the command exits. Raises OSError if
+    root cannot read the file either.
+    """
     if file is None or not was_root() or os.access(file.absolute(), os.R_OK):
         return file
     with as_caller(), _opened(file) as found:
@@ -108,12 +119,15 @@ def readable[P: Path | None](file: P) -> P | Path:
 
 
 def is_output_of_root(folder: Path) -> bool:
-    """Whether root has typed the command and named an output folder that is not the owner's. Use `deliver` then."""
+    """Return whether root started the command with an output folder of another user than the cluster's owner.
+
+    Such output must be written with `deliver`.
+    """
     return was_root() and _existing(folder).stat().st_uid != os.geteuid()
 
 
 def deliver(content: IO[bytes], file: Path, *, makes_folder: bool = False) -> None:
-    """Replace a file as root, atomically and durably, with mode 0600. Raises OSError."""
+    """Replace a file as root, atomically and durably, with mode 0600. Raises OSError if that fails."""
     with as_caller(), _opened(file.parent, new_mode=0o700 if makes_folder else 0) as folder:
         with tempfile.NamedTemporaryFile(dir=folder, prefix=f"{file.name}.", delete_on_close=False) as draft:
             shutil.copyfileobj(content, draft)
@@ -123,7 +137,10 @@ def deliver(content: IO[bytes], file: Path, *, makes_folder: bool = False) -> No
 
 
 def provide_folder(folder: Path) -> None:
-    """Give the owner a folder that root has named, if it is missing or empty. Raises Refused (WrongOwner), OSError."""
+    """Create a folder that root specified, or take an empty one, and make it belong to the cluster's owner.
+
+    Raises Refused (WrongOwner) if the owner still cannot write there, and OSError if the folder cannot be created.
+    """
     if not was_root() or _is_writable(_existing(folder)):
         return
     if os.path.exists(folder) or os.access(_existing(folder), os.X_OK):
@@ -133,8 +150,11 @@ def provide_folder(folder: Path) -> None:
 
 
 def provide_drive(folder: Path) -> None:
-    """Give the owner the empty file system on which a folder of `cluster.toml` is. The owner chooses that path, so no
-    other folder is given. Raises as `provide_folder`."""
+    """Give the cluster's owner the empty file system on which a folder from `cluster.toml` is located.
+
+    Only an empty mount point is handed over, because the owner controls that path. Raises the same errors as
+    `provide_folder`.
+    """
     if was_root() and not _is_writable(point := _existing(folder)):
         with as_caller(), _opened(point) as found:
             if is_mount_point(found):
@@ -143,11 +163,11 @@ def provide_drive(folder: Path) -> None:
 
 
 def require_access(folder: Path, bits: int = os.R_OK) -> None:
-    """Raises Refused (WrongOwner) if root has named a folder that is closed to the owner."""
+    """Check that the cluster's owner can access a folder that root specified. Raises Refused (WrongOwner) otherwise."""
     if not was_root() or os.access(found := _existing(folder), bits | os.X_OK):
         return
     if bits == os.W_OK and is_read_only(found):
-        return  # no owner would help, and the command reports the cause
+        return  # changing the owner would not help; the command reports the read-only drive
     if os.path.exists(folder):
         advice = f"if its drive is mounted and it is only for Trilith, run {chown_hint(folder)}"
     elif os.access(found, os.X_OK):
@@ -168,14 +188,17 @@ def _is_writable(folder: Path) -> bool:
 
 
 def _existing(path: Path) -> Path:
-    """The path, or its nearest parent that the owner sees."""
+    """Return the path if it exists, or else its nearest parent that is visible to the cluster's owner."""
     return next(filter(os.path.exists, (path.absolute(), *path.absolute().parents)))
 
 
 @contextmanager
 def _opened(path: Path, *, new_mode: int = 0) -> Iterator[Path]:
-    """A name for the file or folder at a path, which no later rename or link can redirect. With `new_mode`, missing
-    folders are created. Raises OSError, also for a link that the owner could have placed."""
+    """Open a path step by step, and yield a /proc/self/fd name for it that no later rename or link can redirect.
+
+    With `new_mode`, missing folders are created. Raises OSError, also for a link that the cluster's owner could have
+    placed.
+    """
     with ExitStack() as held:
         left, here, links = [*path.absolute().parts], Path("/"), 0
         try:
@@ -187,8 +210,12 @@ def _opened(path: Path, *, new_mode: int = 0) -> Iterator[Path]:
                 held.callback(os.close, found := os.open(step, os.O_PATH | os.O_NOFOLLOW))
                 if stat.S_ISLNK((facts := os.fstat(found)).st_mode):
                     if os.getuid() in (facts.st_uid, here.stat().st_uid) or (links := links + 1) > _LINKS_MAX:
-                        raise OSError(errno.ELOOP, f"root does not follow a link of user {name_of(os.getuid())}")
-                    if not (target := os.readlink("", dir_fd=found)).startswith("pipe:"):  # as from `<(command)`
+                        raise OSError(
+                            errno.ELOOP,
+                            f"refusing to follow, as root, a symbolic link that user {name_of(os.getuid())} controls",
+                        )
+                    # Pipes come from process substitution, `<(command)`.
+                    if not (target := os.readlink("", dir_fd=found)).startswith("pipe:"):
                         left[:0] = Path(target).parts
                         continue
                     held.callback(os.close, found := os.open(step, os.O_PATH))

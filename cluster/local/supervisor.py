@@ -1,27 +1,28 @@
-"""The local supervisor: starts the processes of one machine, restarts those that end, and shuts all down in order.
+"""The local supervisor: starts the processes of one machine, restarts those that exit, and shuts all down in order.
 
 Rules:
 
-* All processes start at once. They end in order: APIs and stewards, then members, then chunk daemons.
-* A process is restarted with a backoff that doubles. The backoff is reset once the process has been ready or has run
-  for some seconds.
-* A process that exits with a code of `NOT_RESTARTED` is reported and stays down, until an operator has fixed the cause
-  and requests a start (`ask_to_start`: a file NAME.start beside the lock, and SIGUSR1). A request that arrives before
+* All processes start concurrently. They stop in order: API processes and stewards, then members, then chunk daemons.
+* A process is restarted with exponential backoff. The backoff is reset once the process has been ready or has run for a
+  few seconds.
+* A process that exits with a code in `NOT_RESTARTED` is reported and stays down until an operator has fixed the cause
+  and requests a start (`ask_to_start`: a file NAME.start next to the lock, and SIGUSR1). A request that arrives before
   such an exit also counts, unless the process becomes ready after the request.
-* A member or chunk daemon that was refused for lack of its data starts when that appears, as on a late mount.
-* A request to start an unknown node makes the supervisor read the configuration again and add the node. This works only
-  for chunk daemons, and for members that have moved to this host.
-* A request to end a chunk daemon or a member (`ask_to_end`: NAME.end) ends its process and forgets the node. A start
-  request that arrives meanwhile is fulfilled after the process has ended.
-* A request to stop a node (`ask_to_stop`: NAME.stop) ends its process. The node stays down until a start request or the
-  next supervisor.
+* A member or chunk daemon that refused to start because its data was missing is started when the data appears, as after
+  a late mount.
+* A request to start an unknown node makes the supervisor reread the configuration and add the node. This works only for
+  chunk daemons, and for members that have moved to this host.
+* A request to remove a chunk daemon or a member (`ask_to_end`: NAME.end) stops its process and forgets the node. A
+  start request that arrives meanwhile is handled after the process has exited.
+* A request to stop a node (`ask_to_stop`: NAME.stop) stops its process. The node stays down until a start request or
+  the next supervisor.
 * Other programs read a node's state from files: NAME.stopped means stopped on request, and NAME.ready means ready.
-* A bad request file or a bad configuration never ends the supervisor. It reports the error and continues.
-* Roles are started as modules by name (`python -P -m ROLE`). A node's first process may be a fork (`forks`).
-* The lock file shows that a supervisor runs. The children end with their supervisor, and the next supervisor waits for
-  those that are still ending.
-* A full disk or a closed terminal does not end the supervisor. Output that cannot be written is dropped.
-* The roles write their logs to pipes (`log_pipe`), so a drive that hangs stops no request. Their warnings also go to
+* A bad request file or a bad configuration never stops the supervisor. It reports the error and continues.
+* Nodes are started as modules by name (`python -P -m ROLE`). A node's first process may be a fork (`forks`).
+* The lock file shows that a supervisor is running. The children exit with their supervisor, and the next supervisor
+  waits for those that are still exiting.
+* A full disk or a closed terminal does not stop the supervisor. Output that cannot be written is dropped.
+* The nodes write their logs to pipes (`log_pipe`), so a hanging drive blocks no request. Their warnings also go to
   standard error (`shown_log`).
 """
 
@@ -70,24 +71,27 @@ from cluster.process import (
 from cluster.tasks import move_on_after_running
 from cluster.twin_files import FORMAT_NAME, twins
 from cluster.work_folder import LOCK_FILE, home_of, is_work_folder, live_folder
-from cluster.work_folder import PID_FILE as PID_FILE  # noqa: PLC0414 - exported
-from cluster.work_folder import RUN_NAME as RUN_NAME  # noqa: PLC0414 - exported
+from cluster.work_folder import PID_FILE as PID_FILE  # noqa: PLC0414 - re-exported
+from cluster.work_folder import RUN_NAME as RUN_NAME  # noqa: PLC0414 - re-exported
 
 LOG_FILE = "supervisor.log"
 STOP_FORCED = "stop_forced"
-"""The event in `LOG_FILE` for a role that has not ended in order."""
+"""The event that the supervisor logs for a node that did not shut down cleanly."""
 START_SUFFIX = ".start"
 END_SUFFIX = ".end"
 STOP_SUFFIX = ".stop"
 STOPPED_SUFFIX = ".stopped"
 READY_SUFFIX = ".ready"
 STORE_SUFFIX, STORED = ".store", "stored"
-"""The request of `wait_until_stored`, and its content after a success. Any other content is the cause of a failure."""
-_STABLE_S = 5.0  # after running this long, the backoff is reset, as after readiness
-_EXITS_MAX = 3  # from this many exits on, a process counts as failed whenever it is not ready
-_LOCK_TRIES = 10  # `is_supervised` holds the lock for a moment
+"""The suffix of the request file of `wait_until_stored`, and the file's content after a success.
+
+Any other content describes the cause of a failure.
+"""
+_STABLE_S = 5.0  # a process that has run this long has its restart backoff reset
+_EXITS_MAX = 3  # after this many exits, a process counts as failed whenever it is not ready
+_LOCK_TRIES = 10  # retried, because `is_supervised` briefly holds the lock
 _STORE_S = 60.0
-_KILLED_S = 2.0  # a process that waits for a drive outlasts SIGKILL
+_KILLED_S = 2.0  # wait after SIGKILL, which a process blocked on a drive can survive
 _MOUNT_CHECK_S = 2.0
 _SHUTDOWN_ORDER = (("api", "api.steward"), ("metaraft",), ("chunkd",))  # clients before their servers
 
@@ -95,7 +99,7 @@ _log = get_logger("supervisor")
 
 
 def role_command(role: str, config_file: Path, name: str, *arguments: str) -> list[str]:
-    """The command line of a role, in this Python environment."""
+    """Return the command line that runs a node with this role in the current Python environment."""
     return [sys.executable, "-P", "-m", role, "--config", str(config_file), "--node", name, *arguments]
 
 
@@ -106,34 +110,35 @@ class Child:
     node: NodeConfig
     command: list[str]
     log: LogPipe = field(default_factory=LogPipe)
-    waiting: trio.CancelScope = field(default_factory=trio.CancelScope)  # for the end of its process
+    waiting: trio.CancelScope = field(default_factory=trio.CancelScope)  # cancels the wait for the process to exit
     restarts: int = 0
-    failed_starts: int = 0  # since it was last ready
-    given_up: int | None = None  # the exit code after which it is not restarted
-    failure: str = ""  # why it is not expected to become ready
+    failed_starts: int = 0  # counted since the node was last ready
+    given_up: int | None = None  # set to the exit code if the node is not restarted
+    failure: str = ""  # why the node is not expected to become ready
     process: subprocess.Popen[bytes] | None = None
-    forked: tuple[subprocess.Popen[bytes], int] | None = None  # a result of `_start` that is not supervised yet
-    was_ready: bool = False  # since its last start
+    # A process that `_start` forked but that is not supervised yet.
+    forked: tuple[subprocess.Popen[bytes], int] | None = None
+    was_ready: bool = False  # whether the node has become ready since its last start
     follows_crash: bool = False
     stopping: trio.Event = field(default_factory=trio.Event)
-    wanted: trio.Event = field(default_factory=trio.Event)  # an operator requests a start
-    ended: trio.Event = field(default_factory=trio.Event)  # it is no longer supervised
-    returns: bool = False  # to be added again once it has ended
-    is_replaceable: bool = False  # without an operator
+    wanted: trio.Event = field(default_factory=trio.Event)  # set when an operator requests a start
+    ended: trio.Event = field(default_factory=trio.Event)  # set when supervision of the node has finished
+    returns: bool = False  # whether to add the node again after its removal
+    is_replaceable: bool = False  # whether the server can replace the node without an operator
     paused: bool = False  # stopped on request
     is_let_go: bool = False  # paused because its drive has failed
 
     @property
     def name(self) -> str:
-        """The node's name, also of its pid file and log."""
+        """The node's name, which is also the name of its pid file and log."""
         return self.node.name
 
 
 @contextlib.contextmanager
 def locked(run: Path) -> Iterator[None]:
-    """Hold the supervisor's lock of a folder. SIGUSR1 (`ask_to_start`) does not kill a process that holds it.
+    """Hold a folder's supervisor lock. While it is held, SIGUSR1 (`ask_to_start`) does not kill this process.
 
-    For the main thread. Raises Refused (AlreadyRunning).
+    Call it in the main thread. Raises Refused (AlreadyRunning) if another supervisor holds the lock.
     """
     run.mkdir(mode=0o700, parents=True, exist_ok=True)
     with open(take_lock(run), "rb"), announced(run):
@@ -141,8 +146,11 @@ def locked(run: Path) -> Iterator[None]:
 
 
 def take_lock(run: Path, *, creates: bool = True) -> int:
-    """Lock a folder until the returned descriptor is closed. Without `creates` nothing is written, so that works on a
-    read-only or frozen drive. Raises Refused (AlreadyRunning, CannotLock), OSError."""
+    """Acquire a folder's supervisor lock, which is held until the returned descriptor is closed.
+
+    Without `creates` nothing is written, so this works on a read-only or frozen drive. Raises Refused (AlreadyRunning)
+    if the lock is held, Refused (CannotLock) if the file system has no locks, and OSError.
+    """
     lock = os.open(run / LOCK_FILE, os.O_CLOEXEC | (os.O_RDWR | os.O_CREAT if creates else os.O_RDONLY), 0o666)
     try:
         for _ in range(_LOCK_TRIES):
@@ -154,19 +162,24 @@ def take_lock(run: Path, *, creates: bool = True) -> int:
         if error.errno == errno.EBADF and not creates:  # NFS locks only files that are open for writing
             return take_lock(run)
         advice = "mount it with local locks (NFS: `local_lock=all`; SMB: `nobrl`)"
-        raise Refused("CannotLock", f"the file system of {run} cannot lock ({error.strerror}): {advice}") from error
+        raise Refused(
+            "CannotLock", f"the file system of {run} cannot lock files ({error.strerror}): {advice}"
+        ) from error
     finally:
         os.close(lock)
     raise already_running(run.parent)
 
 
 def supervisor_pid(folder: Path) -> int | None:
-    """The supervisor that runs on a folder. A full or read-only folder does not have its pid file."""
+    """Return the pid of the supervisor that runs on a folder, or None. The pid file may be in its work folder."""
     return read_pid(live_folder(folder) / RUN_NAME / PID_FILE)
 
 
 def live_config(folder: Path) -> Config:
-    """The configuration whose `base` a running supervisor watches for changes and requests. Raises as `load`."""
+    """Load the configuration from the folder that the running supervisor watches for changes and requests.
+
+    Raises Refused (BadConfig) if it is missing or invalid.
+    """
     return load(live_folder(folder) / FILE_NAME)
 
 
@@ -178,9 +191,11 @@ def already_running(folder: Path) -> Refused:
 
 @contextlib.contextmanager
 def announced(run: Path) -> Iterator[None]:
-    """Have the supervisor's pid file in a folder that this process has locked. For the main thread, unless the process
-    ignores SIGUSR1."""
-    # A killed supervisor may have left this file. A client that sees the new pid file must not see old endpoints.
+    """Keep the supervisor's pid file in a folder that this process has locked, while the context is active.
+
+    Call it in the main thread, unless the process already ignores SIGUSR1.
+    """
+    # A killed supervisor may have left `endpoints.json`. A client that sees the new pid file must not see old URLs.
     (run.parent / ENDPOINTS_FILE).unlink(missing_ok=True)
     if (before := signal.getsignal(signal.SIGUSR1)) is not signal.SIG_IGN:
         signal.signal(signal.SIGUSR1, signal.SIG_IGN)  # a request may arrive before the handler is installed
@@ -188,15 +203,17 @@ def announced(run: Path) -> Iterator[None]:
         write_pid(run / PID_FILE, os.getpid())
         yield
     finally:
-        with contextlib.suppress(OSError):  # the drive has failed
+        with contextlib.suppress(OSError):  # the drive may have failed
             remove_pid(run / PID_FILE)
         if before is not signal.SIG_IGN:
             signal.signal(signal.SIGUSR1, before)
 
 
 def wait_until_stored(folder: Path) -> None:
-    """Wait until the drives have the present files of a work folder. Does nothing for any other folder. Raises
-    Unavailable (NotStored)."""
+    """Wait until the supervisor has copied the current files of a work folder to the drives.
+
+    Does nothing for any other folder. Raises Unavailable (NotStored) if the copy fails or times out.
+    """
     if not is_work_folder(folder):
         return
     request, cause = folder / RUN_NAME / f"{os.getpid()}{STORE_SUFFIX}", ""
@@ -207,25 +224,33 @@ def wait_until_stored(folder: Path) -> None:
         request.unlink()
     if cause != STORED:
         cause = cause or "the supervisor does not respond"
-        raise Unavailable("NotStored", f"the change is on no drive yet, so a stop may undo it: {cause}")
+        raise Unavailable(
+            "NotStored",
+            f"the change has not been saved to any drive yet, so it may be lost if the server stops: {cause}",
+        )
 
 
 def ask_to_start(run: Path, name: str) -> bool:
-    """Request the start of a role that the supervisor does not know yet, or no longer restarts. False: no supervisor
-    runs here."""
+    """Ask the supervisor to start a node that is new or that it has stopped restarting.
+
+    Returns False if no supervisor is running.
+    """
     for suffix in (END_SUFFIX, STOP_SUFFIX):
         (run / (name + suffix)).unlink(missing_ok=True)
     return _ask(run, name + START_SUFFIX)
 
 
 def ask_to_stop(run: Path, name: str) -> bool:
-    """Request that a role is stopped until `ask_to_start`. False: no supervisor runs here."""
+    """Ask the supervisor to stop a node until `ask_to_start` is called. Returns False if no supervisor is running."""
     (run / (name + START_SUFFIX)).unlink(missing_ok=True)
     return _ask(run, name + STOP_SUFFIX)
 
 
 def ask_to_end(run: Path, name: str) -> bool:
-    """Request the end of a chunk daemon or member that leaves the configuration. False: no supervisor runs here."""
+    """Ask the supervisor to stop and forget a chunk daemon or member that is leaving the configuration.
+
+    Returns False if no supervisor is running.
+    """
     (run / (name + START_SUFFIX)).unlink(missing_ok=True)
     return _ask(run, name + END_SUFFIX)
 
@@ -242,8 +267,11 @@ def _is_writer(child: Child) -> bool:
 
 
 class Supervisor:
-    """Runs all processes of `config`. `say` shows a message to the operator; `ports` has the listeners of each API.
-    The first API process inherits the `early` port."""
+    """Runs and restarts all processes of `config`.
+
+    `say` shows a message to the operator. `ports` has the listen addresses of each API process. The first API process
+    inherits the `early` port, which is already open.
+    """
 
     def __init__(
         self,
@@ -263,8 +291,10 @@ class Supervisor:
         self._end_with_parent = end_with_parent()
         self._ending = False
         self.changed = trio.Event()
-        """Set by each request, and when a process is ready or ends. The one task that waits for it replaces it."""
-        self._looking = defaultdict[str, trio.CapacityLimiter](lambda: trio.CapacityLimiter(1))  # a drive may hang
+        """Set on each request, and when a process becomes ready or exits. Its only waiter replaces it with a new
+        event."""
+        # One thread per node, because its drive may hang.
+        self._looking = defaultdict[str, trio.CapacityLimiter](lambda: trio.CapacityLimiter(1))
         self.children = [Child(node, self._command(node)) for node in config.nodes]
 
     def _command(self, node: NodeConfig) -> list[str]:
@@ -278,7 +308,7 @@ class Supervisor:
 
     @property
     def endpoints(self) -> Endpoints:
-        """URLs of this host's first API; empty if it has none."""
+        """The URLs of this host's first API process. They are empty if the host has none."""
         if not self._config.api:
             return Endpoints(object="", operator="")
         first = self._config.api[0]
@@ -290,12 +320,12 @@ class Supervisor:
 
     @property
     def starting(self) -> frozenset[str]:
-        """Names of the children that are not ready yet but still may become so."""
+        """The names of the children that are not ready yet but have not failed."""
         return frozenset(child.name for child in self.children if not child.was_ready and not child.failure)
 
     @property
     def failed(self) -> dict[str, str]:
-        """A sentence about each child that is not restarted, keeps exiting, or was stopped on request."""
+        """A failure message for each child that is not restarted, keeps exiting, or was stopped on request."""
         return {child.name: child.failure for child in self.children if child.failure}
 
     @property
@@ -313,7 +343,7 @@ class Supervisor:
 
     @contextlib.asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
-        """Keep all processes running; when the context is left, end them in order and wait for them."""
+        """Keep all processes running. When the context exits, stop them in order and wait for them."""
         self._run.mkdir(mode=0o700, parents=True, exist_ok=True)
         async with trio.open_nursery() as nursery:
             await nursery.start(self._serve_requests, nursery)
@@ -327,7 +357,7 @@ class Supervisor:
                 nursery.cancel_scope.cancel()
 
     async def end(self) -> None:
-        """End all processes in `_SHUTDOWN_ORDER` and wait for them. None is restarted."""
+        """Stop all processes in `_SHUTDOWN_ORDER` and wait for them to exit. None is restarted."""
         self._ending = True
         for child in self.children:
             child.stopping.set()
@@ -339,10 +369,11 @@ class Supervisor:
                         nursery.start_soon(self._end, child)
         writers = filter(_is_writer, self.children)
         if any(self._has_crashed(one) for one in writers if one.was_ready or one.follows_crash):
-            await flag_disks(self._config, self._config.timings.reconnect_s)  # no pid file is left to show the crash
+            # No pid file remains to reveal the crash at the next start.
+            await flag_disks(self._config, self._config.timings.reconnect_s)
 
     async def let_go(self, child: Child) -> None:
-        """End a child whose drive has failed, and keep it down until it is `wanted`."""
+        """Stop a child whose drive has failed, and keep it down until a start is requested."""
         if child.name not in self.given_up and not child.stopping.is_set():
             child.paused, child.is_let_go, child.wanted = True, True, trio.Event()
             await self._end(child)
@@ -371,7 +402,8 @@ class Supervisor:
                 child.paused = child.is_let_go = False
                 backoff = timings.restart_backoff_min_s
                 continue
-            lacked_data = await self._has_data(child.node) is False  # a mount may come between the refusal and the exit
+            # Checked first: the drive may be mounted just before the exit.
+            lacked_data = await self._has_data(child.node) is False
             if child.stopping.is_set() or (child.paused and child.forked is None):
                 continue
             started = trio.current_time()
@@ -390,7 +422,7 @@ class Supervisor:
                 backoff = timings.restart_backoff_min_s
                 continue
             child.restarts += 1
-            if end == RoleExit.AGAIN:  # it requested the restart
+            if end == RoleExit.AGAIN:  # the process requested its own restart
                 self._report(f"{child.name} restarts at its own request")
                 continue
             if child.was_ready or trio.current_time() - started >= _STABLE_S:
@@ -404,21 +436,22 @@ class Supervisor:
             backoff = min(backoff * 2, timings.restart_backoff_max_s)
 
     def _give_up(self, child: Child, code: int, *, awaits_data: bool) -> None:
-        is_retired = child.log.last_event() == "retired"  # as are two members of each cluster that grows to three hosts
-        what = "has ended here" if is_retired else f"{describe_exit(code)} and is not restarted"
+        # Happens to two members whenever a cluster grows to three hosts.
+        is_retired = child.log.last_event() == "retired"
+        what = "has stopped on this host" if is_retired else f"{describe_exit(code)} and is not restarted"
         former, child.failure = child.failure, self._with_reason(child, what)
-        child.failure += "; it starts by itself when its folder is back" if awaits_data else ""
-        if child.is_replaceable:  # the reason would advise a command
-            what = "cannot run on what its folder has, so the server replaces it"
+        child.failure += "; it starts automatically when its folder is back" if awaits_data else ""
+        if child.is_replaceable:  # the logged reason would recommend a command that is not needed
+            what = "cannot run with the data in its folder, so the server replaces it"
             child.failure = f"{child.name} {what}; see {self.log_file(child.name)}"
         self.changed.set()
-        if is_retired and child.was_ready:  # it has just handed over, so the advice in its reason is not needed
-            self._report(f"{child.name} has ended here, because it has moved or was replaced")
+        if is_retired and child.was_ready:  # a normal handover, so the advice in the logged reason is not needed
+            self._report(f"{child.name} has stopped on this host, because it has moved or was replaced")
         elif not child.is_replaceable or child.failure != former:
             self._report(child.failure)
 
     async def _wait_for_data(self, child: Child) -> None:
-        """Return when a node's data is there, or its start is requested."""
+        """Wait until a node's data appears in its folder, or until its start is requested."""
         while True:
             with trio.move_on_after(_MOUNT_CHECK_S):
                 await child.wanted.wait()
@@ -428,7 +461,10 @@ class Supervisor:
                 return
 
     async def _has_data(self, node: NodeConfig) -> bool | None:
-        """Whether a node's folder has data that no command is still creating. None: it has no folder, or that hangs."""
+        """Return whether a node's folder contains data that no command is still creating.
+
+        Returns None if the node has no folder, or if its folder does not respond.
+        """
         if isinstance(node, ChunkdConfig | MemberConfig):
             folder = self._config.place(node.directory)
             data = twins(folder / FORMAT_NAME) if isinstance(node, ChunkdConfig) else [folder / "journal"]
@@ -479,13 +515,16 @@ class Supervisor:
                 child.wanted.set()
 
     def _requests(self, suffix: str) -> list[str]:
-        """Delete the request files with this suffix, and return the node names in them."""
+        """Delete the request files with this suffix, and return the names of the nodes that they refer to."""
         names, found = [], list[Path]()
-        with self._errors_reported("the requests to start or end nodes"):
+        with self._errors_reported("cannot list the requests to start or stop nodes"):
             found += Path(self._config.base, RUN_NAME).glob(f"*{suffix}")
         for request in found:
-            with self._errors_reported("a request to start or end a node"), contextlib.suppress(FileNotFoundError):
-                request.unlink()  # a missing file means that the request was revoked
+            with (
+                self._errors_reported("cannot process a request to start or stop a node"),
+                contextlib.suppress(FileNotFoundError),
+            ):
+                request.unlink()  # a missing file means that the request was cancelled
                 names.append(request.name.removesuffix(suffix))
         return names
 
@@ -499,28 +538,31 @@ class Supervisor:
                 nursery.start_soon(self._supervise, child)
 
     async def _remove(self, child: Child, nursery: trio.Nursery) -> None:
-        """End a node that is `stopping`, and forget it."""
+        """Stop a node that is marked as `stopping`, and remove it from the children."""
         await self._end(child)
         await child.ended.wait()
         self.children.remove(child)
-        self._report(f"{child.name} has ended, as requested")
+        self._report(f"{child.name} was stopped and removed, as requested")
         if child.returns and not self._ending:
             self._add(child.name, nursery)
 
     async def _end_orphan(self, child: Child) -> None:
-        """End the node's process if a killed supervisor left it behind. The process has received SIGTERM, but may still
-        hold the node's folder and sockets, which a second process cannot open."""
-        with self._errors_reported(f"an earlier process of {child.name}"):
+        """Stop a node's process that a killed supervisor left behind.
+
+        The process has received SIGTERM, but may still hold the node's folder and sockets, which a second process could
+        not open.
+        """
+        with self._errors_reported(f"cannot stop an earlier process of {child.name}"):
             if (orphan := find_process(self._pid_file(child.name))) is None:
                 return
-            self._report(f"{child.name} of an earlier supervisor still runs and is ended first")
+            self._report(f"{child.name} of an earlier supervisor is still running and is stopped first")
             for number, patience_s in ((signal.SIGTERM, self._config.timings.shutdown_s), (signal.SIGKILL, math.inf)):
                 orphan.send_signal(number)
                 if await ends_within(orphan, patience_s):
                     return
 
     async def _run_once(self, child: Child) -> End:
-        """Start a child and wait until it ends."""
+        """Start a child's process, wait until it exits, and return its exit status."""
         pid_file = self._pid_file(child.name)
         child.was_ready = False
         if not child.stopping.is_set():
@@ -532,9 +574,9 @@ class Supervisor:
             await trio.lowlevel.checkpoint()
             return error
         self._log_event("started", node=child.name, pid=child.process.pid)
-        with self._errors_reported(f"the pid file of {child.name}"):
+        with self._errors_reported(f"cannot write the pid file of {child.name}"):
             write_pid(pid_file, child.process.pid)
-            if _is_writer(child):  # it must learn of a power cut
+            if _is_writer(child):  # the pid file must survive a power cut, so that the crash is detected
                 sync_directory(self._run)
         try:
             async with trio.open_nursery() as nursery:
@@ -548,11 +590,11 @@ class Supervisor:
             child.was_ready |= is_ready(ready)
             os.close(ready)
             self._mark(child, READY_SUFFIX, there=False)
-            with self._errors_reported(f"the pid file of {child.name}"):
+            with self._errors_reported(f"cannot remove the pid file of {child.name}"):
                 remove_pid(pid_file)
 
     async def _wait_until_ready(self, child: Child, ready: int) -> None:
-        """Record that a child is ready, which fulfils earlier requests to start it."""
+        """Wait until a child signals readiness, and record that. This also satisfies earlier requests to start it."""
         await readable(ready)
         if is_ready(ready):
             child.was_ready, child.failure, child.failed_starts = True, "", 0
@@ -562,13 +604,14 @@ class Supervisor:
                 child.wanted = trio.Event()
 
     def _has_crashed(self, child: Child) -> bool:
-        """Whether a child's last process did not end in order, under this supervisor or the one before."""
+        """Return whether a child's last process exited abnormally, under this supervisor or the previous one."""
         if child.process is None:
             return self._follows_crash or os.path.lexists(self._pid_file(child.name))
         return child.process.returncode not in (RoleExit.DONE, RoleExit.AGAIN)
 
     def _start(self, child: Child, *, forks: bool = False) -> tuple[subprocess.Popen[bytes], int]:
-        """Start a process; returns it, and the pipe to which it writes when it is ready. Raises OSError."""
+        """Start a child's process, and return it with the pipe on which it signals readiness. Raises OSError on
+        failure."""
         command = child.command
         child.follows_crash = self._has_crashed(child)
         variables = {CRASHED_VARIABLE: "1" if child.follows_crash else ""}
@@ -579,10 +622,10 @@ class Supervisor:
             kept.append(self._early.socket.fileno())
             variables[KEPT_PORTS_VARIABLE] = json.dumps({self._early.listen: kept[0]})
         first_step = as_fork(command, ready_writer, kept, **variables) if forks else self._end_with_parent
-        # Start the child in the main thread, because it ends with the thread that forks it. Give it its own process
-        # group, so that only the supervisor gets Ctrl-C from the terminal.
+        # Start the child in the main thread, because the child is terminated when the thread that forked it exits. Give
+        # it its own process group, so that only the supervisor gets Ctrl-C from the terminal.
         try:
-            process = subprocess.Popen(  # noqa: S603 - our own modules
+            process = subprocess.Popen(  # noqa: S603 - runs Trilith's own modules
                 command,
                 stdin=subprocess.DEVNULL,
                 stdout=child.log.open(),
@@ -591,7 +634,7 @@ class Supervisor:
                 env={**os.environ, **variables, READY_VARIABLE: str(ready_writer)},
                 pass_fds=(ready_writer, *kept),
                 process_group=0,
-                preexec_fn=first_step,  # noqa: PLW1509 - beside other threads it only calls prctl
+                preexec_fn=first_step,  # noqa: PLW1509 - with other threads running, it only calls prctl
             )
         except OSError:
             os.close(ready)
@@ -608,24 +651,24 @@ class Supervisor:
             return
         process.terminate()
         with move_on_after_running(self._config.timings.shutdown_s):
-            if await wait_for_exit(process) == RoleExit.INTERNAL:  # it has given up its own stop
+            if await wait_for_exit(process) == RoleExit.INTERNAL:  # the process aborted its own shutdown
                 self._log_event(STOP_FORCED, node=child.name)
             return
         self._log_event(STOP_FORCED, node=child.name)
-        self._report(f"{child.name} did not end within {self._config.timings.shutdown_s:.0f} s and is killed")
+        self._report(f"{child.name} did not stop within {self._config.timings.shutdown_s:.0f} s and is killed")
         process.kill()
         with move_on_after_running(_KILLED_S):
             await wait_for_exit(process)
 
     def abandon_stuck(self) -> None:
-        """Count a process as ended if all that is left of it is a thread that waits for a drive."""
+        """Treat a killed process as exited if its only remaining thread is blocked on a drive."""
         for child in self.children:
             if child.process and start_time(child.process.pid) is None and child.process.poll() is None:
                 child.process.returncode = -signal.SIGKILL
                 child.waiting.cancel()
 
     def log_file(self, name: str) -> Path:
-        """The file with a node's log and other output."""
+        """Return the path of the file that receives a node's log and other output."""
         return self._config.log_file(name)
 
     def _pid_file(self, name: str) -> Path:

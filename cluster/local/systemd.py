@@ -8,11 +8,14 @@ from pathlib import Path
 
 SYSTEM_FOLDERS = ("/usr", "/boot", "/efi", "/etc")
 HOME_FOLDERS = ("/home", "/root", "/run/user")
-"""The unit's ProtectSystem= and ProtectHome= make these folders read-only."""
+"""The folders that the unit's ProtectHome= makes read-only. ProtectSystem= does the same for `SYSTEM_FOLDERS`."""
 
 _NAME_MAX = 255
 _LOW_PORTS = "CAP_NET_BIND_SERVICE"
-"""A cluster's unit always has it, because the port may become 443 after the unit was installed."""
+"""The capability to bind ports below 1024.
+
+A cluster's unit always has it, because the port may be changed to 443 after the unit was installed.
+"""
 
 _UNIT = """\
 [Unit]
@@ -66,8 +69,11 @@ WantedBy=multi-user.target
 
 
 def unit(program: str, folder: str, user: str, drives: Sequence[Path] = ()) -> str:
-    """The unit that runs `trilith up` on a folder, after the mounts of the folders `drives`. It can write to
-    those folders also if they are in a home folder. All paths are absolute."""
+    """Return the text of the systemd unit that runs `trilith up` on a folder.
+
+    The unit starts after the folders in `drives` are mounted, and can write to them even if they are in a home folder.
+    All paths must be absolute.
+    """
     points = {point for drive in drives for point in (drive, *drive.parents) if not Path(folder).is_relative_to(point)}
     after = "".join(f"After={name}\n" for name in sorted(map(_mount_unit, points)) if len(name) <= _NAME_MAX)
     why = "# Waits for these mounts if they exist, and starts also if one fails.\n" if after else ""
@@ -78,14 +84,15 @@ def unit(program: str, folder: str, user: str, drives: Sequence[Path] = ()) -> s
 
 
 def _mount_unit(point: Path) -> str:
-    """The name of a mount point's unit (systemd.unit, 'String Escaping'). WantsMountsFor= would need systemd 256."""
+    """Return the name of a mount point's unit (systemd.unit, 'String Escaping'). WantsMountsFor= needs systemd 256."""
     escaped = re.sub(rb"^\.|[^\w:./]", lambda found: b"\\x%02x" % found[0][0], bytes(point).strip(b"/"))
     return f"{escaped.decode().replace('/', '-')}.mount"
 
 
 def edge_unit(program: str, folder: str, user: str, options: Sequence[str], *, low_port: bool) -> str:
-    """The unit that runs `trilith edge run` with these options. With `low_port` it may bind ports below 1024."""
-    text = "".join(line for line in _UNIT.splitlines(keepends=True) if not line.startswith("#"))  # about a cluster
+    """Return the unit that runs `trilith edge run` with these options. With `low_port` it may bind ports below 1024."""
+    # The template's comments apply only to clusters.
+    text = "".join(line for line in _UNIT.splitlines(keepends=True) if not line.startswith("#"))
     text = text.replace("SystemCallArchitectures=", "RestrictSUIDSGID=yes\nSystemCallArchitectures=")
     capabilities = _LOW_PORTS if low_port else ""
     return _filled(text, "edge", program, ("edge", "run", folder, *options), folder, user, capabilities)
@@ -106,14 +113,14 @@ def _filled(
         program=unit_word(program),
         arguments=" ".join(map(unit_word, arguments)).replace("$", "$$"),  # systemd expands variables only in arguments
         folder=unit_word(folder),
-        writable="".join(f" {unit_word(f'-{one}')}" for one in writable),  # with `-`, the folder may be missing
+        writable="".join(f" {unit_word(f'-{one}')}" for one in writable),  # the `-` prefix lets the folder be missing
         user=user,
         capabilities=capabilities,
     )
 
 
 def unit_word(path: str) -> str:
-    """A path as one word without specifiers (systemd.syntax, 'Quoting'; systemd.unit, 'Specifiers')."""
+    """Quote and escape a path as one value of a unit file (systemd.syntax, 'Quoting'; systemd.unit, 'Specifiers')."""
     escaped = path.replace("\\", "\\\\").replace('"', '\\"').replace("%", "%%")
     return f'"{escaped}"' if set(path) & set(" \t\\'\"") else escaped
 

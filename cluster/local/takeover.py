@@ -1,8 +1,8 @@
-"""What all commands know about a cluster on the folders of MinIO. `api.migration.minio.takeover` fills that cluster.
+"""Checks that all commands apply to a cluster on MinIO's folders. `api.migration.minio.takeover` fills that cluster.
 
 * The cluster is in `FOLDER/.trilith`. MinIO ignores that name, and no bucket can have it.
-* The section `takeover` of the configuration is written with the cluster, and never added later. Only a cluster whose
-  section is unfinished gets copies, and such a cluster serves no client.
+* The `takeover` section of the configuration is written when the cluster is created, and never added later. Data is
+  copied only into a cluster whose takeover is unfinished, and such a cluster serves no client.
 """
 
 import os
@@ -21,44 +21,47 @@ MINIO_NAME = ".minio.sys"
 _RUSTFS_NAME = ".rustfs.sys"
 
 REPORT_FILE = "takeover.txt"
-"""In the cluster's folders. It names what was not carried over."""
+"""The report in the cluster's folders that lists what the takeover did not copy from MinIO."""
 
 RECORD_NAME = ".takeover"
-"""The folder of the import's record. It exists only until the takeover is finished."""
+"""The folder in which the import records its progress. It exists only until the takeover is finished."""
 
 JOURNAL_FILE = f"{MINIO_NAME}/moved-to-trilith.json"
-"""On each drive of MinIO. It exists from the moment at which a move may have removed some of MinIO's files."""
+"""A file on each MinIO drive that is written before a moving takeover removes any of MinIO's files."""
 
 COPYING_VARIABLE = "_TRILITH_TAKES_OVER"
-"""Set in the processes that fill an unfinished cluster. Their ports are known to no client."""
+"""The environment variable that marks the processes that copy MinIO's data. No client knows their ports."""
 
 
 def cluster_folder(folder: Path) -> Path:
-    """The folder of the cluster that a user means by `folder`."""
-    if has_cluster(folder):  # First: a search for a name that is not there would wake a sleeping drive.
+    """Return the cluster folder for a path that a user gave: the path itself, or its `.trilith` subfolder."""
+    if has_cluster(folder):  # checked first, because looking up a missing name would spin up a sleeping drive
         return folder
     is_outer = any(os.path.lexists(folder / name) for name in (INNER_NAME, MINIO_NAME))
     return folder / INNER_NAME if is_outer else folder
 
 
 def outer_folder(folder: Path) -> Path:
-    """The reverse of `cluster_folder`. Reads no drive."""
+    """Return the folder that contains a `.trilith` cluster folder; any other folder is unchanged. Reads no drive."""
     return folder.parent if folder.name == INNER_NAME else folder
 
 
 def has_cluster(folder: Path) -> bool:
-    """Whether a folder has a configuration, or is a disk. A subfolder with one of these names is a bucket."""
+    """Return whether a folder has a configuration or a disk format file. A subfolder with such a name is a bucket."""
     return any(os.path.isfile(folder / name) for name in (FILE_NAME, COPY_FILE, FORMAT_NAME))
 
 
 def minio_folders(config: Config) -> list[Path]:
-    """The folders of this host that still have the files of MinIO. Blocking."""
+    """Return the folders of this host that still contain MinIO's files. Blocks; call it in a thread."""
     inner = {Path(config.home), *(Path(config.home, node.directory).parent for node in config.chunkd)}
     return sorted(one.parent for one in inner if one.name == INNER_NAME and os.path.exists(one.parent / MINIO_NAME))
 
 
 def stamps_of(folders: Iterable[Path]) -> tuple[int, ...]:
-    """When MinIO last used its temporary folders on each drive, as it does at a start and for a write. Blocking."""
+    """Return the time at which MinIO last modified its temporary folder, for each drive.
+
+    MinIO does so at each start and for each write. Blocks; call it in a thread.
+    """
     stamps = set()
     for temporary in (folder / MINIO_NAME / "tmp" for folder in folders):
         times = []
@@ -70,24 +73,34 @@ def stamps_of(folders: Iterable[Path]) -> tuple[int, ...]:
 
 
 def may_have_run(takeover: TakeoverConfig, folders: Iterable[Path]) -> bool:
-    """Whether MinIO may have used the folders since the takeover. A copy of a volume can look the same. MinIO
-    refuses the folders after a move. Blocking."""
+    """Return whether MinIO may have used the folders since the takeover.
+
+    Copying a volume can cause a false positive. After a takeover that moved the data, MinIO refuses the folders.
+    Blocks; call it in a thread.
+    """
     return not takeover.moves and not {*stamps_of(folders)} <= {*takeover.stamps}
 
 
 def refuse_minio_data(folders: Iterable[Path | str]) -> None:
-    """Raises Refused (FolderNotEmpty) if one of the folders is on a drive of MinIO, and has no cluster. Raises
-    Refused (UnknownFormat) for such a folder on a drive of RustFS."""
+    """Check that no folder without a cluster is on a drive of MinIO or RustFS.
+
+    Raises Refused (FolderNotEmpty) for a drive of MinIO, and Refused (UnknownFormat) for a drive of RustFS.
+    """
     for folder in map(Path, folders):
         refuse_rustfs([] if has_cluster(folder) else [outer_folder(folder)])
         if os.path.exists((outer := outer_folder(folder)) / MINIO_NAME) and not has_cluster(folder):
-            advice = f"`trilith server {outer}`, with MinIO's further folders and its variables, takes that data over"
+            advice = (
+                f"To take over that data, run `trilith server {outer}` with MinIO's other folders and its environment "
+                "variables"
+            )
             raise Refused("FolderNotEmpty", f"{outer} has the data of MinIO. Nothing was changed. {advice}")
 
 
 def hidden_clusters(folder: Path) -> list[Path]:
-    """The clusters in hidden subfolders of one of MinIO's drives that no takeover has made. Earlier manuals advised
-    importing a full drive into such a folder. Blocking."""
+    """Return the clusters in hidden subfolders of a MinIO drive that were not created by a takeover.
+
+    Earlier manuals advised importing a full drive into such a folder. Blocks; call it in a thread.
+    """
     found = []
     for file in sorted(folder.glob(f".*/{FILE_NAME}")):
         with suppress(Refused, OSError):
@@ -96,8 +109,11 @@ def hidden_clusters(folder: Path) -> list[Path]:
 
 
 def refuse_rustfs(folders: Iterable[Path]) -> None:
-    """Raises Refused (UnknownFormat) if RustFS has used one of the folders. RustFS copies MinIO's users and settings
-    once, and then changes only its own copy. MinIO's files would bring back the permissions that were revoked since."""
+    """Check that RustFS has not used any of the folders. Raises Refused (UnknownFormat) otherwise.
+
+    RustFS copies MinIO's users and settings once, and then changes only its own copy. Importing MinIO's files would
+    restore permissions that have since been revoked.
+    """
     for own in (folder / _RUSTFS_NAME for folder in folders):
         if os.path.exists(own):
             raise Refused(
@@ -109,11 +125,14 @@ def refuse_rustfs(folders: Iterable[Path]) -> None:
 
 
 def refuse_unfinished_takeover(config: Config) -> None:
-    """Raises Unavailable (TakingOver) if the cluster lacks a part of MinIO's data, and so would give false answers."""
+    """Check that the cluster is not in the middle of a takeover, during which it would give incomplete answers.
+
+    Raises Unavailable (TakingOver) otherwise.
+    """
     if not config.is_taking_over or COPYING_VARIABLE in os.environ:
         return
     outer = outer_folder(Path(config.home))
-    state = f"`trilith server {outer}`, with MinIO's further folders and its variables, continues it"
+    state = f"to continue it, run `trilith server {outer}` with MinIO's other folders and its environment variables"
     if os.path.exists(outer / JOURNAL_FILE):
         state += f". Keep {INNER_NAME}, which has the only copy of the moved objects"
     if is_supervised(Path(config.base)):
@@ -123,21 +142,32 @@ def refuse_unfinished_takeover(config: Config) -> None:
 
 
 def refuse_unfinished_remains(folder: Path) -> None:
-    """For a cluster that has lost its configuration. Raises Refused (TakingOver)."""
+    """Check that a cluster that has lost its configuration was not in the middle of a takeover.
+
+    Raises Refused (TakingOver) otherwise.
+    """
     if not os.path.exists(folder / RECORD_NAME):
         return
-    advice = f"Move {INNER_NAME} out of each of MinIO's folders, and `trilith server` copies all data again"
+    advice = f"Move {INNER_NAME} out of each of MinIO's folders; `trilith server` then copies all data again"
     if os.path.exists(outer_folder(folder) / JOURNAL_FILE):
         advice = (
-            f"Keep it, because a move has removed that part from MinIO. Remove only {folder / RECORD_NAME}, run this "
-            "command again, and add the rest with `trilith import minio FOLDER...` before clients use the cluster"
+            "Keep it, because the takeover has already removed that part from MinIO. Remove only "
+            f"{folder / RECORD_NAME}, run this command again, and add the rest with `trilith import minio FOLDER...` "
+            "before clients use the cluster"
         )
     raise Refused("TakingOver", f"{folder} has only a part of MinIO's data. {advice}")
 
 
 def refuse_unchecked_takeover(config: Config) -> None:
-    """For a start that cannot read MinIO's files. Raises Unavailable (TakingOver), Refused (MinioChanged)."""
+    """Check that a cluster may start without comparing its data with MinIO's files.
+
+    Raises Unavailable (TakingOver) if the takeover is unfinished, and Refused (MinioChanged) if MinIO may have run
+    since.
+    """
     refuse_unfinished_takeover(config)
     if config.takeover and may_have_run(config.takeover, folders := minio_folders(config)):
-        advice = f"`trilith server {folders[0]}`, with any further folders, compares MinIO's data with the copied state"
+        advice = (
+            f"Run `trilith server {folders[0]}`, with any additional folders, "
+            "to compare MinIO's data with what was copied"
+        )
         raise Refused("MinioChanged", f"MinIO may have run since the takeover. {advice}")

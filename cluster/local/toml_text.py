@@ -1,10 +1,10 @@
-"""Gives a TOML text other values, and keeps its comments, its order and the spelling of all unchanged values. Pure.
+"""Changes values in TOML text, preserving its comments, its order and the spelling of unchanged values. Does no I/O.
 
-A comment belongs to the header directly below it, or else to the section directly above it. It is removed only with
-that section, or with the key on whose lines it stands.
+A comment belongs to the header directly below it, or else to the section directly above it. It is removed only together
+with that section, or with the key on whose lines it is.
 
-tomlkit edits one section at a time. In a whole document it would move all `[[chunkd]]` together, and would count the
-comments above a header as part of the previous section.
+tomlkit edits one section at a time. Given the entire document, it would group all `[[chunkd]]` sections together, and
+would count the comments above a header as part of the previous section.
 """
 
 import tomllib
@@ -22,7 +22,7 @@ from cluster.config import dump_section, sections_of, toml_value
 
 
 def with_values(text: str, wanted: dict[str, Any]) -> str:
-    """The text of a valid configuration with the values `wanted`. New sections come last."""
+    """Return the text of a valid configuration, edited to have the `wanted` values. New sections are appended."""
     (top, gap), *parts = _split(text)
     document = tomlkit.parse(top)
     pending = {
@@ -45,7 +45,7 @@ def with_values(text: str, wanted: dict[str, Any]) -> str:
     for section, gap in parts:
         name, identity = _key_of(section)
         if pending.get(name) and identity in map(_identity, sections_of(wanted[name])):
-            text += take(name) + gap  # another section of that name, if their order has changed
+            text += take(name) + gap  # may be a different section of that name, if the order has changed
         elif gap:
             text = f"{text.rstrip()}\n{gap}"
     for name, left in pending.items():
@@ -55,7 +55,7 @@ def with_values(text: str, wanted: dict[str, Any]) -> str:
 
 
 def _update(root: Any, wanted: dict[str, Any], *path: str) -> None:
-    """Give the table at `path` the wanted values."""
+    """Update the tomlkit table at `path` to have the wanted values."""
     present = reduce(getitem, path, root).unwrap()
     for key in wanted | present:
         table = reduce(getitem, path, root)  # tomlkit's view of dotted keys is not valid after a deletion
@@ -72,7 +72,7 @@ def _update(root: Any, wanted: dict[str, Any], *path: str) -> None:
 
 
 def _array_of_lines(array: Array, wanted: list[Any]) -> str:
-    """An array with one value a line. A removed value that has a comment is commented out."""
+    """Format the wanted array with one value per line. A removed value that has a comment is commented out."""
     identities, lines = [_identity(value) for value in wanted], [[f"{toml_value(value)},"] for value in wanted]
     removed, above = list[str](), list[str]()
     for row in array._value:  # tomlkit has no public access to the comments of an array
@@ -92,7 +92,7 @@ def _array_of_lines(array: Array, wanted: list[Any]) -> str:
 
 
 def _identity(value: Any) -> object:
-    """What distinguishes an element from the others of its array. A disk may get another name."""
+    """Return the value that identifies an element within its array. Disks use their id, because they can be renamed."""
     return value.get("disk_id") or value.get("name") or value.get("issuer") if isinstance(value, dict) else value
 
 
@@ -102,10 +102,12 @@ def _key_of(section: str) -> tuple[str, object]:
 
 
 def _split(text: str) -> Iterator[tuple[str, str]]:
-    """The keys before the first header, then each section. Each has its comments, and is paired with the blank lines
-    and other comments that follow it."""
+    """Split TOML text into the keys before the first header, followed by each section.
+
+    Each part includes its own comments, and is paired with the blank lines and unrelated comments that follow it.
+    """
     statements = list(_statements(text))
-    kinds = "".join(statement.lstrip()[:1] or " " for statement in statements)  # `[`, `#`, blank, or a key's letter
+    kinds = "".join(statement.lstrip()[:1] or " " for statement in statements)  # first character of each statement
     starts = [len(kinds[:at].rstrip("#")) for at, kind in enumerate(kinds) if kind == "["]
     for start, stop in pairwise([0, *starts, len(kinds)]):
         after_keys = kinds[len(kinds[:stop].rstrip("# ")) : stop]
@@ -114,7 +116,7 @@ def _split(text: str) -> Iterator[tuple[str, str]]:
 
 
 def _statements(text: str) -> Iterator[str]:
-    """The lines of the text, with all lines of one value joined."""
+    """Yield the lines of TOML text, joining the lines of a multi-line value into one item."""
     statement = ""
     for line in text.removesuffix("\n").split("\n"):
         statement += f"{line}\n"

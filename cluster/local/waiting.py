@@ -1,5 +1,7 @@
-"""Marks the empty folder of a `trilith autojoin` that waits for other hosts, so that no command creates a second
-cluster there. The mark is a locked file with the reason for the wait. It counts only while its process runs."""
+"""Marks the empty folder in which `trilith autojoin` waits for other hosts, so that no command creates a cluster there.
+
+The marker is a locked file that contains the reason for the wait. It is valid only while its process runs.
+"""
 
 import os
 from collections.abc import Callable, Iterator
@@ -14,10 +16,10 @@ _FILE = "waiting.lock"
 
 @contextmanager
 def marked_as_waiting(folder: Path) -> Iterator[Callable[[str], None]]:
-    """Yields a function that stores the reason. Raises OSError."""
+    """Mark the folder as waiting, and yield a function that stores the reason. Raises OSError if marking fails."""
 
     def note(reason: str) -> None:
-        with suppress(OSError):  # the drive is full
+        with suppress(OSError):  # the drive may be full
             os.ftruncate(mark.fileno(), os.pwrite(mark.fileno(), reason.encode(), 0))
 
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -30,7 +32,7 @@ def marked_as_waiting(folder: Path) -> Iterator[Callable[[str], None]]:
 
 
 def describe_wait(folder: Path) -> str:
-    """A sentence about the host that waits in this folder; empty if none does."""
+    """Return a message about the `trilith autojoin` that is waiting in this folder, or the empty string if none is."""
     with suppress(OSError), (folder / _FILE).open("rb") as mark:
         try:
             fcntl.flock(mark, fcntl.LOCK_SH | fcntl.LOCK_NB)
@@ -41,6 +43,6 @@ def describe_wait(folder: Path) -> str:
 
 
 def refuse_waiting_host(folder: Path) -> None:
-    """Raises Refused (AlreadyRunning)."""
+    """Check that no `trilith autojoin` is waiting in this folder. Raises Refused (AlreadyRunning) otherwise."""
     if text := describe_wait(folder):
-        raise Refused("AlreadyRunning", f"{text}. To end it, stop its container or service")
+        raise Refused("AlreadyRunning", f"{text}. To cancel the wait, stop its container or service")

@@ -1,4 +1,4 @@
-"""The weight of a new disk follows its size, so that all disks fill at the same rate."""
+"""Computes the placement weight of a new disk from its size, so that all disks fill at the same rate."""
 
 import shutil
 from collections.abc import Iterable
@@ -10,16 +10,16 @@ FIRST_WEIGHT = 100
 
 
 def drive_bytes(folder: Path) -> int:
-    """The size of the file system that holds a folder, or would hold it; 0 if that is unknown. Blocking."""
+    """Return the size of the file system that contains or would contain a folder, or 0 if unknown. May block."""
     with suppress(OSError):
         return shutil.disk_usage(next(one for one in (folder, *folder.parents) if one.exists())).total
     return 0
 
 
 def weight_for(size: int, others: Iterable[tuple[int, int]]) -> int:
-    """The weight for a disk of this size. `others` has the weight and the size of each existing disk.
+    """Return the placement weight for a disk of this size. `others` has the weight and size of each existing disk.
 
-    The median of the others counts, so a disk whose weight an operator has changed does not shift the scale.
+    The median ratio of weight to size is used, so a disk whose weight an operator has changed does not shift the scale.
     """
     scaled = sorted(weight * size / other_size for weight, other_size in others if weight and other_size and size)
     return max(1, round(scaled[(len(scaled) - 1) // 2])) if scaled else FIRST_WEIGHT

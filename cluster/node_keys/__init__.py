@@ -1,1 +1,1 @@
-"""Which peers count: the registry of public keys, its copy on each host, and the check of each connection."""
+"""Decides which peers are trusted: the registry of public keys, its copy on each host, and the connection check."""

@@ -12,8 +12,11 @@ from cluster.node_keys.registry import NodeKey
 
 
 class HostKeys(msgspec.Struct, frozen=True, array_like=True):
-    """`address` is that of the host's disks or members; it is empty if the host has none. `clients` names the API
-    processes and stewards in the host's configuration, which may run elsewhere."""
+    """The public keys of the nodes that run on one host.
+
+    `address` is the address of the host's chunk daemons or members, and is empty if it has none. `clients` lists the
+    API processes and stewards in the host's configuration, which may run elsewhere.
+    """
 
     address: str
     keys: tuple[NodeKey, ...]
@@ -24,7 +27,7 @@ decode_host_keys = msgspec.msgpack.Decoder(HostKeys).decode
 
 
 def host_keys(config: Config) -> HostKeys:
-    """The keys of the nodes that run on this host. Blocking, because it may resolve names."""
+    """Return the public keys of the nodes that run on this host. Blocks, because it may resolve names."""
     here, folder = local_nodes_only(config), config.path(config.identity.tls)
     keys = {node.name: key for node in here.nodes if (key := stored_key(folder, node.name)) is not None}
     places = [
@@ -41,11 +44,11 @@ def host_keys(config: Config) -> HostKeys:
 
 
 def reloaded(config: Config) -> Config:
-    """The configuration as its file has it by now, or as it is if it has no file. Raises Refused (BadConfig)."""
+    """Reload the configuration from its file, if there is one. Raises Refused (BadConfig) if the file is invalid."""
     file = Path(config.base, FILE_NAME)
     return load(file) if file.exists() else config
 
 
 async def report_host_keys(config: Config) -> bytes:
-    """The response to a request for the keys of this host. Raises Refused (BadConfig)."""
+    """Return the encoded RPC response with this host's public keys. Raises Refused (BadConfig) for an invalid file."""
     return msgspec.msgpack.encode(await trio.to_thread.run_sync(lambda: host_keys(reloaded(config))))

@@ -1,17 +1,18 @@
-"""Checks the peers of a process against the host's copy of the registry, the file `tls/register`.
+"""Checks the peers of a process against the host's copy of the key registry, the file `tls/register`.
 
-All processes of a host share the file, so each can check peers from its start on, without a leader. Members copy the
-registry from their database, and API processes and stewards from the leader. Besides, the two ends of each new
-connection compare their revisions (`cluster.rpc.handshake`), which is how chunk daemons and returning hosts get it.
+All processes of a host share the file, so each can check peers from its start, without a leader. Members copy the
+registry from their database, and API processes and stewards copy it from the leader. In addition, the two ends of each
+new connection compare their revisions (`cluster.rpc.handshake`), which is how chunk daemons and returning hosts get
+updates.
 
 Rules:
-* The copy only advances to a higher revision, unless the leader shows that the log never had it.
+* The copy only advances to a higher revision, unless the leader shows that the log never contained the copy.
 * A connection is closed as soon as the copy stops admitting its peer.
-* A process of this machine whose key and certificate are in the same folder counts, unless its key is revoked. So a
-  host starts with a node that was added while the cluster was stopped, and registers its key afterwards.
-* While the file is corrupt, only such processes count.
+* A process on this machine whose key and certificate are in the same folder is trusted, unless its key is revoked. A
+  host can therefore start with a node that was added while the cluster was stopped, and register its key afterwards.
+* While the file is corrupt, only such local processes are trusted.
 * After its start, a process serves another host only once a third host has compared registries with it. The exception
-  is a host with which it can form a quorum: refusing that would stop a cluster that has merely lost one host.
+  is a host with which it can form a quorum: refusing that host would stop a cluster that has merely lost one host.
 """
 
 import ipaddress
@@ -37,7 +38,7 @@ from cluster.node_keys.registry import NodeKey, Registry, key_in
 FILE_NAME = "register"
 
 CHECK_S = 0.5
-"""How often a process looks whether another process has replaced the file."""
+"""How often a process checks whether another process has replaced the registry file."""
 
 encode_registry = msgspec.msgpack.Encoder().encode
 decode_registry = msgspec.msgpack.Decoder(Registry).decode
@@ -57,7 +58,8 @@ class Link(Protocol):
 
 
 class PeerCheck:
-    """The copy of the registry in a `tls` folder, and the connections of this process that it has admitted."""
+    """Admits peer connections according to the key registry in a `tls` folder, and closes them when a key is
+    revoked."""
 
     def __init__(self, folder: Path, cluster_id: str) -> None:
         self._folder = folder
@@ -73,7 +75,7 @@ class PeerCheck:
         self._quorum = 0
 
     def current(self) -> Registry:
-        """The newest registry that this host has. Costs a `stat`."""
+        """Return the newest registry that this host has. Each call does a `stat` of the file."""
         if (version := file_version(self._file)) != self._version:
             self._version = version
             stored = self._stored()
@@ -84,8 +86,10 @@ class PeerCheck:
         return self._registry
 
     async def adopt(self, registry: Registry, *, forged: Registry | None = None) -> None:
-        """Use a registry and store it for the other processes, if it is newer than the present one, or if the present
-        one is `forged`."""
+        """Switch to a registry and store it for the other processes, if it is newer than the current registry.
+
+        An older registry is accepted only if the current one equals `forged`.
+        """
         if registry.revision > self.current().revision or self._registry == forged:
             self._use(registry)
             self._is_stored = False
@@ -96,10 +100,10 @@ class PeerCheck:
                 _log.warning("register_not_stored", file=str(self._file), reason=str(error))
 
     def admit(self, link: Link, key: NodeKey) -> None:
-        """Admit a connection, until its peer's key is revoked. Raises Refused (LockedOut)."""
+        """Admit a connection until its peer's key is revoked. Raises Refused (LockedOut) if the key is not trusted."""
         self.current()
         if not self._counts(link, key):
-            why = "was withdrawn" if self._registry.is_withdrawn(key) else "is not registered"
+            why = "was revoked" if self._registry.is_withdrawn(key) else "is not registered"
             raise Refused("LockedOut", f"the key of {key.name} {why} in this cluster")
         self._links[link] = key
         if self.has_doubt and (entry := self._registry.find(key)) is not None:
@@ -107,27 +111,37 @@ class PeerCheck:
             self.has_doubt = len(self._witnesses) < 2
 
     def begin_doubt(self, members: int) -> bool:
-        """Note that this process starts, in a cluster of this many members. Returns whether it may have missed the
-        removal of a host."""
+        """Treat the registry as possibly stale at process start, in a cluster of this many members.
+
+        Returns whether this process may have missed the removal of a host.
+        """
         active = self.current().active
         self._own_hosts = {one.host for one in active if one.key == stored_key(self._folder, one.key.name)}
-        self._quorum = min(2, members // 2 + 1)  # the cluster may have fewer members than this host knows
+        # Capped, because the cluster may have shrunk since this host was last up.
+        self._quorum = min(2, members // 2 + 1)
         self.has_doubt = self._registry.enforced and len({one.host for one in active} - self._own_hosts) > 1
         return self.has_doubt
 
     def require_witness(self, key: NodeKey) -> None:
-        """Raises Unavailable (NotConnected) if only an admitted peer's own host says that it is still registered."""
+        """Check that an admitted peer's registration is confirmed by more than the peer's own host.
+
+        Raises Unavailable (NotConnected) while that confirmation is missing.
+        """
         entry = self._registry.find(key) if self.has_doubt else None
         if entry is None or entry.host in self._own_hosts:
             return
-        # Only the API processes and stewards of a host connect to all nodes, so no other host is waited for.
+        # Wait only for hosts with an API process or a steward, because only those connect to all nodes.
         awaited = {one.host for one in self._registry.recipients} - self._own_hosts - {entry.host}
         members = {one.key.name for one in self._registry.active if one.key.role == MEMBER and one.host not in awaited}
         if awaited and len(members) < self._quorum:
-            raise Unavailable("NotConnected", f"since this process started, no third host has confirmed {entry.host}")
+            raise Unavailable(
+                "NotConnected",
+                f"since this process started, no third host has confirmed that {entry.host} still belongs to the "
+                "cluster",
+            )
 
     async def wait_changed(self, revision: int) -> None:
-        """Wait until the registry has another revision. Of all waiting tasks, only one looks at the file."""
+        """Wait until the registry's revision differs from `revision`. Only one of the waiting tasks polls the file."""
         lock = self._watching.get(trio.Lock())
         self._watching.set(lock)
         if self.current().revision == revision:
@@ -136,7 +150,7 @@ class PeerCheck:
                     await doze(CHECK_S)
 
     async def watch(self) -> NoReturn:
-        """Follow the file until cancelled."""
+        """Poll the registry file for changes until cancelled."""
         while True:
             self.current()
             await doze(CHECK_S)
@@ -173,18 +187,19 @@ class PeerCheck:
 
 
 def peer_check_of(me: NodeIdentity) -> PeerCheck | None:
-    """The check of a node. None if the node has no certificate."""
+    """Return the `PeerCheck` for a node's identity, or None if the node has no certificate."""
     return None if me.files is None else peer_check_in(me.files.folder, me.cluster_id)
 
 
 @cache
 def peer_check_in(folder: Path, cluster_id: str) -> PeerCheck:
-    """This process's check for a `tls` folder."""
+    """Return this process's single `PeerCheck` for a `tls` folder."""
     return PeerCheck(folder, cluster_id)
 
 
 def stored_key(folder: Path, name: str) -> NodeKey | None:
-    """The key in a node's certificate, if the folder has the certificate and its private key."""
+    """Return the public key in a node's certificate, or None unless the folder has the certificate and its private
+    key."""
     if "/" in name or not (folder / f"{name}.key").exists():
         return None
     try:

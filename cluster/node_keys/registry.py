@@ -1,17 +1,17 @@
-"""The registry: the public keys of the cluster's nodes, and the host of each. Pure.
+"""The key registry: the public keys of the cluster's nodes, and the host of each. Does no I/O.
 
-The registry in the log is the original, and each host has a copy (`cluster.node_keys.peer_check`). A certificate of the
-cluster's CA is not enough to count as a peer, because every host has the CA's key.
+The registry in the log is authoritative, and each host has a copy (`cluster.node_keys.peer_check`). A certificate from
+the cluster's CA is not enough to be trusted as a peer, because every host has the CA's key.
 
 Rules:
-* A revoked key never counts again.
-* Until the registry is `enforced`, every other key counts. A cluster of an earlier release first has to collect the
+* A revoked key is never trusted again.
+* Until the registry is `enforced`, every other key is trusted. A cluster of an earlier release first has to collect the
   keys of all its hosts.
-* Each revision and each entry is signed by its sponsor, the node that has committed it. A host takes a revision from a
-  peer only if it trusts that sponsor. So a revoked host cannot pass a registry of its own on through a host that has
-  not heard of the revocation.
-* A host that was down follows the entries' signatures from the keys that it knows to the sponsor.
-* A chunk daemon is no sponsor.
+* Each revision and each entry is signed by its sponsor, the node that committed it. A host accepts a revision from a
+  peer only if it trusts that sponsor. So a revoked host cannot spread a forged registry through a host that has not yet
+  received the revocation.
+* A host that was down follows the chain of signatures in the entries, from the keys that it has to the sponsor.
+* A chunk daemon cannot be a sponsor.
 """
 
 from collections.abc import Collection, Iterable
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from cryptography.hazmat.primitives import hashes, serialization
     from cryptography.hazmat.primitives.asymmetric import ec
     from cryptography.hazmat.primitives.asymmetric.types import PublicKeyTypes
-else:  # nodes on Unix sockets have no certificates
+else:  # imported lazily, because nodes on Unix sockets have no certificates
     exceptions = import_lazily("cryptography.exceptions")
     x509 = import_lazily("cryptography.x509")
     hashes = import_lazily("cryptography.hazmat.primitives.hashes")
@@ -41,11 +41,11 @@ else:  # nodes on Unix sockets have no certificates
     ec = import_lazily("cryptography.hazmat.primitives.asymmetric.ec")
 
 RECIPIENT = "recipient"
-"""The role of the key with which a host opens the shared files. No certificate has this key."""
+"""The pseudo role of the key with which a host decrypts the files that hosts share. No certificate has this key."""
 
 
 class NodeKey(msgspec.Struct, frozen=True, array_like=True):
-    """What a certificate says. `public` is the key as SubjectPublicKeyInfo (DER)."""
+    """A node's name, role and public key, as stated in its certificate. `public` is a DER SubjectPublicKeyInfo."""
 
     name: str
     role: str
@@ -53,9 +53,9 @@ class NodeKey(msgspec.Struct, frozen=True, array_like=True):
 
 
 class KeyEntry(msgspec.Struct, frozen=True, array_like=True):
-    """A registered key. `host` is the address of its host; it is the node's name while the address is not known.
+    """One key in the registry. `host` is the address of its host, or the node's name while that address is unknown.
 
-    `signature` is by the public key `sponsor`. It covers the key and `revision`, at which the key was registered.
+    `signature` was made with the key `sponsor`. It covers the key and the `revision` at which the key was registered.
     """
 
     key: NodeKey
@@ -67,8 +67,11 @@ class KeyEntry(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Registry(msgspec.Struct, frozen=True, array_like=True):
-    """The entries in the order of their registration. `revision` rises by one with each change. `signature`
-    is by the public key `sponsor`, and covers all other fields."""
+    """The registry of the nodes' public keys, with the entries in order of registration.
+
+    `revision` increases by one with each change. `signature` was made with the key `sponsor`, and covers all other
+    fields.
+    """
 
     cluster_id: str = ""
     revision: int = 0
@@ -84,7 +87,7 @@ class Registry(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def recipients(self) -> list[KeyEntry]:
-        """The active entries of the keys that open the shared files."""
+        """The active entries of the keys with which hosts decrypt the shared files."""
         return [entry for entry in self.active if entry.key.role == RECIPIENT]
 
     @property
@@ -93,20 +96,20 @@ class Registry(msgspec.Struct, frozen=True, array_like=True):
         return {entry.host for entry in self.entries} - {entry.host for entry in self.active}
 
     def find(self, key: NodeKey) -> KeyEntry | None:
-        """The entry of a key, which may be revoked."""
+        """Return the entry of a key, even if it is revoked, or None if the key is not registered."""
         return next((entry for entry in self.entries if entry.key == key), None)
 
     def is_withdrawn(self, key: NodeKey) -> bool:
-        """Whether the public key was revoked, under this name or another."""
+        """Return whether the public key was revoked, under this name or another."""
         return any(entry.withdrawn and entry.key.public == key.public for entry in self.entries)
 
     def admits(self, key: NodeKey) -> bool:
-        """Whether a peer with this key counts."""
+        """Return whether a peer with this key is trusted."""
         return not self.is_withdrawn(key) and (not self.enforced or self.find(key) is not None)
 
 
 class Sponsor:
-    """A node's private key (PEM), which signs entries and revisions. It is parsed when it is first needed."""
+    """Signs registry entries and revisions with a node's private key (PEM). The key is parsed on first use."""
 
     def __init__(self, private: bytes) -> None:
         self._private = private
@@ -116,50 +119,64 @@ class Sponsor:
         with suppress(ValueError):
             if isinstance(key := serialization.load_pem_private_key(self._private, None), ec.EllipticCurvePrivateKey):
                 return key
-        raise Refused("BadKeys", "the key of this node is not an elliptic curve key, so it cannot register others")
+        raise Refused(
+            "BadKeys",
+            "the key of this node is not an elliptic curve key, so it cannot register the keys of other nodes",
+        )
 
     def entry(self, registry: Registry, key: NodeKey, host: str) -> KeyEntry:
-        """An entry for the next revision of the registry. Raises Refused (BadKeys)."""
+        """Return a signed entry for the registry's next revision. Raises Refused (BadKeys) if the signing key is
+        unusable."""
         revision = registry.revision + 1
         signature = self._key.sign(_signed(registry, key, revision), ec.ECDSA(hashes.SHA256()))
         return KeyEntry(key, host, revision, public_bytes(self._key.public_key()), signature)
 
     def next_revision(self, registry: Registry) -> Registry:
-        """A changed registry as its next revision. Raises Refused (BadKeys)."""
+        """Increment a changed registry's revision and sign it. Raises Refused (BadKeys) if the signing key is
+        unusable."""
         registry = replace(registry, revision=registry.revision + 1, sponsor=public_bytes(self._key.public_key()))
         return replace(registry, signature=self._key.sign(_signed_whole(registry), ec.ECDSA(hashes.SHA256())))
 
 
 def key_in(certificate: bytes) -> NodeKey:
-    """The key in a certificate (DER). Raises Refused (BadCertificate), ValueError."""
+    """Return the node key in a DER certificate.
+
+    Raises Refused (BadCertificate) if it has no single node name, and ValueError if it cannot be parsed.
+    """
     public = public_bytes(x509.load_der_x509_certificate(certificate).public_key())
     return NodeKey(peer_name(certificate), peer_role(certificate), public)
 
 
 def public_bytes(key: "PublicKeyTypes") -> bytes:
-    """A public key in the form that the registry has."""
+    """Encode a public key as the registry stores it: SubjectPublicKeyInfo in DER."""
     return key.public_bytes(serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo)
 
 
 def with_keys(registry: Registry, host: str, keys: Iterable[NodeKey], sponsor: Sponsor) -> Registry:
-    """Add the keys that have no entry and are not revoked. Over the limit, the oldest revoked entries are dropped.
-    Raises Refused (TooManyNodeKeys)."""
+    """Return the registry with entries for those keys that are neither registered nor revoked.
+
+    Above the size limit, the oldest revoked entries are dropped. Raises Refused (TooManyNodeKeys) if that is not
+    enough.
+    """
     new = [key for key in dict.fromkeys(keys) if registry.find(key) is None and not registry.is_withdrawn(key)]
     entries = [*registry.entries, *(sponsor.entry(registry, key, host or key.name) for key in new)]
     while len(entries) > NODE_KEYS_MAX:
         oldest = next((entry for entry in entries if entry.withdrawn), None)
         if oldest is None:
-            message = f"a cluster has at most {NODE_KEYS_MAX} keys of processes; remove the hosts that are gone"
+            message = (
+                f"a cluster can register at most {NODE_KEYS_MAX} keys for its processes; remove the hosts that are gone"
+            )
             raise Refused("TooManyNodeKeys", message)
         entries.remove(oldest)
     return replace(registry, entries=tuple(entries))
 
 
 def with_keys_in_use(registry: Registry, host: str, keys: Collection[NodeKey], sponsor: Sponsor) -> Registry:
-    """Record the keys that a host uses: add them, and revoke the host's earlier keys of the same nodes.
+    """Return the registry with the keys that a host uses added, and with its earlier keys of the same nodes revoked.
 
-    Keys that were made for an unknown host get this host. So does the key that this host has made for a member, which
-    may have run on another host at that time. If the host's address has changed, all its keys get the new one.
+    Keys that were created for an unknown host are assigned to this host. So is a key that this host created for a
+    member, which may have run on another host at that time. If the host's address has changed, all its keys get the new
+    address.
     """
     former = {entry.host for entry in registry.recipients if entry.key in keys}
     own = {key.public for key in keys}
@@ -188,17 +205,17 @@ def with_keys_in_use(registry: Registry, host: str, keys: Collection[NodeKey], s
 
 
 def with_address(registry: Registry, keys: Collection[NodeKey], former: Collection[str], host: str) -> Registry:
-    """Give all entries of the host that uses these keys its new address, if they have one of its `former` ones."""
+    """Return the registry with the host that uses these keys moved from one of its `former` addresses to `host`."""
     left = {entry.host for entry in registry.active if entry.key in keys and entry.host in former}
     entries = (replace(entry, host=host) if entry.host in left else entry for entry in registry.entries)
     return replace(registry, entries=tuple(entries))
 
 
 def without_hosts(registry: Registry, hosts: Collection[str], chunkds: Collection[str]) -> Registry:
-    """Revoke all keys of the hosts that have one of these addresses, or one of these chunk daemons. A node's
-    name serves as the address of a key whose host is not known.
+    """Return the registry with all keys revoked for the hosts that have one of these addresses or chunk daemons.
 
-    Nothing changes if the keys of these daemons were revoked already, because a successor may have the address.
+    A node's name serves as the address of a key whose host is unknown. Nothing changes if the keys of these daemons
+    were already revoked, because a replacement host may have the same address.
     """
     theirs = [entry for entry in registry.entries if entry.key.name in chunkds]
     if theirs and all(entry.withdrawn for entry in theirs):
@@ -209,10 +226,10 @@ def without_hosts(registry: Registry, hosts: Collection[str], chunkds: Collectio
 
 
 def may_replace(known: Registry, offered: Registry, sender: NodeKey) -> bool:
-    """Whether a host takes the registry that a peer offers, in place of the one that it knows."""
+    """Return whether a host should accept the registry that a peer offers, replacing the `known` one."""
     if offered.cluster_id != known.cluster_id or offered.revision <= known.revision:
         return False
-    if not known.enforced:  # the host may know no sponsor yet
+    if not known.enforced:  # this host may not have any sponsor's key yet
         return known.admits(sender) and sender.role != CHUNK_DAEMON
     sponsors = {entry.key.public for entry in known.active if entry.key.role != CHUNK_DAEMON}
     for entry in offered.entries:

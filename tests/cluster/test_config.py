@@ -91,10 +91,10 @@ def test_defaults_of_limits_and_timings_are_not_written() -> None:
     [
         ("cluster_id", "clusterid", "did you mean 'cluster_id'"),
         ("slot = 1", 'slott = 1\nslot = "x"', "'member.slott'; did you mean 'slot'"),
-        ("format = 1", "format = 2", "format is 2; this version reads 1"),
+        ("format = 1", "format = 2", "format is 2; this version of Trilith supports only format 1"),
         ("slot = 1", 'slot = "one"', "slot"),
         ("slot = 3", "slot = 2", "slots must be 1 to 3"),
-        ('name = "meta-2"', 'name = "meta-1"', "given twice: meta-1"),
+        ('name = "meta-2"', 'name = "meta-1"', "used more than once: meta-1"),
         ("unix:run/c1", "udp:run/c1", "neither unix:PATH nor tcp:HOST:PORT"),
         ("unix:run/c1", "tcp:host:70000", "port 0 to 65535"),
         ("copies = 3", "copies = 0", "copies is 0"),
@@ -163,7 +163,7 @@ def test_nodes_are_found_by_name() -> None:
         "steward-1",
     ]
     assert made.role("node-2") is made.chunkd[1]
-    with pytest.raises(Refused, match="there are: meta-1"):
+    with pytest.raises(Refused, match="the nodes are: meta-1"):
         made.role("meta-9")
 
 
@@ -205,7 +205,7 @@ def test_a_bad_address_is_refused(text: str) -> None:
 
 def test_a_socket_path_that_the_kernel_cannot_take_is_refused_with_its_length() -> None:
     assert address("unix:/" + "x" * (UNIX_PATH_BYTES_MAX - 1)) is not None
-    with pytest.raises(Refused, match="108 bytes; at most 107"):
+    with pytest.raises(Refused, match="108 bytes long; the limit is 107"):
         address("unix:/" + "x" * UNIX_PATH_BYTES_MAX)
     with pytest.raises(Refused, match="109 bytes"):
         address("unix:" + "ä" * 52, "/" + "y" * 3)
@@ -239,7 +239,7 @@ def test_former_names_of_keys_are_read(tmp_path: Path) -> None:
 
 def test_a_key_under_both_names_is_refused(tmp_path: Path) -> None:
     text = dump(config()) + "[timings]\nwalk_every_s = 7.0\nscrub_interval_s = 8.0\n"
-    assert "timings.walk_every_s is the former name of timings.scrub_interval_s" in refusal(tmp_path, text)
+    assert "timings.walk_every_s is the old name of timings.scrub_interval_s" in refusal(tmp_path, text)
 
 
 @pytest.mark.parametrize(

@@ -125,7 +125,7 @@ def test_a_file_system_without_folder_locks_is_named_as_the_reason(
 
     monkeypatch.setattr(fcntl, "flock", flock)
     opened = watch_descriptors()
-    with pytest.raises(Refused, match="cannot lock a folder") as refused:
+    with pytest.raises(Refused, match="cannot lock a directory") as refused:
         lock_folder(tmp_path)
     assert refused.value.code == "CannotLock"
     assert opened() == []

@@ -34,5 +34,5 @@ def test_an_unknown_kind_is_not_decoded() -> None:
 
 def test_errors_are_never_pickled() -> None:
     for action in (pickle.dumps, copy.copy):
-        with pytest.raises(TypeError, match="never pickled"):
+        with pytest.raises(TypeError, match="cannot be pickled"):
             action(Refused("Code", "what"))

@@ -266,7 +266,7 @@ def test_keys_are_private_and_created_once() -> None:
 def test_only_host_labels_get_certificates(name: str) -> None:
     with short_folder() as folder:
         make_ca(folder, CLUSTER)
-        with pytest.raises(Refused, match="cannot be certified"):
+        with pytest.raises(Refused, match="cannot issue a certificate"):
             make_node_certificate(folder, name)
 
 
@@ -304,7 +304,7 @@ def test_a_command_uses_the_identity_of_a_node_of_its_host_and_without_tcp_the_o
     config = Config(format=1, cluster_id=CLUSTER, member=(member,), chunkd=(chunkd,), api=(api,), base=str(tmp_path))
     assert operator_identity(config) == NodeIdentity(CLUSTER, "operator")
     config = msgspec.structs.replace(config, member=(msgspec.structs.replace(member, listen="tcp:127.0.0.1:1"),))
-    with pytest.raises(Refused, match="has the keys of no node"):
+    with pytest.raises(Refused, match="contains no node keys"):
         operator_identity(config)
     make_ca(tmp_path / "tls", CLUSTER)
     make_node_certificate(tmp_path / "tls", "c")
@@ -327,9 +327,9 @@ def test_imported_keys_never_replace_others(tmp_path: Path) -> None:
         assert stat.S_IMODE((tmp_path / file).stat().st_mode) == 0o600
     assert read_cluster_key(tmp_path / "cluster.key") == read_cluster_key(tmp_path / "old.key")
     assert read_credentials(tmp_path / "credentials.json") == read_credentials(tmp_path / "old.json")
-    with pytest.raises(Refused, match="another cluster key"):
+    with pytest.raises(Refused, match="different cluster keys"):
         import_cluster_key(tmp_path / "other.key", tmp_path / "cluster.key")
-    with pytest.raises(Refused, match="another root key"):
+    with pytest.raises(Refused, match="different root keys"):
         import_credentials(tmp_path / "other.json", tmp_path / "credentials.json")
     with pytest.raises(Refused, match="is missing"):
         import_cluster_key(tmp_path / "none", tmp_path / "new.key")

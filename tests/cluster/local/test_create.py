@@ -58,7 +58,7 @@ def test_cluster_between_hosts_has_keys_for_each_node(tmp_path: Path, monkeypatc
     assert mode(folder / "credentials.json") == mode(folder / "cluster.key") == 0o600
     assert read_credentials(folder / "credentials.json").secret_key not in (folder / FILE_NAME).read_text()
     assert {api.object_listen for api in made.api} == {"127.0.0.1:1"}
-    with pytest.raises(Refused, match="created once"):
+    with pytest.raises(Refused, match="already has a cluster"):
         create(folder, SMALL)
 
 
@@ -161,7 +161,7 @@ def test_private_folder_is_only_for_this_user(tmp_path: Path) -> None:
     ensure_private_folder(tmp_path / "open")
     assert mode(tmp_path / "open") == 0o700
     (tmp_path / "link").symlink_to(tmp_path / "open")
-    with pytest.raises(Refused, match="not a folder of this user"):
+    with pytest.raises(Refused, match="not a directory that the current user owns"):
         ensure_private_folder(tmp_path / "link")
 
 

@@ -72,7 +72,7 @@ def test_root_keeps_its_rights_only_for_the_paths_that_it_names(cluster):
             sudo.provide_drive(cluster.parent / "unnamed")
         (link := cluster / "link").symlink_to(private)
         for step in (sudo.readable, lambda file: sudo.deliver(io.BytesIO(), file)):
-            with pytest.raises(OSError, match="does not follow"):
+            with pytest.raises(OSError, match="refusing to follow"):
                 step(link / "key")
         sudo.give_up_root()
         with pytest.raises(PermissionError):
@@ -80,7 +80,7 @@ def test_root_keeps_its_rights_only_for_the_paths_that_it_names(cluster):
 
     made = (private, private / "output", cluster.parent / "new", cluster.parent / "new/disk", cluster / "link")
     assert [one.lstat().st_uid for one in made] == [0, 0, 0, OWNER, OWNER]
-    with pytest.raises(Refused, match="does not write through"):
+    with pytest.raises(Refused, match="refusing to write as root through"):
         act_as_owner(cluster / "link/new")
 
 

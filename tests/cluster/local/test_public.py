@@ -87,7 +87,7 @@ def test_the_certificate_of_the_operator_replaces_the_authority(tmp_path: Path) 
 
 @pytest.mark.parametrize("name", ["", "a b", "a/b", "*", "ä.example"])
 def test_a_bad_name_is_refused_before_anything_is_written(tmp_path: Path, name: str) -> None:
-    with pytest.raises(Refused, match="neither an address nor a name"):
+    with pytest.raises(Refused, match="neither an IP address nor a DNS name"):
         public.issue(tmp_path, [name])
     assert not any(tmp_path.iterdir())
 

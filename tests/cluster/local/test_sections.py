@@ -108,7 +108,7 @@ def test_daemons_in_inline_tables_are_added_and_removed(file: Path) -> None:
 
 def test_a_file_that_cannot_be_changed_safely_stays_as_it_is(file: Path, monkeypatch) -> None:
     before = file.read_bytes()
-    with pytest.raises(Refused, match="given twice: chunk-1"):
+    with pytest.raises(Refused, match="used more than once: chunk-1"):
         add_section(str(file.parent), NODES[1])
     monkeypatch.setattr(
         "cluster.local.toml_text.with_values", lambda text, _: f"copies = 1\n{text}".replace("copies = 3", "")

@@ -34,10 +34,10 @@ from tests.polling import until
 @pytest.mark.parametrize(
     ("end", "text"),
     [
-        (0, "ended with code 0 (DONE)"),
-        (70, "ended with code 70 (INTERNAL)"),
-        (78, "ended with code 78 (CONFIG)"),
-        (1, "ended with code 1 (unknown)"),
+        (0, "exited with code 0 (DONE)"),
+        (70, "exited with code 70 (INTERNAL)"),
+        (78, "exited with code 78 (CONFIG)"),
+        (1, "exited with code 1 (unknown)"),
         (-9, "was killed by SIGKILL"),
         (-35, "was killed by signal 35"),
         (OSError(11, "Try again"), "could not be started ([Errno 11] Try again)"),
@@ -138,7 +138,7 @@ async def test_backoff_doubles_until_a_process_was_ready(tmp_path: Path) -> None
 async def test_the_end_of_a_retired_node_is_not_reported_as_a_wrong_configuration(tmp_path):
     script = """echo '{"event":"retired","reason":"it has moved"}' >&2; exit 78"""
     async with supervisor(tmp_path, messages := Messages(), chunk=shell(script)).running():
-        assert (await messages.next()).startswith("chunk-1 has ended here: it has moved; see ")
+        assert (await messages.next()).startswith("chunk-1 has stopped on this host: it has moved; see ")
 
 
 @pytest.mark.probe
@@ -149,7 +149,7 @@ async def test_some_exit_codes_are_reported_and_not_followed_by_a_restart(tmp_pa
     made = supervisor(tmp_path, messages, chunk=shell(script))
     async with made.running():
         text = await messages.next()
-        assert text.startswith(f"chunk-1 ended with code {code}")
+        assert text.startswith(f"chunk-1 exited with code {code}")
         assert "is not restarted: the disk is gone; see " in text
         assert made.given_up == {"chunk-1"}
         assert made.children[1].given_up == code
@@ -189,7 +189,7 @@ async def test_a_start_request_is_fulfilled_once_the_process_is_ready(tmp_path: 
             await trio.to_thread.run_sync((tmp_path / "serve").write_text, "x\n")
             await until(lambda: child.was_ready)
             await trio.to_thread.run_sync((tmp_path / "end").write_text, "x\n")
-            assert "ended with code 78 (CONFIG) and is not restarted" in await messages.next()
+            assert "exited with code 78 (CONFIG) and is not restarted" in await messages.next()
             assert not child.wanted.is_set()
             assert made.given_up == {"chunk-1"}
     assert (tmp_path / "lives").read_text() == "life\n"
@@ -248,7 +248,7 @@ async def test_a_process_that_ignores_sigterm_is_killed(tmp_path: Path) -> None:
         await trio.to_thread.run_sync(read_lines, started, 1)
     assert made.children[0].process is not None
     assert made.children[0].process.returncode == -signal.SIGKILL
-    assert any(text.startswith("meta-1 did not end within") for text in messages.rest())
+    assert any(text.startswith("meta-1 did not stop within") for text in messages.rest())
 
 
 @pytest.fixture
@@ -272,7 +272,7 @@ async def test_process_of_an_earlier_supervisor_is_ended_first(
     os.mkfifo(started)
     made = supervisor(tmp_path, messages, meta=shell("echo up > started; exec sleep 600"))
     async with made.running():
-        assert "meta-1 of an earlier supervisor still runs" in await messages.next()
+        assert "meta-1 of an earlier supervisor is still running" in await messages.next()
         await trio.to_thread.run_sync(read_lines, started, 1)
         assert earlier.poll() == -signal.SIGTERM
 
@@ -294,7 +294,7 @@ async def test_closed_terminal_and_full_disk_do_not_end_the_supervisor(tmp_path:
     async with made.running():
         texts = [await messages.next() for _ in range(4)]
         assert any("the pid file of api-1" in text for text in texts)
-        assert sum("meta-1 ended with code 70" in text for text in texts) >= 2
+        assert sum("meta-1 exited with code 70" in text for text in texts) >= 2
         process = made.children[2].process
         assert process is not None
         assert process.poll() is None
@@ -316,11 +316,11 @@ async def test_a_node_is_added_and_ended_on_request(tmp_path: Path, monkeypatch:
             await until(lambda: read_pid(run / "chunk-2.pid") is not None)
             for name in ("api-1", "chunk-9", "chunk-2"):
                 ask_to_end(run, name)
-            assert await messages.next() == "chunk-2 has ended, as requested"
+            assert await messages.next() == "chunk-2 was stopped and removed, as requested"
             assert read_pid(run / "chunk-2.pid") is None
             assert [child.name for child in made.children] == ["meta-1", "chunk-1", "api-1", "steward-1"]
             ask_to_end(run, "meta-1")
-            assert await messages.next() == "meta-1 has ended, as requested"
+            assert await messages.next() == "meta-1 was stopped and removed, as requested"
             assert [child.name for child in made.children] == ["chunk-1", "api-1", "steward-1"]
 
 
@@ -368,7 +368,7 @@ async def test_a_node_that_is_ending_can_be_ended_and_started_again(
                 await until(lambda: not [*run.glob("*.start"), *run.glob("*.end")])
             assert child in made.children
             await trio.to_thread.run_sync((tmp_path / "end").write_text, "x\n")
-            assert await messages.next() == "chunk-1 has ended, as requested"
+            assert await messages.next() == "chunk-1 was stopped and removed, as requested"
             await until(lambda: read_pid(run / "chunk-1.pid") is not None)
             assert [other.name for other in made.children] == ["meta-1", "api-1", "steward-1", "chunk-1"]
     assert messages.rest() == []
@@ -385,7 +385,7 @@ async def test_no_request_ends_the_supervisor(tmp_path: Path, monkeypatch: pytes
         async with made.running():
             reported = {await messages.next() for _ in range(4)}
             assert {text.partition(":")[0] for text in reported} == {
-                "a request to start or end a node",
+                "cannot process a request to start or stop a node",
                 "an earlier process of chunk-1",
                 "the pid file of chunk-1",
             }
@@ -412,4 +412,4 @@ async def test_the_end_of_a_process_is_noticed_without_a_free_descriptor(
     monkeypatch.setattr("cluster.local.exits.open_pidfd", none_left)
     messages = Messages()
     async with supervisor(tmp_path, messages, chunk=shell("sleep 0.1; exit 70")).running():
-        assert "chunk-1 ended with code 70" in await messages.next()
+        assert "chunk-1 exited with code 70" in await messages.next()
