@@ -1,8 +1,11 @@
-"""`python -P -m chunkd --config FILE --node NAME [--prepare]`: one chunk daemon.
+"""Runs one chunk daemon: `python -P -m chunkd --config FILE --node NAME [--prepare]`.
 
-Exit codes: 0 ended by SIGTERM or SIGINT (or the disk is prepared), 70 internal failure, 74 the disk cannot be read, 75
-the disk was lost while the daemon ran, 78 wrong configuration or folder (also: a folder without its disk id, an
-unmounted disk).
+Exit codes:
+* 0: stopped by SIGTERM or SIGINT, or the disk was prepared.
+* 70: internal failure.
+* 74: the disk cannot be read.
+* 75: the disk was lost while the daemon ran.
+* 78: wrong configuration or folder. This includes a folder without its disk id, and an unmounted disk.
 """
 
 import argparse
@@ -31,14 +34,15 @@ from cluster.rpc.catch_up import catch_up
 from cluster.tasks import leaves
 
 LISTED_S = 0.05
-"""A start waits this long for the list of the chunks, so that a small disk reports their number at once."""
+"""How long the daemon waits at startup for its chunks to be listed, so that a small disk reports the right chunk count
+from the start."""
 
 _log = get_logger("chunkd")
 
 
 def main() -> int:
-    """Run the chunk daemon named on the command line; returns the exit code."""
-    parser = argparse.ArgumentParser(prog="python -m chunkd", description="One chunk daemon of a Trilith cluster.")
+    """Run the chunk daemon named on the command line, and return the exit code."""
+    parser = argparse.ArgumentParser(prog="python -m chunkd", description="Run one chunk daemon of a Trilith cluster.")
     parser.add_argument("--prepare", action="store_true", help="format an empty folder as a disk, and exit")
     options = start_role("chunkd", parser)
     try:
@@ -59,12 +63,17 @@ def main() -> int:
 
 
 def _prepare(node: ChunkdConfig, config: Config) -> None:
-    """Format the node's first disk, or a replacement disk, which gets a new id. For a replacement, also ask the
-    supervisor to start the node, in case it has stopped restarting the node. Raises as `layout.prepare`."""
-    from cluster.local.supervisor import RUN_NAME, ask_to_start  # 20 ms, not needed to start a daemon
+    """Format the node's first disk, or a replacement disk, which gets a new id.
+
+    For a replacement, also ask the supervisor to start the node, in case the supervisor has stopped restarting it.
+    Raises the same errors as `layout.prepare`.
+    """
+    # Late import: it takes 20 ms, and a daemon does not need it.
+    from cluster.local.supervisor import RUN_NAME, ask_to_start
 
     directory = config.path(node.directory)
-    if not Path(config.base, FILE_NAME).exists():  # while a cluster is being created, its file has another name
+    # The config file has a temporary name while the cluster is being created.
+    if not Path(config.base, FILE_NAME).exists():
         layout.prepare(directory, config.cluster_id, node.disk_id)
         return
     disk_id = prepare_replacement(config, node)
@@ -107,8 +116,11 @@ async def run(node: ChunkdConfig, config: Config) -> None:
 
 
 def open_store(node: ChunkdConfig, config: Config) -> Store:
-    """Open the node's disk. Raises as Store does. The message of Refused (NoDisk) names the command that puts a new
-    disk into use."""
+    """Open the node's disk.
+
+    Raises the same errors as `Store`. If the folder is not a disk (Refused, NoDisk), the message includes the command
+    that replaces the disk.
+    """
 
     def changed(state: DiskState, reason: str) -> None:
         (_log.info if state == "ok" else _log.error)("disk_state", state=state, reason=reason)
@@ -127,23 +139,24 @@ def open_store(node: ChunkdConfig, config: Config) -> Store:
         if error.code != "NoDisk":
             raise
         raise Refused(
-            error.code, f"{error.message} A new, empty disk takes its place by {replace_disk(node.name, config.base)}"
+            error.code,
+            f"{error.message} To replace the disk with a new, empty one, run {replace_disk(node.name, config.base)}",
         ) from error
 
 
 def keep_memory() -> None:
-    """Make malloc keep freed buffers, in one heap."""
+    """Configure malloc to keep freed buffers for reuse, and to use one heap for all threads."""
     keep_freed_memory()
-    use_one_heap()  # otherwise each thread that has compacted keeps its own 4 MiB
+    use_one_heap()  # otherwise each thread that has run a compaction keeps its own 4 MiB
 
 
 def _explain(error: Exception) -> int:
-    """Log an error that ended the process, and return its exit code."""
+    """Log the error that stopped the process, and return the matching exit code."""
     errors = list(leaves(error))
     for kind, event, code in (
         (Refused, "refused", RoleExit.CONFIG),
         (DiskGone, "disk_gone", RoleExit.AGAIN),
-        (Unavailable, "not_started", RoleExit.INTERNAL),  # perhaps the host lacks the listen address for now
+        (Unavailable, "not_started", RoleExit.INTERNAL),  # the host may not have the listen address yet
         (OSError, "disk_unreadable", RoleExit.DISK),
     ):
         if all(isinstance(one, kind) for one in errors):

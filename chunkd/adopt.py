@@ -26,7 +26,8 @@ from cluster.errors import Refused
 
 
 class Adopted(msgspec.Struct, frozen=True):
-    """A disk, its previous cluster, the number of its replicas, and how many of them came from its trash."""
+    """The result of adopting a disk: its id, its previous cluster, its number of replicas, and how many of those
+    replicas were restored from its trash."""
 
     disk_id: str
     cluster_id: str
@@ -35,24 +36,29 @@ class Adopted(msgspec.Struct, frozen=True):
 
 
 def look(directory: Path, disk: Disk | None = None) -> Adopted:
-    """Describe the disk in a folder; changes nothing. Raises Refused (NoDisk, BadFormat), OSError."""
+    """Describe the disk in a folder without changing anything.
+
+    Raises Refused (NoDisk, BadFormat) if the folder is not a valid disk, and OSError if it cannot be read.
+    """
     found = folder.read_format(directory)
     return Adopted(found.disk_id, found.cluster_id, _count(disk or Disk(), Layout(directory)))
 
 
 def adopt(directory: Path, cluster_id: str, disk: Disk | None = None) -> Adopted:
-    """Give the disk to the cluster and describe what it was before. A disk of this cluster is left unchanged.
+    """Assign the disk to the given cluster, and return a description that has the disk's previous cluster id. A disk
+    that already belongs to the cluster is left unchanged.
 
-    Raises Refused (NoDisk, BadFormat, DiskInUse), OSError.
+    Raises Refused if the folder is not a valid disk (NoDisk, BadFormat) or a daemon uses it (DiskInUse), and OSError.
     """
     disk = disk or Disk()
     layout = Layout(directory)
     found = folder.read_format(directory)
     lock = lock_folder(
-        directory, busy=Refused("DiskInUse", f"a daemon uses {directory}; stop the cluster {found.cluster_id} first")
+        directory,
+        busy=Refused("DiskInUse", f"{directory} is in use by a chunk daemon; stop cluster {found.cluster_id} first"),
     )
     try:
-        found = folder.read_format(directory)  # again, now that nobody else can change it
+        found = folder.read_format(directory)  # read again under the lock, in case the format changed
         taken_back = 0
         if found.cluster_id != cluster_id:
             folder.mend(disk, layout)

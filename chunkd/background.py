@@ -1,7 +1,8 @@
-"""The transfers of repair: copies between daemons, and the steward's reads and writes of fragments.
+"""Background transfers for repair: copies between daemons, and the steward's reads and writes of fragments.
 
-They keep to the disk's budget and to the host's ceiling. A transfer holds its chunks in memory and reads or writes each
-in one turn, so a spinning disk does not seek within a chunk, and no turn waits for the network.
+These transfers are limited by the disk's time budget and by the host's bandwidth ceiling. A transfer keeps its chunks
+in memory, and reads or writes each chunk within one turn (one time slice of the budget). So a spinning disk does not
+seek within a chunk, and no turn waits for the network.
 """
 
 from collections.abc import Sequence
@@ -28,16 +29,16 @@ from cluster.identity import NodeIdentity
 from cluster.rpc.server import Request, TransferStream
 
 READS_PER_TURN = 32
-"""Chunks of a batch that are read in one turn (0.2 s on a spinning disk)."""
+"""How many chunks of a batch are read in one time slice of the disk budget (0.2 s on a spinning disk)."""
 
 FILES_PER_TURN = 8
-"""The same for writing, on a disk without packs."""
+"""How many chunks of a batch are written in one time slice of the disk budget, on a disk without packs."""
 
 _encode = msgspec.msgpack.Encoder().encode
 
 
 class BackgroundTransfers:
-    """The background transfers of one store."""
+    """Handles the background (repair) transfers into and out of one store."""
 
     def __init__(self, store: Store, node: ChunkdConfig, config: Config, me: NodeIdentity, threads: Threads) -> None:
         self._store = store
@@ -49,14 +50,15 @@ class BackgroundTransfers:
         self._sources: dict[str, ChunkClient] = {}
 
     def close(self) -> None:
-        """Close the connections to other daemons, each after its present transfer. A later copy opens a new one."""
+        """Close each connection to another daemon once its current transfer ends. A later copy opens a new
+        connection."""
         while self._sources:
             self._sources.popitem()[1].close()
 
-    # ---- into this disk
+    # ---- transfers into this disk
 
     async def copy_from(self, request: Request) -> bytes:
-        """COPY_FROM."""
+        """Handle COPY_FROM: fetch one chunk from another daemon and store it."""
         body = decode(request, messages.CopyRequest)
         check_disk(self._node, self._store, body.disk_id)
         name = chunk_name(request, body.chunk_id)
@@ -67,7 +69,7 @@ class BackgroundTransfers:
         return b""
 
     async def copy_many(self, request: Request) -> bytes:
-        """COPY_MANY."""
+        """Handle COPY_MANY: fetch a batch of chunks from another daemon, store them, and return each chunk's error."""
         body = decode(request, messages.CopyManyRequest)
         check_disk(self._node, self._store, body.disk_id)
         names = chunk_names(request, body.ids)
@@ -91,11 +93,11 @@ class BackgroundTransfers:
         return errors
 
     async def put(self, request: Request, stream: TransferStream, body: messages.PutRequest) -> None:
-        """PUT with `background`."""
+        """Handle a PUT with `background` set: receive and store a chunk within the disk's budget."""
         name = chunk_name(request, body.chunk_id)
         if reason := invalid(body.chunk_id, body.length, body.hashes):
             raise Refused("ChunkMismatch", reason)
-        data = piece_buffer(body.length)  # takes no memory until it is filled
+        data = piece_buffer(body.length)  # uses no physical memory until it is written to
         if is_eager := body.length <= messages.EAGER_BYTES_MAX:
             await stream.receive_raw_into(data)
         async with self._budget.transfer("in", request.deadline) as until:
@@ -107,25 +109,31 @@ class BackgroundTransfers:
         await stream.send_response(b"")
 
     def _write(self, name: Name, data: memoryview, hashes: bytes, seen: int) -> None:
-        self._store.put(name, data, hashes, seen, len(data) < PIECE_BYTES)  # repair must not displace what clients read
+        # Keep repair data from evicting client data from the page cache.
+        self._store.put(name, data, hashes, seen, len(data) < PIECE_BYTES)
 
     def _source(self, name: str, where: str) -> ChunkClient:
-        """The client for another daemon, at the address `where` or else at the configured address. With TLS the client
-        connects only to a peer whose certificate has this name. Raises Refused (UnknownNode, BadAddress)."""
+        """Return the client for another daemon, at the address `where`, or at the configured address if `where` is
+        empty.
+
+        With TLS, the client only connects to a peer whose certificate has this name. Raises Refused if the name is not
+        another chunk daemon (UnknownNode) or the address is invalid (BadAddress).
+        """
         found = ChunkdConfig(name=name, disk_id="", listen=where, directory="") if where else self._config.role(name)
         if not isinstance(found, ChunkdConfig) or name == self._node.name:
-            raise Refused("UnknownNode", f"{name} is not another chunk daemon")
+            raise Refused("UnknownNode", f"cannot copy from {name}: it is not another chunk daemon")
         known = self._sources.get(name)
         if known is None or known.address != address(found.dial or found.listen, self._config.base):
-            self._sources[name] = ChunkClient(found, self._config, self._me, HashLists(0))  # reads each chunk once
+            # No hash list cache, since each chunk is read once.
+            self._sources[name] = ChunkClient(found, self._config, self._me, HashLists(0))
             if known is not None:
                 known.close()
         return self._sources[name]
 
-    # ---- out of this disk
+    # ---- transfers out of this disk
 
     async def get(self, request: Request, stream: TransferStream, body: messages.GetRequest) -> None:
-        """GET with `background`."""
+        """Handle a GET with `background` set: read and send a range of a chunk within the disk's budget."""
         name = chunk_name(request, body.chunk_id)
         async with self._budget.transfer("out", request.deadline) as until:
             response, data, fault = await self._threads.in_turn(self._read, name, body, until=until)
@@ -137,7 +145,10 @@ class BackgroundTransfers:
     def _read(
         self, name: Name, body: messages.GetRequest
     ) -> tuple[messages.GetResponse, memoryview, TrilithError | None]:
-        """Read a range. After an error, the pieces before it are still of use for decoding."""
+        """Read a range of a chunk, and return the response, the data and the read error, if any.
+
+        After an error, the data read so far is returned, because it is still useful for decoding.
+        """
         with closing(self._store.open_chunk(name)) as chunk:
             start, stop = covered_range(body, chunk.length)
             response, data = messages.GetResponse(chunk.length, chunk.hashes), piece_buffer(stop - start)
@@ -150,12 +161,12 @@ class BackgroundTransfers:
             return response, data, None
 
     async def get_many(self, request: Request, stream: TransferStream) -> None:
-        """GET_MANY."""
+        """Handle GET_MANY: read a batch of chunks within the disk's budget, and send them."""
         names = chunk_names(request, decode(request, messages.GetManyRequest).ids)
         found: list[messages.BatchEntry] = []
         data = bytearray()
         async with self._budget.transfer("out", request.deadline) as until:
-            # The target needs the rest of its time to write what was read.
+            # Stop reading early, because the receiving daemon needs the remaining time to write the chunks.
             reading_until = part_of(until, WAIT_SHARE)
             try:
                 for some in batched(names, READS_PER_TURN, strict=False):
@@ -173,7 +184,9 @@ class BackgroundTransfers:
         try:
             with closing(self._store.open_chunk(name)) as chunk:
                 if len(data) + chunk.length > messages.BATCH_BYTES_MAX:
-                    refusal = Refused("BadRequest", f"a batch has at most {messages.BATCH_BYTES_MAX} bytes")
+                    refusal = Refused(
+                        "BadRequest", f"a batch of chunks must not exceed {messages.BATCH_BYTES_MAX} bytes"
+                    )
                     return messages.BatchEntry(error=refusal.to_wire())
                 chunk.read_into(content := memoryview(bytearray(chunk.length)), 0)
         except TrilithError as error:

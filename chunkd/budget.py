@@ -1,13 +1,13 @@
-"""The share of a disk's time that background work gets: repair, verification and compaction.
+"""Limits the share of a disk's time that background work gets: repair, verification and compaction.
 
 Rules:
-* Background work runs in turns, one at a time, in the order of arrival. Clients never wait for the budget, so a client
-  finds at most one turn ahead of it at the disk.
-* While clients wait for the disk, the next turn waits, at most three times as long as the last turn took.
-* Clients wait behind turns for at most a quarter of the time. Otherwise even a free disk rests, so that a single client
-  does not find a turn in each of its pauses.
+* Background work runs in turns (time slices), one at a time, in order of arrival. Clients never wait for the budget, so
+  a client has at most one turn ahead of it at the disk.
+* While clients wait for the disk, the next turn is delayed, by at most three times the duration of the last turn.
+* Clients wait behind turns for at most a quarter of the time. Beyond that, background work pauses even if the disk is
+  free, so that a turn does not start in every gap between the requests of a single client.
 
-So background work gets a quarter of the time while clients wait, and all of it otherwise.
+So background work gets a quarter of the disk's time while clients wait, and all of it otherwise.
 """
 
 import math
@@ -26,21 +26,21 @@ from cluster.memory import memory_budget
 SHARE = 0.25
 
 AVERAGED_S = 1.0
-"""The time over which the waits of clients are averaged."""
+"""The time window over which the clients' waiting time is averaged."""
 
 TRANSFERS_MAX = 8
-"""Background transfers in each direction. Each holds up to 8 MiB. The directions have separate limits, because
-a transfer into this disk waits for a transfer out of another disk."""
+"""Maximum number of concurrent background transfers in each direction. Each transfer holds up to 8 MiB. The directions
+have separate limits, because a transfer into this disk waits for a transfer out of another disk."""
 
 WAITING_MAX = 256
-"""Transfers in each direction that wait to begin."""
+"""Maximum number of background transfers in each direction that wait to start."""
 
 STALLED_S = 20.0
-"""A turn that takes this long shows a fault of the disk."""
+"""The disk counts as stalled if one time slice of background work takes this long."""
 
 
 class Budget:
-    """The budget of one disk."""
+    """Schedules the background work of one disk, so that it does not slow down client requests."""
 
     def __init__(self) -> None:
         self._turns = trio.StrictFIFOLock()
@@ -60,7 +60,7 @@ class Budget:
 
     @contextmanager
     def client(self) -> Iterator[None]:
-        """Mark the time in which a client waits for the disk."""
+        """Record that a client is waiting for the disk for the duration of the `with` block."""
         self.add_client()
         try:
             yield
@@ -69,21 +69,21 @@ class Budget:
 
     @property
     def is_asleep(self) -> bool:
-        """Whether routine work leaves the drive alone, because nobody has used it for a while (`cluster.idle`)."""
+        """Whether the drive has been unused for so long that routine work should not wake it (`cluster.idle`)."""
         return not self._clients and not self.has_transfers and may_sleep(self._used_at)
 
     def note_use(self) -> None:
-        """Note that the drive is awake."""
+        """Record that the drive was just used, and is therefore awake."""
         self._used_at = trio.current_time()
 
     def add_client(self) -> None:
-        """Note that a client begins to wait for the disk."""
+        """Record that a client has started to wait for the disk."""
         if not self._clients:
             self._clients_since = trio.current_time()
         self._clients += 1
 
     def remove_client(self) -> None:
-        """Note that the wait of a client has ended."""
+        """Record that a client has stopped waiting for the disk."""
         self._clients -= 1
         if not self._clients:
             self._used_at = trio.current_time()
@@ -93,14 +93,18 @@ class Budget:
 
     @asynccontextmanager
     async def transfer(self, direction: Direction, deadline: float) -> AsyncIterator[float]:
-        """Admit a background transfer, and yield the time until which it may wait for turns.
+        """Admit a background transfer, and yield the time until which the transfer may wait for the disk.
 
-        Raises Unavailable (Overloaded, DiskStalled).
+        Raises Unavailable if the transfer cannot start in time (Overloaded) or the disk hangs (DiskStalled).
         """
         free, until = self._transfers[direction], part_of(deadline, WAIT_SHARE)
         self._check_progress()
         if free.statistics().tasks_waiting >= WAITING_MAX:
-            raise Unavailable("Overloaded", f"{WAITING_MAX} background transfers are waiting", retry_after_s=1.0)
+            raise Unavailable(
+                "Overloaded",
+                f"the disk is overloaded: {WAITING_MAX} background transfers are waiting",
+                retry_after_s=1.0,
+            )
         with give_up_at(part_of(deadline, BEGIN_SHARE)):
             await free.acquire()
         try:
@@ -110,7 +114,10 @@ class Budget:
 
     @asynccontextmanager
     async def turn(self, until: float = math.inf) -> AsyncIterator[None]:
-        """Use the disk for one turn. Raises Unavailable (Overloaded) if the turn does not begin by `until`."""
+        """Reserve the disk for one time slice of background work.
+
+        Raises Unavailable (Overloaded) if the time slice does not start by `until`.
+        """
         with give_up_at(until):
             await self._turns.acquire()
         try:
@@ -138,9 +145,9 @@ class Budget:
         self._turn_began = math.inf
 
     def _clients_waited_s(self) -> float:
-        """The time since the start in which at least one client has waited."""
+        """Return the total time since startup during which at least one client was waiting for the disk."""
         return self._clients_s + (trio.current_time() - self._clients_since if self._clients else 0.0)
 
     def _check_progress(self) -> None:
         if (took_s := trio.current_time() - self._turn_began) >= STALLED_S:
-            raise Unavailable("DiskStalled", f"a call to the disk has not returned for {took_s:.0f} s")
+            raise Unavailable("DiskStalled", f"the disk is stalled: an I/O call has not returned for {took_s:.0f} s")

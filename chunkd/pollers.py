@@ -1,9 +1,9 @@
-"""The processes that poll this daemon's status. Pure: the caller passes the time.
+"""Tracks the processes that poll this daemon's status. Does no I/O; the caller passes the time.
 
-API processes and stewards have no address that another host could call, and only the configuration of their own host
-names them. But each of them polls every daemon. So a daemon reports which of these processes it expects and which it
-hears, and the status of the cluster combines the reports of all daemons. A daemon also passes on what each process
-reports of its workers.
+API processes and stewards have no address that another host could call, and they appear only in the configuration of
+their own host. But each of them polls every daemon. So a daemon reports which of these processes it expects and which
+have polled it, and the cluster status combines the reports of all daemons. A daemon also forwards what each process
+reports about its workers.
 """
 
 import math
@@ -16,11 +16,12 @@ from cluster.local.listed_hosts import LISTED_VARIABLE
 from cluster.rpc.server import Peer
 
 LAST_REPORT_S = 60.0
-"""How long the last report of a process that has gone is passed on. It may have the alerts just sent."""
+"""How long the last worker report of a disconnected process is still forwarded. The report may list alerts that the
+process has just sent."""
 
 
 class Pollers:
-    """The time of the last poll on each open connection."""
+    """Tracks which processes poll this daemon: the last poll time and worker report of each open connection."""
 
     def __init__(self, config: Config, own: ChunkdConfig) -> None:
         self._config = config
@@ -34,23 +35,23 @@ class Pollers:
         self._first_poll_at: float | None = None
 
     def note_connection(self, peer: Peer, is_open: bool) -> None:
-        """A process has gone as soon as its connection closes."""
+        """Record that a connection opened or closed. A process counts as gone as soon as its connection closes."""
         if not is_open:
             self._polled_at.pop(peer, None)
             if last := self._workers.pop(peer, None):
                 self._gone[peer.name] = last
 
     def worker_reports(self, now: float) -> list[WorkerReport]:
-        """The report of a process that has gone has an infinite age."""
+        """Return the latest worker report of each process. The report of a disconnected process has an infinite age."""
         self._gone = {name: last for name, last in self._gone.items() if now - last[0] < LAST_REPORT_S}
         gone = [WorkerReport(name, math.inf, workers) for name, (_, workers) in self._gone.items()]
         return gone + [WorkerReport(peer.name, now - at, workers) for peer, (at, workers) in self._workers.items()]
 
     def note_poll(self, peer: Peer, now: float, workers: bytes = b"", *, is_last: bool = False) -> PollerReport:
-        """Record a poll, and return the report for its response."""
+        """Record a status poll, and return the `PollerReport` to include in the response."""
         if is_last:
             self._stopped[peer.name] = peer
-        elif workers and self._stopped.get(peer.name, peer) is not peer:  # an extra process reports no workers
+        elif workers and self._stopped.get(peer.name, peer) is not peer:  # an extra API process sends no worker report
             del self._stopped[peer.name]
         if workers:
             self._workers[peer] = now, workers

@@ -11,12 +11,12 @@ DISK_ID_BYTES = 16
 
 
 def prepare_first_disk(directory: Path, cluster_id: str, *, only_check: bool = False) -> str:
-    """Format the first disk of a new daemon, and return the id of the disk. `only_check` writes nothing.
+    """Format the first disk of a new daemon, and return the id of the disk. With `only_check`, nothing is written.
 
-    A folder that is already a disk of the cluster stays as it is: either the command that adds the daemon was
-    interrupted, or the disk was removed from the cluster and is added again.
+    A folder that is already a disk of the cluster is left unchanged: either the command that adds the daemon was
+    interrupted, or the disk was removed from the cluster and is being added again.
 
-    Raises Refused (DiskNotEmpty, BadFormat; OtherCluster for the disk of another cluster), OSError.
+    Raises Refused (DiskNotEmpty, BadFormat, or OtherCluster for a disk of another cluster), and OSError.
     """
     try:
         found = layout.read_format(directory)
@@ -35,7 +35,10 @@ def prepare_first_disk(directory: Path, cluster_id: str, *, only_check: bool = F
 
 
 def prepare_replacement(config: Config, node: ChunkdConfig) -> str:
-    """Format a disk that replaces the one of a daemon, and return its new id. Raises as `layout.prepare`."""
+    """Format a replacement disk for a daemon, and return the new disk id.
+
+    Raises the same errors as `layout.prepare`.
+    """
     disk_id = secrets.token_hex(DISK_ID_BYTES)
     layout.prepare(config.path(node.directory), config.cluster_id, disk_id, node.name)
     return disk_id

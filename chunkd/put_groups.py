@@ -1,12 +1,13 @@
-"""Gathers the puts of many concurrent clients, so that they share a thread and their syncs. Their acknowledgements then
+"""Groups the puts of many concurrent clients, so that they share a thread and their syncs. Their acknowledgements then
 arrive together, so their commands share a sync of the metadata too.
 
-On a fast disk few puts arrive during one sync, so the store finds nothing to group. Each API process therefore says how
-many uploads of the put's kind it has for this disk. A put waits for at most a third of these uploads, and the others
-keep the cluster busy meanwhile. So the put of a single client never waits. PostgreSQL's `commit_siblings` is the same
+On a fast disk few puts arrive during one sync, so the store finds nothing to group. Each API process therefore reports
+how many uploads of the put's kind it is running for this disk. A put waits for at most a third of these uploads, while
+the others keep the cluster busy. So the put of a single client never waits. PostgreSQL's `commit_siblings` is the same
 idea.
 
-A group has no task and no timer on the event loop, because those cost more than its write. Its thread does the waiting.
+A group has no task and no timer on the event loop, because those cost more than the group's write. The group's thread
+does the waiting.
 """
 
 import threading
@@ -25,13 +26,13 @@ from cluster.log import get_logger
 
 PUTS_MAX = 4
 WAIT_S = 0.01
-"""The wait ends with this number of puts, or after this time."""
+"""How long a group waits for more puts. It stops waiting earlier once it has `PUTS_MAX` puts."""
 
 BYTES_MAX = 4 * MIB
-"""A group with this many bytes takes no additional put, because its writes take longer than its syncs."""
+"""A group of this many bytes accepts no additional put, because its writes already take longer than its syncs."""
 
 REMEMBERED_S = 0.05
-"""The uploads of an API process count for this time after its last put."""
+"""How long after its last put the upload count reported by an API process stays valid."""
 
 _log = get_logger("chunkd")
 
@@ -43,32 +44,37 @@ class _Group:
         self.chunks: list[NewChunk] = []
         self.size = 0
         self.on_ends: list[OnEnd] = []
-        self.seen = 0  # the highest, which only delays the deletion of the other chunks
+        self.seen = 0  # highest `seen` of the puts; for the other chunks it only delays deletion
         self.is_filled = False
-        self.filling = threading.Lock()  # held until it is filled, and cheaper than a `threading.Event`
+        self.filling = threading.Lock()  # held until the group is full; cheaper than a `threading.Event`
         self.filling.acquire()
 
 
 class PutGroups:
-    """The puts of one kind."""
+    """Batches concurrent puts of one kind into groups that share a thread and their syncs."""
 
     def __init__(self, store: Store, threads: Threads) -> None:
         self._store = store
         self._threads = threads
-        self._guard = threading.Lock()  # for `_group` and its contents; never held during disk access
+        self._guard = threading.Lock()  # protects `_group` and its contents; never held during disk access
         self._group: _Group | None = None
-        self._uploads: dict[str, tuple[int, float]] = {}  # by API process: the number, and until when it counts
+        self._uploads: dict[str, tuple[int, float]] = {}  # API process -> (upload count, expiry time)
 
     async def put(self, chunk: NewChunk, seen: int, peer: str, uploads: int) -> None:
-        """As `put_nowait`, but waits for the end, even after a cancel. Raises WouldBlock, and as `Store.put`."""
+        """Store a chunk as part of a group, and wait for the result even if cancelled.
+
+        Raises WouldBlock if no thread is free, and the errors of `Store.put`.
+        """
         task = trio.lowlevel.current_task()
         self.put_nowait(chunk, seen, peer, uploads, lambda error: trio.lowlevel.reschedule(task, Value(error)))
         if error := await trio.lowlevel.wait_task_rescheduled(lambda _: trio.lowlevel.Abort.FAILED):
             raise error
 
     def put_nowait(self, chunk: NewChunk, seen: int, peer: str, uploads: int, on_end: OnEnd) -> None:
-        """Begin a `Store.put`. `on_end` is called later with its error or None. Raises WouldBlock if no thread is
-        free."""
+        """Start storing a chunk as part of a group. `on_end` is called later with the error or None.
+
+        Raises WouldBlock if no thread is free.
+        """
         wanted = self._wanted(peer, uploads)
         with self._guard:
             if (group := self._group) is None:
@@ -88,7 +94,7 @@ class PutGroups:
     def _wanted(self, peer: str, uploads: int) -> int:
         now = trio.current_time()
         self._uploads = {other: entry for other, entry in self._uploads.items() if entry[1] > now}
-        if uploads > 1:  # a single client may go from one process to the next
+        if uploads > 1:  # ignore a single upload: one client may alternate between API processes
             self._uploads[peer] = uploads, now + REMEMBERED_S
         else:
             self._uploads.pop(peer, None)
@@ -102,7 +108,7 @@ class PutGroups:
         try:
             return self._store.put_many(group.chunks, group.seen)
         finally:
-            group.chunks.clear()  # this thread unmaps shared memory, before the clients may use it again
+            group.chunks.clear()  # unmap shared memory in this thread, before the clients may reuse it
 
 
 def _end(group: _Group, result: Outcome[list[TrilithError | None]]) -> None:
@@ -110,6 +116,6 @@ def _end(group: _Group, result: Outcome[list[TrilithError | None]]) -> None:
         errors = result.unwrap()
     except Exception as failure:  # noqa: BLE001 - the failing requests end here
         _log.error("handler_failed", service="chunkd", exc_info=failure)
-        errors = [Unavailable("DiskError", f"a group of puts has failed: {failure}")] * len(group.on_ends)
+        errors = [Unavailable("DiskError", f"writing a group of chunks failed: {failure}")] * len(group.on_ends)
     for on_end, error in zip(group.on_ends, errors, strict=True):
         on_end(error)

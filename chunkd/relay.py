@@ -1,6 +1,8 @@
-"""Passes short-lived messages between API processes, which cannot call each other. Pure: the caller passes the time.
+"""Relays short-lived messages between API processes, which cannot call each other. Does no I/O; the caller passes the
+time.
 
-The messages are only in memory, and the daemon does not interpret them. A reader learns if it may have missed some.
+The messages are kept only in memory, and the daemon does not interpret them. A response tells the reader whether it may
+have missed some.
 """
 
 from collections import deque
@@ -11,10 +13,10 @@ from chunkd.protocol.messages import RELAY_KEPT_S, Relayed, RelayPage, RelayRequ
 from cluster.limits import MIB
 
 BYTES_MAX = 16 * MIB
-"""All messages together (about a second of a trace of 50,000 requests a second)."""
+"""Limit on the total size of all messages. It holds about one second of a trace at 50,000 requests per second."""
 
 PAGE_BYTES = 2 * MIB
-"""A page ends with the message that exceeds this size."""
+"""Size limit of a response page. The page ends with the message that exceeds the limit."""
 
 _OVERHEAD_BYTES = 256
 
@@ -28,7 +30,8 @@ class _Message(NamedTuple):
 
 
 class Relay:
-    """The recent messages of all topics, numbered from 1. `boot` distinguishes these numbers from any others."""
+    """Keeps the recent messages of all topics, numbered from 1. `boot` distinguishes these numbers from those of
+    another daemon or an earlier run."""
 
     def __init__(self, boot: bytes) -> None:
         self._boot = boot
@@ -37,7 +40,8 @@ class Relay:
         self._last = 0
 
     def exchange(self, request: RelayRequest, sender: str, now: float) -> RelayPage:
-        """Add the message of a request, if it has one, and return the messages of the topic that it reads."""
+        """Publish the request's message, if it has one, and return the new messages of the topic that the request
+        reads."""
         if request.body:
             self._last += 1
             self._messages.append(_Message(self._last, now, request.to, sender, request.body))
@@ -56,7 +60,7 @@ class Relay:
         return RelayPage(self._boot, last, found, has_gap, more=last < self._last)
 
     def has(self, topic: str, now: float) -> bool:
-        """Whether a topic has a recent message."""
+        """Return whether a topic has a recent message."""
         self._trim(now)
         return any(one.topic == topic for one in self._messages)
 

@@ -1,4 +1,4 @@
-"""Decodes and checks what the requests to a chunk daemon have in common."""
+"""Decodes and validates the fields that the requests to a chunk daemon have in common."""
 
 import msgspec
 
@@ -13,14 +13,14 @@ from cluster.rpc.server import Request
 
 
 def decode[T](request: Request, kind: type[T]) -> T:
-    """Decode a request's body. Raises Refused (BadRequest)."""
+    """Decode a request's body as `kind`. Raises Refused (BadRequest) if the body is malformed."""
     return request.decoded(lambda body: msgspec.msgpack.decode(body, type=kind))
 
 
 def space_of(request: Request) -> int:
-    """Raises Refused (BadSpace)."""
+    """Return the space (chunk namespace) of a request. Raises Refused (BadSpace) if its number is too large."""
     if request.space > SPACE_MAX:
-        raise Refused("BadSpace", f"space {request.space} is not one of 0 to {SPACE_MAX}")
+        raise Refused("BadSpace", f"space number {request.space} is out of range; it must be 0 to {SPACE_MAX}")
     return request.space
 
 
@@ -34,14 +34,22 @@ def chunk_names(request: Request, ids: tuple[bytes, ...]) -> list[Name]:
 
 
 def check_disk(node: ChunkdConfig, store: Store, expected: bytes | None) -> None:
-    """Raises Refused (WrongDisk) if the caller expects another disk."""
+    """Check that the daemon has the disk that the caller expects. Raises Refused (WrongDisk) otherwise."""
     if expected is not None and expected != store.disk_id:
-        raise Refused("WrongDisk", f"{node.name} has disk {store.disk_id.hex()}, not {expected.hex()}")
+        raise Refused(
+            "WrongDisk", f"{node.name} has disk {store.disk_id.hex()}, but the request is for disk {expected.hex()}"
+        )
 
 
 def covered_range(body: GetRequest, chunk_length: int) -> tuple[int, int]:
-    """The requested range, extended to whole blocks. Raises Refused (BadRange)."""
+    """Return the (start, stop) of the requested range, extended to block boundaries.
+
+    Raises Refused (BadRange) if the range is empty or extends beyond the chunk.
+    """
     length = chunk_length - body.offset if body.length is None else body.length
     if length < 1 or body.offset + length > chunk_length:
-        raise Refused("BadRange", f"{length} bytes from {body.offset} are not within a chunk of {chunk_length} bytes")
+        raise Refused(
+            "BadRange",
+            f"the range of {length} bytes at offset {body.offset} is not within a chunk of {chunk_length} bytes",
+        )
     return cover(body.offset, length, chunk_length)

@@ -1,4 +1,4 @@
-"""The RPC service of a chunk daemon: calls the store in threads. `chunkd.transfers` has puts and gets.
+"""The RPC service of a chunk daemon, which calls the store in threads. Puts and gets are in `chunkd.transfers`.
 
 Other chunk daemons may only read chunks from this daemon, in order to copy them. So the stolen keys of one daemon do
 not suffice to delete the data of all daemons.
@@ -37,26 +37,26 @@ from cluster.rpc.server import Reply, Request, Service
 from cluster.tracing.spans import open_exporter, traced
 
 WATCH_S = 1.0
-"""Interval of the check that the disk is still mounted, and takes writes."""
+"""How often the daemon checks that its disk is still mounted and writable."""
 
 PROBE_S = 30.0
-"""Interval of the read from a drive that does not spin."""
+"""How often the daemon reads from a non-rotating drive, to check that the drive still responds."""
 
 QUARANTINED_SHOWN_MAX = 1000
 
 type _Space = tuple[messages.DiskState, str, int, int, bool]
-"""The result of `Store.state`, and whether the disk is nearly full."""
+"""The result of `Store.state` (state, reason, total and free bytes), and whether the disk is nearly full."""
 
 _log = get_logger("chunkd")
 _encode = msgspec.msgpack.Encoder().encode
 
 
 class DiskGone(Exception):
-    """The folder is no longer a disk. The next start logs what to do."""
+    """Raised if the disk's folder disappears or is unmounted while the daemon runs. The next start logs what to do."""
 
 
 class ChunkServer:
-    """Serves one store."""
+    """The RPC server of a chunk daemon: serves one store and runs its background tasks."""
 
     def __init__(self, store: Store, node: ChunkdConfig, config: Config, me: NodeIdentity) -> None:
         self._store = store
@@ -74,10 +74,14 @@ class ChunkServer:
         self._short_flag = ShortFlag(self._short, config.path(node.directory), store.health, self._threads)
         self._pollers = Pollers(config, node)
         self._relay = Relay(self._store.seen.boot)
-        self._space: tuple[float, _Space] | None = None  # and when `_watch_disk` began to read it
+        # The disk's last state, with the time at which `_watch_disk` began to read it.
+        self._space: tuple[float, _Space] | None = None
 
     async def run(self, *, task_status: trio.TaskStatus[Address] = trio.TASK_STATUS_IGNORED) -> None:
-        """Serve until cancelled; reports its address when ready. Raises DiskGone."""
+        """Serve requests until cancelled, and report the listen address when ready.
+
+        Raises DiskGone if the disk disappears.
+        """
         listen = address(self._node.listen, self._config.base)
         calls = {
             Method.HAVE: self._have,
@@ -136,11 +140,11 @@ class ChunkServer:
                 await serve_node(service, listen, self._me, self._config, task_status=task_status)
         finally:
             self._background.close()
-            with trio.CancelScope(shield=True):  # the store must outlast the threads of small puts
+            with trio.CancelScope(shield=True):  # wait for the threads of small puts before the store is closed
                 await self._transfers.wait_ended()
 
     def _not_for_daemons[*A, T](self, call: Callable[[Request, *A], T]) -> Callable[[Request, *A], T]:
-        """A handler that refuses other chunk daemons: Refused (NotAClient)."""
+        """Wrap a handler so that it rejects requests from other chunk daemons with Refused (NotAClient)."""
         daemons = ChunkDaemons(self._config)
 
         def handle(request: Request, *rest: *A) -> T:
@@ -151,11 +155,11 @@ class ChunkServer:
         return handle
 
     async def drain(self) -> None:
-        """Refuse new transfers and wait a limited time for running ones."""
+        """Refuse new transfers, and wait a limited time for the running transfers to finish."""
         await self._transfers.drain()
         await self._short_flag.save()
 
-    # ---- calls
+    # ---- RPC handlers
 
     async def _have(self, request: Request) -> bytes:
         body = decode(request, messages.HaveRequest)
@@ -256,14 +260,15 @@ class ChunkServer:
         try:
             await self._threads.write(self._store.capacity.set, body.bytes_max)
         except OSError as error:
-            raise self._store.health.classify_error(error, "storing the capacity") from error
+            raise self._store.health.classify_error(error, "saving the disk's capacity limit") from error
         return b""
 
     async def _status(self, request: Request) -> bytes:
         return self._encode_status(self._note_poll(request), await self._threads.read(self._read_space))
 
     def _status_nowait(self, request: Request, reply: Reply) -> None:
-        """Respond without a thread if the disk was in order at the last look, and no write has begun since."""
+        """Respond to a status poll without using a thread, if the disk was healthy at the last check and no write has
+        started since. Otherwise raise WouldBlock."""
         if self._space is None or not is_idle() or self._store.health.state != "ok":
             raise trio.WouldBlock
         read_at, space = self._space
@@ -276,14 +281,18 @@ class ChunkServer:
         return self._pollers.note_poll(request.peer, trio.current_time(), body.workers, is_last=body.is_last)
 
     def _read_space(self) -> _Space:
-        """Blocking."""
+        """Read the disk's state, its total and free bytes, and whether it is nearly full. Blocks; call it in a
+        thread."""
         return *self._store.state(), self._store.is_nearly_full()
 
     def _encode_status(self, pollers: messages.PollerReport, space: _Space) -> bytes:
         store, (state, reason, total, free, is_low) = self._store, space
         if state == "ok" and (waited_s := self._threads.client_wait_s) > self._config.timings.transfer_idle_s:
-            state, reason = "read_only", f"its drive is frozen or hangs: an access has waited for {waited_s:.0f} s"
-        loading = self._store.is_loading  # read before the figures, which are complete only afterwards
+            state, reason = (
+                "read_only",
+                f"its drive is frozen or hangs: an I/O operation has been waiting for {waited_s:.0f} s",
+            )
+        loading = self._store.is_loading  # read first: the counts below are complete only once loading has ended
         bad, capacity, scrub = self._store.quarantined(), self._store.capacity, self._verifier.scrub
         return _encode(
             messages.NodeStatus(
@@ -329,10 +338,11 @@ class ChunkServer:
         body = decode(request, messages.RelayRequest)
         return _encode(self._relay.exchange(body, request.peer.name, trio.current_time()))
 
-    # ---- upkeep
+    # ---- monitoring the disk
 
     async def _probe_drive(self) -> None:
-        """Notice a drive that dies, hangs or is frozen at rest."""
+        """Probe the drive periodically, to detect that it has failed, hangs or is frozen even while no client uses
+        it."""
         while True:
             await doze(PROBE_S)
             self._threads.client_writes.append(began := time.monotonic())
@@ -342,7 +352,10 @@ class ChunkServer:
                 self._threads.client_writes.remove(began)
 
     async def _watch_disk(self) -> None:
-        """No event reports an unmount, or that a file system has stopped."""
+        """Periodically check that the disk is still mounted and writable, and raise DiskGone once it is missing.
+
+        This polls because no event reports an unmount, or that a file system has shut down.
+        """
         has_changed = False
 
         def is_present() -> bool:
@@ -362,7 +375,10 @@ class ChunkServer:
                 _, _, total, free, _ = self._space[1]
                 self._upkeep.note_space(is_low=self._limits.is_nearly_full(total, free))
             await tick(WATCH_S, ticks=1 if time.monotonic() < self._threads.write_began_at + DOZE_S else 2)
-        raise DiskGone(f"{self._config.path(self._node.directory)} is no longer a disk")
+        raise DiskGone(
+            f"the disk at {self._config.path(self._node.directory)} has disappeared; "
+            "it was unmounted or its files were deleted"
+        )
 
 
 def _results(results: list[bool]) -> bytes:

@@ -1,5 +1,8 @@
-"""The threads in which a chunk daemon calls its store. Reads and writes have separate thread limits, so writers that
-wait for an fsync never block readers. So have listings, which may wait for the locks of writers."""
+"""The threads in which a chunk daemon calls its store.
+
+Reads and writes have separate thread limits, so writers that wait for an fsync never block readers. Listings have their
+own limit too, because they may wait for the locks of writers.
+"""
 
 import math
 import time
@@ -13,15 +16,19 @@ from cluster.errors import Unavailable
 from cluster.tasks import in_thread
 
 READ_THREADS = 8
-"""Chosen: enough to keep a disk's queue busy."""
+"""Maximum number of threads for reads, which is enough to keep a disk's queue busy."""
 
 WRITE_THREADS = 24
-"""Chosen: most of them wait in fsync, which the file system groups."""
+"""Maximum number of threads for writes. It is high because most of these threads wait in fsync, which the file system
+groups."""
 
 
 class Threads:
-    """Runs calls to the store in threads. A call that has begun is awaited even after a cancel, so that its result (an
-    open file) is never lost. An OSError is raised as Unavailable (DiskError)."""
+    """Runs calls to the store in threads.
+
+    A call that has started is awaited even after a cancellation, so that its result (an open file) is never lost. An
+    OSError is raised as Unavailable (DiskError).
+    """
 
     def __init__(self) -> None:
         self.budget = Budget()
@@ -31,21 +38,21 @@ class Threads:
         self._writes = trio.Semaphore(WRITE_THREADS)
         self.write_began_at = 0.0
         self.client_writes: list[float] = []
-        """When each running write for a client has begun, the oldest first."""
+        """The start times of the running client writes, oldest first."""
 
     @property
     def client_wait_s(self) -> float:
-        """For how long the oldest write for a client has run."""
+        """How long the oldest running client write has been running."""
         return time.monotonic() - self.client_writes[0] if self.client_writes else 0.0
 
     @property
     def can_write(self) -> bool:
-        """Whether a write would begin at once."""
+        """Whether a write thread is free, so that a write would start immediately."""
         return self._writes.value > 0
 
     @property
     def stalled_s(self) -> float:
-        """For how long the same writes have occupied all their threads, as on a frozen file system."""
+        """How long all write threads have been occupied by the same writes, as happens on a frozen file system."""
         return 0.0 if self.can_write else time.monotonic() - self.write_began_at
 
     def read[*A, T](self, call: Callable[[*A], T], *arguments: *A) -> Awaitable[T]:
@@ -64,8 +71,11 @@ class Threads:
         return _in_thread(self._writes, begin)
 
     def start_write[T](self, call: Callable[[], T], take: Callable[[Outcome[T]], None]) -> None:
-        """Begin a write for clients, without a task that waits. `take` gets the outcome on the event loop, and must not
-        raise. Raises WouldBlock if all threads for writes are busy."""
+        """Start a client write in a thread, without a task that waits for it.
+
+        `take` is called with the outcome on the event loop, and must not raise. Raises WouldBlock if all write threads
+        are busy.
+        """
 
         def end(result: Outcome[T]) -> None:
             self._writes.release()
@@ -83,13 +93,14 @@ class Threads:
         self.budget.add_client()
 
     async def in_turn[*A, T](self, call: Callable[[*A], T], *arguments: *A, until: float = math.inf) -> T:
-        """Run background work in a turn of the budget. Raises as `Budget.turn`."""
+        """Run background work in a thread, within one time slice of the disk's budget. Raises the errors of
+        `Budget.turn`."""
         async with self.budget.turn(until):
             return await _in_thread(self._background, call, *arguments)
 
 
 class ClientThreads:
-    """The same threads, for calls that a client waits for. Background work yields to these calls."""
+    """Runs store calls that a client is waiting for, in the daemon's threads. Background work yields to these calls."""
 
     def __init__(self, threads: Threads) -> None:
         self._threads = threads
@@ -113,7 +124,7 @@ class ClientThreads:
 
 async def _in_thread[*A, T](free: trio.Semaphore, call: Callable[[*A], T], *arguments: *A) -> T:
     if free.value:
-        free.acquire_nowait()  # saves a pass through the event loop
+        free.acquire_nowait()  # acquiring without `await` saves a pass through the event loop
     else:
         await free.acquire()
     try:

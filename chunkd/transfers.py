@@ -1,9 +1,9 @@
-"""Transfers chunks between clients and a daemon's store. `chunkd.background` has the transfers of repair.
+"""Transfers chunks between clients and a daemon's store. The transfers for repair are in `chunkd.background`.
 
-At most `limits.transfers_max` transfers run at once, and additional transfers are refused. Gets have half that number
-in any case, because puts never end on a frozen file system. A thread hashes and writes the bytes of a put, from a
-buffer or from the client's shared memory. Chunks that arrive whole are stored in groups (`chunkd.put_groups`). A
-cancelled request leaves no temporary file behind.
+At most `limits.transfers_max` transfers run concurrently, and additional transfers are refused. Gets may always use
+half that number, because puts never finish on a frozen file system. A thread hashes and writes the bytes of a put, from
+a buffer or from the client's shared memory. Chunks that arrive in one piece are stored in groups (`chunkd.put_groups`).
+A cancelled request leaves no temporary file behind.
 """
 
 import mmap
@@ -38,13 +38,13 @@ DRAIN_SHARE = 0.3
 """The share of `timings.shutdown_s` for which a shutdown waits for running transfers. After `shutdown_s` the supervisor
 kills the process."""
 
-_MADV_HUGEPAGE = 14  # linux/mman.h; a Python that was built for old systems may lack the constant
+_MADV_HUGEPAGE = 14  # from linux/mman.h; a Python built for old systems may lack the constant
 
 _encode = msgspec.msgpack.Encoder().encode
 
 
 class Transfers:
-    """Puts and gets of one store. `count`: how many are running."""
+    """Handles the clients' puts and gets for one store. `count` is the number of running transfers."""
 
     def __init__(
         self, store: Store, node: ChunkdConfig, config: Config, threads: Threads, background: BackgroundTransfers
@@ -58,29 +58,30 @@ class Transfers:
         self._threads = ClientThreads(threads)
         self._all_threads = threads
         self._small = PutGroups(store, threads)
-        self._large = PutGroups(store, threads)  # separate, so that no small put waits for a large one
+        self._large = PutGroups(store, threads)  # separate groups, so that a small put never waits for a large put
         self._background = background
         self._transfer_ended = trio.Event()
         self._draining = False
         self._large_bytes = memory_budget.count(16 * MIB, messages.PUT_PIECE_BYTES // MIB) * MIB
         self._large_left = memory_budget.count(4 * self._large_bytes, 2 * self._limits.transfers_max)
         self._buffers: list[memoryview] = []
-        # A disk that stalls holds shared memory after its client has given up and replaced that memory.
+        # Limit the mapped shared memory: a stalled disk keeps it mapped even after the client has given up and
+        # allocated a replacement.
         self._mappable_bytes = memory_budget.size(1 / 2, self._limits.transfers_max * CHUNK_BYTES, CHUNK_BYTES)
 
     async def drain(self) -> None:
-        """Refuse new transfers and wait a limited time for running ones."""
+        """Refuse new transfers, and wait a limited time for the running transfers to finish."""
         with move_on_after_running(self._config.timings.shutdown_s * DRAIN_SHARE):
             await self.wait_ended()
 
     async def wait_ended(self) -> None:
-        """Refuse new transfers and wait for all running ones."""
+        """Refuse new transfers, and wait for all running transfers to finish."""
         self._draining = True
         while self.count:
             await self._transfer_ended.wait()
 
     async def put(self, request: Request, stream: TransferStream) -> None:
-        """PUT."""
+        """Handle PUT: receive a chunk over a transfer stream, and store it."""
         body = decode(request, messages.PutRequest)
         check_disk(self._node, self._store, body.disk_id)
         if body.background:
@@ -109,7 +110,7 @@ class Transfers:
             await stream.send_response(b"")
 
     def put_small_nowait(self, request: Request, reply: Reply) -> None:
-        """PUT_SMALL as part of a group. Raises WouldBlock if no thread is free."""
+        """Handle PUT_SMALL by adding the chunk to a group of puts. Raises WouldBlock if no thread is free."""
         name, body = self._small_put(request)
         self._check_room()
         on_end = partial(self._end_call, reply, 0)
@@ -119,15 +120,24 @@ class Transfers:
         self.count += 1
 
     def put_shared_nowait(self, request: Request, reply: Reply) -> None:
-        """PUT_SHARED. Raises Unavailable (FileNotTaken) instead of holding the client's memory during a wait."""
+        """Handle PUT_SHARED: store a chunk from the client's shared memory.
+
+        If the put would have to wait, raises Unavailable (FileNotTaken) instead of holding on to that memory.
+        """
         body = decode(request, messages.SharedPutRequest)
         check_disk(self._node, self._store, body.disk_id)
         name, size = chunk_name(request, body.chunk_id), body.length
         self._check_room()
         if not 0 < size <= CHUNK_BYTES or (body.data and size % BLOCK_BYTES):
-            raise Refused("BadMemory", f"{size} bytes of memory are no chunk, or no whole blocks before a tail")
+            raise Refused(
+                "BadMemory",
+                f"invalid shared memory size of {size} bytes: it must be a valid chunk size, "
+                "and a multiple of the block size if more data follows",
+            )
         if request.file is None or size > self._mappable_bytes or not self._threads.can_write:
-            raise Unavailable(FILE_NOT_TAKEN, "the daemon takes no shared memory now")
+            raise Unavailable(
+                FILE_NOT_TAKEN, "the daemon cannot accept a chunk in shared memory now; send the bytes instead"
+            )
         data = memoryview(map_passed_file(request.file, size, body.offset))
         chunk, on_end = NewChunk(name, data, body.hashes, body.cached, body.data), partial(self._end_call, reply, size)
         self._large.put_nowait(chunk, body.seen, request.peer.name, body.uploads, on_end)
@@ -143,7 +153,7 @@ class Transfers:
             reply.error(error)
 
     async def put_small(self, request: Request) -> bytes:
-        """PUT_SMALL outside a group."""
+        """Handle PUT_SMALL as a single write, outside a group of puts."""
         name, body = self._small_put(request)
         with self._counted():
             await self._threads.write(self._store.put, name, body.data, body.hashes, body.seen)
@@ -167,7 +177,8 @@ class Transfers:
                 await self._threads.write(self._store.put, name, piece, body.hashes, body.seen, cached)
 
     async def _receive(self, stream: TransferStream, writer: ChunkWriter, seen: int) -> None:
-        """Receive a chunk in turns with a thread that hashes and writes. Meanwhile the kernel goes on receiving."""
+        """Receive a chunk piece by piece, and hash and write each piece in a thread. The kernel keeps receiving during
+        the writes."""
         with self._buffer(is_direct=not writer.cached) as buffer:
             left = writer.length
             while left > len(buffer):
@@ -182,7 +193,7 @@ class Transfers:
         self._store.finish(writer, seen)
 
     async def _discard(self, writer: ChunkWriter) -> None:
-        """End a put. Shielded from cancellation: it takes no longer than the removal of one file."""
+        """Clean up after a put. This is shielded from cancellation, since it takes no longer than removing one file."""
         if not writer.open:
             self._store.discard(writer)
             return
@@ -190,7 +201,7 @@ class Transfers:
             await self._threads.write(self._store.discard, writer)
 
     async def get(self, request: Request, stream: TransferStream) -> None:
-        """GET."""
+        """Handle GET: send a range of a chunk, or pass its open file to a local reader."""
         body = decode(request, messages.GetRequest)
         if body.background:
             await self._background.get(request, stream, body)
@@ -205,7 +216,8 @@ class Transfers:
             await stream.send_file(chunk.descriptor)
 
     def get_small_nowait(self, request: Request, reply: Reply) -> None:
-        """GET_SMALL of a packed chunk in the page cache. Raises WouldBlock for any other chunk."""
+        """Handle GET_SMALL without blocking if the chunk is packed and in the page cache. Raises WouldBlock for any
+        other chunk."""
         body = decode(request, messages.GetRequest)
         self._check_room(is_get=True)
         chunk = self._store.packs.open_nowait(chunk_name(request, body.chunk_id))
@@ -216,7 +228,7 @@ class Transfers:
         reply.ok(_encode(messages.SmallGetResponse(chunk.length, hashes, chunk.data[start:stop], chunk.place)))
 
     async def get_small(self, request: Request) -> bytes:
-        """GET_SMALL of any chunk."""
+        """Handle GET_SMALL for any chunk, reading in a thread if necessary."""
         body = decode(request, messages.GetRequest)
         with self._counted(is_get=True), closing(await self._open(request, body)) as chunk, self._buffer() as buffer:
             start, stop = covered_range(body, chunk.length)
@@ -233,7 +245,7 @@ class Transfers:
         return await self._threads.read(self._store.open_chunk, name)
 
     async def _send(self, stream: TransferStream, response: bytes, chunk: OpenChunk, start: int, stop: int) -> None:
-        """Send a range. Cached bytes are read at once, and other bytes in a thread, with read-ahead."""
+        """Send a range of a chunk. Cached bytes are read directly, and other bytes in a thread, with read-ahead."""
         read_ahead = False
         with self._buffer() as buffer:
             step = min(PIECE_BYTES, len(buffer))
@@ -250,7 +262,8 @@ class Transfers:
 
     @contextmanager
     def _counted(self, *, is_get: bool = False) -> Iterator[None]:
-        """Count a running transfer. Raises Unavailable (Overloaded, ShuttingDown)."""
+        """Count a transfer as running for the duration of the `with` block. Raises Unavailable (Overloaded,
+        ShuttingDown) if it cannot be admitted."""
         self._check_room(is_get=is_get)
         self.count += 1
         self._gets += is_get
@@ -264,12 +277,12 @@ class Transfers:
         if self._draining:
             raise Unavailable("ShuttingDown", "the daemon is shutting down")
         if not is_get and self._all_threads.stalled_s > self._config.timings.transfer_idle_s / 2:
-            # A put that waits here would occupy one of the connections that its API process needs for gets.
-            raise Unavailable("Overloaded", "the disk completes no writes", retry_after_s=1.0)
+            # Refuse the put: while waiting, it would occupy one of the connections that its API process needs for gets.
+            raise Unavailable("Overloaded", "the disk is stalled: its writes are not completing", retry_after_s=1.0)
         if self.count >= self._limits.transfers_max and not (is_get and self._gets < self._limits.transfers_max // 2):
             raise Unavailable(
                 "Overloaded",
-                f"{self.count} transfers are running",
+                f"the chunk daemon is overloaded: {self.count} transfers are running",
                 retry_after_s=1.0,
                 limit={"transfers_max": self._limits.transfers_max},
             )

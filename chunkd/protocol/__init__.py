@@ -1,1 +1,1 @@
-"""Chunk format, messages and client; all that other packages may import."""
+"""The chunk format, the RPC messages and the client. Other packages may import only this part of `chunkd`."""

@@ -1,6 +1,7 @@
-"""How long a background transfer waits for its budgets.
+"""Limits how long a background transfer waits for disk time and network bandwidth.
 
-It gives up before its deadline, and fails with `Overloaded`. So its caller can tell a busy disk from one that hangs.
+A transfer gives up before its deadline, and fails with `Overloaded`. This lets the caller distinguish a busy disk from
+a disk that hangs.
 """
 
 from collections.abc import Iterator
@@ -11,26 +12,31 @@ import trio
 from cluster.errors import Unavailable
 
 BEGIN_SHARE = 0.4
-"""A transfer begins within this share of the time until its deadline."""
+"""The fraction of the time until its deadline within which a background transfer must start."""
 
 WAIT_SHARE = 0.8
-"""A transfer ends all waits within this share, which leaves time for its last call to the disk."""
+"""The fraction of the time until its deadline that a background transfer may spend waiting. The rest is left for its
+last disk I/O."""
 
 
 def part_of(deadline: float, share: float) -> float:
-    """The moment at which this share of the time until the deadline has passed."""
+    """Return the time at which the fraction `share` of the time from now to `deadline` will have passed."""
     now = trio.current_time()
     return now + share * (deadline - now)
 
 
 def no_budget() -> Unavailable:
-    """The error of a transfer that has given up."""
-    return Unavailable("Overloaded", "the budget for background work is used up", retry_after_s=1.0)
+    """Return the error for a background transfer that gave up waiting for disk time or bandwidth."""
+    return Unavailable(
+        "Overloaded",
+        "background work is throttled: no disk time or bandwidth became available in time",
+        retry_after_s=1.0,
+    )
 
 
 @contextmanager
 def give_up_at(until: float) -> Iterator[None]:
-    """Limit a wait. Raises Unavailable (Overloaded)."""
+    """Cancel the enclosed wait at the time `until`, and then raise Unavailable (Overloaded)."""
     with trio.move_on_at(until) as waiting:
         yield
     if waiting.cancelled_caught:

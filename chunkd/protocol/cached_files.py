@@ -1,11 +1,12 @@
-"""Reads the chunks of a daemon on this host from the page cache, without a call to that daemon.
+"""Reads the chunks of a daemon on this host directly from the page cache, without calling the daemon.
 
-The path of a chunk file follows from its id. The place of a packed chunk is known once the daemon has sent that chunk.
+The path of a chunk file is derived from the chunk id. The location of a packed chunk is known once the daemon has sent
+that chunk.
 
 Rules:
 * Nothing here waits for a drive. The file's name, its header and its blocks must all be in the kernel's caches.
 * Each block is verified against the chunk's id after it was copied. So a wrong folder or file yields no bytes.
-* Any failure counts as a miss. The caller then asks the daemon, and that read finds and reports a fault.
+* Any failure counts as a cache miss. The caller then reads from the daemon, which detects and reports any fault.
 * No file stays open, so a reader keeps neither a deleted chunk nor a mount in use.
 """
 
@@ -22,7 +23,8 @@ from cluster.volumes import has_local_cache
 
 
 def offered_folder(folder: Path) -> bytes:
-    """A disk's path for `CachedFiles`. Empty if its file system, the kernel or a sandbox rules that out. Blocking."""
+    """Return the disk's path for use by `CachedFiles`, or empty bytes if the file system, the kernel or a sandbox does
+    not allow direct reads from the page cache. Blocks; call it in a thread."""
     if not has_local_cache(folder):
         return b""
     path, disk = bytes(folder.absolute()), Disk()
@@ -35,7 +37,7 @@ def offered_folder(folder: Path) -> bytes:
 
 
 class CachedFiles:
-    """The chunk files and packs in the folder of one disk (`chunkd.store.layout`)."""
+    """Reads the chunk files and packs of one local disk (`chunkd.store.layout`) from the page cache."""
 
     def __init__(self, folder: bytes, hash_lists: HashLists) -> None:
         self._disk = Disk()
@@ -45,9 +47,11 @@ class CachedFiles:
     def read(
         self, space: int, chunk_id: bytes, offset: int, length: int, buffer: memoryview, *, is_encrypted: bool
     ) -> memoryview | None:
-        """As many of a range's first bytes as fit into a buffer of whole blocks, verified. None for a miss.
+        """Read and verify as much of the start of a range as fits into `buffer`, whose size is a multiple of the block
+        size. Return None on a cache miss.
 
-        Only the hashes protect an encrypted chunk against forgery, so fingerprints never replace its hashes.
+        An encrypted chunk is always verified by its hashes, never by fingerprints, because only the hashes protect it
+        against forgery.
         """
         try:
             fd = self._open(space, chunk_id)
@@ -71,7 +75,7 @@ class CachedFiles:
         return blocks[offset - start : offset - start + length]
 
     def read_packed(self, chunk_id: bytes, offset: int, length: int) -> memoryview | None:
-        """A verified range of a packed chunk. None for a miss."""
+        """Read and verify a range of a packed chunk. Return None on a cache miss."""
         place, known = self._hash_lists.place_of(chunk_id), self._hash_lists.get(chunk_id)
         if place is None or known is None or offset + length > known[0]:
             return None
@@ -90,12 +94,12 @@ class CachedFiles:
         return blocks[offset - start : offset - start + length]
 
     def note_packed(self, chunk_id: bytes, number: int, salt: bytes, offset: int) -> None:
-        """Remember the `place` of a `SmallGetResponse`."""
+        """Remember where a packed chunk is stored, as reported in the `place` field of a `SmallGetResponse`."""
         path = b"%b/packs/%08x-%b.pack" % (self._folder, number, salt.hex().encode())
         self._hash_lists.note_place(chunk_id, (path, offset))
 
     def has(self, space: int, chunk_id: bytes, offset: int) -> bool:
-        """Whether the page cache has one byte of a chunk."""
+        """Return whether the chunk's byte at `offset` is in the page cache."""
         try:
             fd = self._open(space, chunk_id)
             try:

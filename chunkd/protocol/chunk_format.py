@@ -1,4 +1,4 @@
-"""Chunk ids and the header of chunk files: pure functions of bytes.
+"""Computes chunk ids, and encodes and decodes the header of chunk files. Does no I/O.
 
 A chunk has 1 byte to 8 MiB, in blocks of 64 KiB (the last may be shorter). The hash list is the BLAKE3 of each block,
 32 bytes each, in order. The chunk's id is the BLAKE3, with a key derivation context of our own, of its length (u64,
@@ -6,8 +6,8 @@ little endian) and its hash list. So the list is verified against the id, and ea
 range reads only its blocks.
 
 A chunk file is a header of `DATA_OFFSET` bytes, then the data. The header is `magic, format u16, zero u16, block bytes
-u32, length u64` (little endian), the hash list, and the CRC32C of all before it; zeros follow up to the data. Source of
-the hash: the BLAKE3 paper, sections 2.3 (derive_key) and 6.2.
+u32, length u64` (little endian), the hash list, and the CRC32C of all preceding bytes. Zeros pad the header up to the
+data. Source of the hash: the BLAKE3 paper, sections 2.3 (derive_key) and 6.2.
 """
 
 import struct
@@ -20,7 +20,7 @@ from cluster.errors import Corrupt
 from cluster.limits import BLOCK_BYTES, CHUNK_BYTES, MIB
 
 CONTEXT = "trilith 2026 chunk v1"
-"""Hash domain of chunk ids; a change of their meaning needs a new context."""
+"""The BLAKE3 key derivation context of chunk ids. Any change to what a chunk id means requires a new context."""
 
 HASH_BYTES = 32
 ID_BYTES = 32
@@ -29,58 +29,61 @@ MAGIC = b"TRICHUNK"
 FORMAT = 1
 
 DATA_OFFSET = 8192
-"""Offset of the data: beyond the longest hash list (4 KiB), on a page boundary."""
+"""Offset of the data in a chunk file. It is page-aligned, and leaves space for the longest hash list (4 KiB)."""
 
 _FIXED = struct.Struct("<8sHHIQ")
 _CRC = struct.Struct("<I")
 
 
 def block_count(length: int) -> int:
-    """Number of blocks in a chunk of `length` bytes."""
+    """Return the number of blocks in a chunk of `length` bytes."""
     return -(-length // BLOCK_BYTES)
 
 
 def hash_block(data: Buffer) -> bytes:
-    """BLAKE3 of one block."""
+    """Return the BLAKE3 hash of one block."""
     return blake3(data).digest()
 
 
 def hash_blocks(data: Buffer) -> bytes:
-    """Hash list of a chunk's bytes, or of consecutive whole blocks."""
+    """Return the concatenated block hashes of a chunk's bytes, or of consecutive complete blocks."""
     view = memoryview(data)
     return b"".join([blake3(view[start : start + BLOCK_BYTES]).digest() for start in range(0, len(view), BLOCK_BYTES)])
 
 
 def chunk_id(length: int, hashes: bytes) -> bytes:
-    """Id of the chunk with this length and hash list."""
+    """Return the id of the chunk with this length and hash list."""
     hasher = blake3(length.to_bytes(8, "little"), derive_key_context=CONTEXT)
     return hasher.update(hashes).digest()
 
 
 def name_chunk(data: Buffer) -> tuple[bytes, bytes]:
-    """Id and hash list of a chunk's bytes."""
+    """Compute the id and the hash list of a chunk from its bytes."""
     view = memoryview(data)
     hashes = hash_blocks(view)
     return chunk_id(len(view), hashes), hashes
 
 
 def invalid(name: bytes, length: int, hashes: bytes) -> str | None:
-    """The reason why these are not a chunk's id, length and hash list; None if they are."""
+    """Check that a chunk id, a length and a hash list belong together. Return the reason if they do not, or None."""
     if len(name) != ID_BYTES:
-        return f"a chunk id has {ID_BYTES} bytes, this has {len(name)}"
+        return f"a chunk id must be {ID_BYTES} bytes long, not {len(name)}"
     if not 1 <= length <= CHUNK_BYTES:
-        return f"a chunk has 1 to {CHUNK_BYTES} bytes, this has {length}"
+        return f"a chunk must be 1 to {CHUNK_BYTES} bytes long, not {length}"
     if len(hashes) != block_count(length) * HASH_BYTES:
-        return f"the hash list of {length} bytes has {block_count(length) * HASH_BYTES} bytes, this has {len(hashes)}"
+        return (
+            f"the hash list of a {length}-byte chunk must be {block_count(length) * HASH_BYTES} bytes long, "
+            f"not {len(hashes)}"
+        )
     if chunk_id(length, hashes) != name:
-        return f"length {length} and this hash list do not belong to chunk {name.hex()}"
+        return f"length {length} and the hash list do not belong to chunk {name.hex()}"
     return None
 
 
 def first_wrong(data: Buffer, hashes: bytes, first_block: int) -> int | None:
-    """Number of the first block that does not match the hash list, or None.
+    """Return the index of the first block that does not match the hash list, or None if all match.
 
-    `data` is whole blocks from block `first_block` on (the chunk's last block may be short).
+    `data` consists of complete blocks, starting at block `first_block`. Only the chunk's last block may be shorter.
     """
     view = memoryview(data)
     if hashes.startswith(hash_blocks(view), first_block * HASH_BYTES):
@@ -89,44 +92,45 @@ def first_wrong(data: Buffer, hashes: bytes, first_block: int) -> int | None:
         number = first_block + start // BLOCK_BYTES
         if hash_block(view[start : start + BLOCK_BYTES]) != hashes[number * HASH_BYTES : (number + 1) * HASH_BYTES]:
             return number
-    raise AssertionError("the blocks match the hash list one by one but not together")
+    raise AssertionError("each block matches its hash, but the comparison of the entire hash list failed")
 
 
 def cover(offset: int, length: int, chunk_length: int) -> tuple[int, int]:
-    """(start, stop) of the whole blocks that cover a range of a chunk."""
+    """Return the (start, stop) byte offsets of the complete blocks that cover a range of a chunk."""
     start = offset // BLOCK_BYTES * BLOCK_BYTES
     return start, min(block_count(offset + length) * BLOCK_BYTES, chunk_length)
 
 
 def encode_header(length: int, hashes: bytes) -> bytes:
-    """A chunk file's first `DATA_OFFSET` bytes."""
+    """Return the header of a chunk file, padded to `DATA_OFFSET` bytes."""
     head = _FIXED.pack(MAGIC, FORMAT, 0, BLOCK_BYTES, length) + hashes
     return (head + _CRC.pack(crc32c(head))).ljust(DATA_OFFSET, b"\0")
 
 
 def decode_header(data: bytes) -> tuple[int, bytes]:
-    """(length, hash list) from a chunk file's first `DATA_OFFSET` bytes. Raises Corrupt (BadHeader).
+    """Parse the first `DATA_OFFSET` bytes of a chunk file, and return (length, hash list).
 
-    `invalid` checks whether they belong to a chunk id.
+    Raises Corrupt (BadHeader) if the header is malformed. Use `invalid` to check that the result matches a chunk id.
     """
     if len(data) != DATA_OFFSET:
-        raise Corrupt("BadHeader", f"the header has {len(data)} of {DATA_OFFSET} bytes")
+        raise Corrupt("BadHeader", f"the chunk header is truncated: it has {len(data)} of {DATA_OFFSET} bytes")
     magic, form, zero, block_bytes, length = _FIXED.unpack_from(data)
     if (magic, form, zero, block_bytes) != (MAGIC, FORMAT, 0, BLOCK_BYTES):
         raise Corrupt("BadHeader", f"not a chunk file: magic {magic!r}, format {form}, block size {block_bytes}")
     if not 1 <= length <= CHUNK_BYTES:
-        raise Corrupt("BadHeader", f"a chunk has 1 to {CHUNK_BYTES} bytes, the header says {length}")
+        raise Corrupt("BadHeader", f"a chunk must be 1 to {CHUNK_BYTES} bytes long, but the header says {length}")
     end = _FIXED.size + block_count(length) * HASH_BYTES
     if _CRC.unpack_from(data, end)[0] != crc32c(data[:end]):
-        raise Corrupt("BadHeader", "the checksum of the header is wrong")
+        raise Corrupt("BadHeader", "the checksum of the chunk header is wrong")
     return length, data[_FIXED.size : end]
 
 
 PIECE_BYTES = MIB
-"""Bytes read, hashed and sent at once: many blocks per thread switch, few buffers in memory."""
+"""How many bytes of a chunk are read, hashed and sent in one step. This size gives many blocks per thread switch, and
+keeps few buffers in memory."""
 
 
 def whole_blocks(buffer: memoryview) -> memoryview:
-    """As much of a buffer as holds whole blocks."""
+    """Return the buffer, truncated to a multiple of the block size."""
     assert len(buffer) >= BLOCK_BYTES, "the buffer must hold at least one block"
     return buffer[: len(buffer) // BLOCK_BYTES * BLOCK_BYTES]

@@ -1,8 +1,8 @@
-"""Client of one chunk daemon: puts, and reads that return only verified bytes.
+"""The client of one chunk daemon. Its reads return only verified bytes.
 
 A hash list is verified against the chunk's id, and each block against the hash list. Verified lists are cached, so the
-next range transfers only its blocks. Chunks are content-addressed, so every call is idempotent: an unknown outcome is
-raised as Unavailable.
+next read of the chunk transfers only its blocks. Chunks are content-addressed, so every call is idempotent, and an
+unknown outcome is raised as Unavailable.
 """
 
 from collections.abc import AsyncGenerator, Buffer, Callable, Generator, Sequence
@@ -54,7 +54,8 @@ from cluster.rpc.transfer import OnBytes
 __all__ = ["ChunkClient", "ChunkStat", "NewFile", "NodeStatus", "Pieces", "Verdict"]
 
 AS_FILE_BYTES_MIN = 256 * KIB
-"""For shorter ranges the daemon's open file costs more than the bytes (measured)."""
+"""A read must be longer than this to request the daemon's open file instead of the bytes. For shorter ranges, passing
+the file descriptor costs more than sending the bytes (measured)."""
 
 type Bools = list[bool]
 
@@ -77,25 +78,27 @@ class NewFile(NamedTuple):
 
 
 class ChunkClient:
-    """Client of one chunk daemon. `run` keeps the connection for calls; transfers open their own as needed.
+    """The client of one chunk daemon. `run` maintains the connection for calls; transfers open their own as needed.
 
-    `connections` counts how often that connection was made: after a change, earlier results may be out of date.
+    `connections` counts how often the call connection was established. When it changes, earlier results may be stale.
 
-    `on_this_host`: it was reached through a Unix socket, and can take chunks from this process's memory.
+    `on_this_host` is true if the daemon was reached through a Unix socket, and so can read chunks from this process's
+    shared memory.
 
-    `disk_id` is the disk that the daemon is expected to have. With another disk it refuses `put`, `have`, `renew` and
-    `delete` (WrongDisk); `on_disk` returns a client for that disk.
+    `disk_id` is the disk that the daemon is expected to have. If the daemon has another disk, it refuses `put`, `have`,
+    `renew` and `delete` (WrongDisk); `on_disk` returns a client for that disk.
 
-    A call in the `background` waits for the disk's budget and for the ceilings of both hosts. If that takes too long,
-    it raises Unavailable (Overloaded), which shows no fault of the disk.
+    A call with `background` set waits for the disk's budget and for the bandwidth ceilings of both hosts. If that takes
+    too long, it raises Unavailable (Overloaded), which does not indicate a disk fault.
 
     Deadlines are times of trio's clock. All calls raise Unavailable (NotConnected, Overloaded, DeadlineExceeded,
     ConnectionLost, DiskFull, DiskFailed, DiskReadOnly, ...) if the daemon or its disk cannot serve them. The client
-    stays usable after a cancel.
+    stays usable after a cancellation.
     """
 
     cached_files: CachedFiles | None = None
-    """The daemon's files, if its last `status` on the present connection has offered them to this host."""
+    """Reads the daemon's files directly from the page cache. Set only if the daemon is on this host, and has offered
+    its folder in the last `status` response on the current connection."""
 
     def __init__(
         self, node: ChunkdConfig, config: Config, me: NodeIdentity, hash_lists: HashLists | None = None
@@ -110,13 +113,13 @@ class ChunkClient:
         self._buffers_max = memory_budget.count(16 * PIECE_BYTES, config.limits.chunk_connections_max, 0)
         self.address = dial = address(node.dial or node.listen, config.base)
         self.published = dial
-        """Where other daemons reach this one. It differs from `address` if the cluster has opened to other hosts since
-        this process started."""
+        """The address at which other daemons reach this daemon. It differs from `address` if the cluster was opened to
+        other hosts after this process started."""
         self.on_this_host = isinstance(dial, UnixAddress)
         self.connections = 0
-        self._call_bytes_max = 0  # of a chunk, on the present connection
-        self._taken_bytes_max = 0  # the largest PUT_SMALL that the daemon has taken on that connection
-        self._takes_memory = False  # the daemon is on this host, and is not known to lack PUT_SHARED
+        self._call_bytes_max = 0  # size limit for chunk data sent in a call, on the current connection
+        self._taken_bytes_max = 0  # the largest PUT_SMALL that the daemon has accepted on this connection
+        self._takes_memory = False  # true if the daemon is local and has not rejected PUT_SHARED
         self._channel = Channel(dial, node.name, "chunkd", me, config.limits, config.timings, self._changed)
         self._pool = TransferPool(dial, node.name, "chunkd", me, config.limits, config.timings)
 
@@ -131,28 +134,29 @@ class ChunkClient:
         self.on_this_host |= self._channel.is_local
 
     def on_disk(self, disk_id: bytes) -> "ChunkClient":
-        """A client of the same daemon with another disk."""
+        """Return a client for the same daemon that expects the disk `disk_id`."""
         node = msgspec.structs.replace(self._node, disk_id=disk_id.hex())
         return ChunkClient(node, self._config, self._me, self._hash_lists)
 
     @property
     def connected(self) -> bool:
-        """Whether the connection for calls is up."""
+        """Whether the connection for calls (as opposed to transfers) is established."""
         return self._channel.connected
 
     async def wait_connected(self) -> None:
-        """Wait until that connection is up."""
+        """Wait until the connection for calls is established."""
         await self._channel.wait_connected()
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Keep the daemon connected until cancelled. Starts at once, connected or not."""
+        """Keep the connection to the daemon open until cancelled. Reports itself as started without waiting to
+        connect."""
         try:
             await self._channel.run(task_status=task_status)
         finally:
             self.close()
 
     def close(self) -> None:
-        """Close idle transfer connections, as the end of `run` does; the client stays usable."""
+        """Close the idle transfer connections, as `run` does when it exits. The client stays usable."""
         self._pool.close()
 
     async def put(
@@ -172,13 +176,17 @@ class ChunkClient:
         background: bool = False,
         uploads: int = 0,
     ) -> None:
-        """Store a chunk; returns when file and folder are synced, or an existing replica is verified and synced.
+        """Store a chunk. Returns once its file and folder are synced, or an existing replica is verified and synced.
 
-        The chunk is `data`, or whole blocks of `data` and then `tail`. The data must not change during the call. `file`
-        is the descriptor of the shared memory that has it at `file_offset`, if any: after an error or a cancel the
-        daemon may still read it, so it must never change then. Unless `cached`, it may be written past the page cache.
-        `uploads` is the number of similar uploads that the caller has running for each disk (`chunkd.put_groups`).
-        Raises Refused (ChunkMismatch) if id, hashes and data do not match, and Unavailable.
+        The chunk is `data` followed by `tail`. If there is a `tail`, `data` must consist of complete blocks. The data
+        must not change during the call.
+
+        `file` is the descriptor of the shared memory that holds the data at `file_offset`, if any. After an error or a
+        cancellation the daemon may still read that memory, so it must then never change again. If `cached` is false,
+        the write may bypass the page cache. `uploads` is the number of similar uploads that the caller is running for
+        each disk (`chunkd.put_groups`).
+
+        Raises Refused (ChunkMismatch) if the id, the hashes and the data do not match, and Unavailable.
         """
         view = memoryview(data).cast("B")
         length = len(view) + len(tail)
@@ -239,12 +247,12 @@ class ChunkClient:
         space: int,
         uploads: int,
     ) -> Call | None:
-        """Begin to `put` a chunk that is small or in shared memory, without a task that waits. None: nothing was sent,
-        and `put` must be used.
+        """Start a `put` of a chunk that is small or in shared memory, without a task that waits for the result. Return
+        None if nothing was sent; the caller must then use `put`.
 
-        A chunk of up to `CALL_BYTES_MAX` is copied at once, and its call takes at most `timings.transfer_idle_s`.
-        `on_end` is called later with the error or None, and must not raise. After the error FileNotTaken, `put` must
-        send the bytes.
+        A chunk of up to `CALL_BYTES_MAX` is copied immediately, and its call takes at most `timings.transfer_idle_s`.
+        `on_end` is called later with the error or None, and must not raise. After the error FileNotTaken, the caller
+        must send the bytes with `put`.
         """
         chunk_id, hashes, length, caller = new.chunk_id, new.hashes, len(new.data) + len(new.tail), current_caller.get()
         if length <= self._taken_bytes_max:
@@ -262,7 +270,7 @@ class ChunkClient:
         def take(response: Outcome[bytes]) -> None:
             self._pool.slots.release(caller)
             if isinstance(response, Error):
-                assert isinstance(response.error, TrilithError), "a call fails with no other error"
+                assert isinstance(response.error, TrilithError), "a call can only fail with a TrilithError"
                 on_end(response.error if file is None else self._shared_error(response.error))
             else:
                 self._hash_lists.add(chunk_id, length, hashes)
@@ -283,7 +291,8 @@ class ChunkClient:
         )
 
     def _shared_error(self, error: TrilithError) -> TrilithError:
-        """The error of a PUT_SHARED, which a daemon of an earlier release does not have."""
+        """Translate the error of a PUT_SHARED call. If the daemon's release lacks the method, stop using shared memory
+        and return FileNotTaken."""
         if error.code != "NoSuchMethod":
             return error
         self._takes_memory = False
@@ -292,10 +301,10 @@ class ChunkClient:
     async def _call_shared(
         self, request: messages.SharedPutRequest, file: int, deadline: float, trace_id: str, space: int
     ) -> bool:
-        """Returns whether the daemon has stored the chunk. Otherwise it needs the bytes."""
+        """Call PUT_SHARED. Return True if the daemon stored the chunk, and False if the bytes must be sent instead."""
         caller = await self._pool.take_slot(deadline)
         try:
-            if not self._takes_memory:  # the connection has changed during the wait
+            if not self._takes_memory:  # the connection changed while this task waited for a slot
                 return False
             await self._send(Method.PUT_SHARED, request, deadline, trace_id, space, file)
         except TrilithError as error:
@@ -309,7 +318,10 @@ class ChunkClient:
     async def _call_small(
         self, method: Method, body: msgspec.Struct, size: int, deadline: float, trace_id: str, space: int
     ) -> bytes | None:
-        """A call for `size` bytes, with the limits of a transfer. None: the daemon's release needs a transfer."""
+        """Make a call that carries `size` bytes of chunk data, under the same limits as a transfer.
+
+        Returns the response, or None if the daemon's release does not support such a call and a transfer must be used.
+        """
         caller = await self._pool.take_slot(deadline)
         deadline = min(deadline, trio.current_time() + self._config.timings.transfer_idle_s)
         try:
@@ -346,11 +358,14 @@ class ChunkClient:
         background: bool = False,
         on_bytes: OnBytes | None = None,
     ) -> AsyncGenerator[Pieces]:
-        """Read a range as verified pieces; see `Pieces`.
+        """Read a range of a chunk, and yield an iterator over its verified pieces (see `Pieces`).
 
-        With a `buffer` of at least one block the pieces lie in it, so the last one stays valid after the context ends.
-        Raises Refused (NoSuchChunk, BadRange), Corrupt (BadHeader, ChunkCorrupt, ChunkShort, ReadFailed), Unavailable.
-        The context may be left at any point. `on_bytes` counts the bytes of a transfer before they are verified.
+        If a `buffer` of at least one block is given, the pieces are stored in it, so the last piece stays valid after
+        the context exits. The context may be exited at any point. `on_bytes` counts the bytes of a transfer before they
+        are verified.
+
+        Raises Refused (NoSuchChunk, BadRange), Corrupt (BadHeader, ChunkCorrupt, ChunkShort, ReadFailed) and
+        Unavailable.
         """
         if background:
             await self._pass_ceiling("in", length, deadline)
@@ -368,7 +383,10 @@ class ChunkClient:
     async def get_small(
         self, chunk_id: bytes, offset: int, length: int, deadline: float, trace_id: str, space: int
     ) -> memoryview | None:
-        """A verified range in one piece; None if it needs a transfer. Raises as `get`."""
+        """Read and verify a small range with a single call. Return None if the range needs a streaming transfer.
+
+        Raises the same errors as `get`.
+        """
         if self.cached_files is not None and (piece := self.cached_files.read_packed(chunk_id, offset, length)):
             return piece
         if (blocks := await self._get_blocks(chunk_id, offset, length, deadline, trace_id, space)) is None:
@@ -381,7 +399,8 @@ class ChunkClient:
     async def _get_blocks(
         self, chunk_id: bytes, offset: int, length: int, deadline: float, trace_id: str, space: int
     ) -> tuple[memoryview, int, bytes] | None:
-        """The unverified blocks of a range, their offset, and the verified hash list; None if they need a transfer."""
+        """Fetch the blocks that cover a range with a single call. Return the unverified blocks, their offset and the
+        verified hash list, or None if the range needs a streaming transfer."""
         start, stop = cover(offset, length, CHUNK_BYTES)
         if not 0 < stop - start <= self._call_bytes_max:
             return None
@@ -393,20 +412,28 @@ class ChunkClient:
         whole, hashes = self._checked(chunk_id, known, found, offset, offset + length)
         stop = min(stop, whole)
         if len(found.data) != stop - start:
-            raise Unavailable("BadAnswer", f"{self.name} sent {len(found.data)} bytes, not {stop - start}")
+            raise Unavailable(
+                "BadAnswer", f"{self.name} sent {len(found.data)} bytes, but {stop - start} were expected"
+            )
         if self.cached_files is not None and found.place is not None:
             self.cached_files.note_packed(chunk_id, *found.place)
         return found.data, start, hashes
 
     async def fetch(self, chunk_id: bytes, *, deadline: float, trace_id: str = "", space: int = 1) -> WholeChunk:
-        """Read a whole chunk of unknown length in the background. Raises as `get`."""
+        """Read an entire chunk of unknown length as background work.
+
+        Raises the same errors as `get`.
+        """
         body = messages.GetRequest(chunk_id, 0, None, with_hashes=True, background=True)
         with idempotent():
             async with self._pool.open() as stream:
                 await self._request(stream, Method.GET, body, deadline, trace_id, space)
                 found = await self._response(stream, messages.GetResponse, patient=True)
                 if not 0 < found.length <= CHUNK_BYTES:
-                    raise Corrupt("BadHeader", f"{self.name} has chunk {chunk_id.hex()} with {found.length} bytes")
+                    raise Corrupt(
+                        "BadHeader",
+                        f"{self.name} reports an invalid length of {found.length} bytes for chunk {chunk_id.hex()}",
+                    )
                 data = await self._receive_whole(stream, found.length)
         if error := self._fault(chunk_id, data, found.hashes):
             raise error
@@ -415,14 +442,19 @@ class ChunkClient:
     async def fetch_many(
         self, ids: Sequence[bytes], *, deadline: float, space: int = 1
     ) -> Sequence[WholeChunk | TrilithError]:
-        """As `fetch`, for a batch; a chunk's own error takes its place. An earlier release refuses (NoSuchMethod)."""
+        """Read a batch of entire chunks as background work. For each id, return the chunk or the error that it caused.
+
+        A daemon of an earlier release refuses the call (NoSuchMethod).
+        """
         with idempotent():
             async with self._pool.open() as stream:
                 await self._request(stream, Method.GET_MANY, messages.GetManyRequest(tuple(ids)), deadline, "", space)
                 entries = await self._response(stream, list[messages.BatchEntry], patient=True)
                 size = sum(entry.length for entry in entries)
                 if len(entries) != len(ids) or size > messages.BATCH_BYTES_MAX:
-                    raise Unavailable("BadAnswer", f"{self.name} sent {len(entries)} chunks with {size} bytes")
+                    raise Unavailable(
+                        "BadAnswer", f"{self.name} sent an invalid batch of {len(entries)} chunks with {size} bytes"
+                    )
                 rest = await self._receive_whole(stream, size)
         found: list[WholeChunk | TrilithError] = []
         for chunk_id, entry in zip(ids, entries, strict=True):
@@ -432,7 +464,10 @@ class ChunkClient:
         return found
 
     async def _receive_whole(self, stream: TransferStream, size: int) -> memoryview:
-        """The wait for the ceiling follows the bytes, because the sender gives up on a receiver that does not read."""
+        """Receive `size` bytes into a new buffer, then wait for the host's bandwidth ceiling.
+
+        The wait comes after the bytes, because the sender gives up on a receiver that does not read.
+        """
         data = piece_buffer(max(1, size))[:size]
         await stream.receive_raw_into(data)
         if not stream.passes_files:
@@ -484,7 +519,7 @@ class ChunkClient:
             unread = 0
             try:
                 if found.as_file:
-                    await transfer.aclose()  # others can use the connection
+                    await transfer.aclose()  # frees the connection for other transfers
                 until = offset + length
                 whole, hashes = self._checked(chunk_id, known, found, offset, until)
                 start, end = cover(offset, until - offset, whole)
@@ -505,7 +540,10 @@ class ChunkClient:
         offset: int,
         until: int,
     ) -> tuple[int, bytes]:
-        """Verified length and hash list of a chunk that has this range; they are cached. Raises Corrupt (BadHeader)."""
+        """Verify and cache the length and hash list of a response, and return them.
+
+        Raises Corrupt (BadHeader) if they do not match the chunk id, or the chunk does not contain the range.
+        """
         if known is None:
             reason = invalid(chunk_id, found.length, found.hashes)
             if reason is not None:
@@ -513,20 +551,30 @@ class ChunkClient:
             known = found.length, found.hashes
             self._hash_lists.add(chunk_id, *known)
         if not 0 <= offset < until <= known[0] or found.length != known[0]:
-            text = f"{self.name} has chunk {chunk_id.hex()} with {found.length} bytes, not {known[0]}"
+            text = (
+                f"{self.name} reports a length of {found.length} bytes for chunk {chunk_id.hex()}, "
+                f"but {known[0]} were expected"
+            )
             raise Corrupt("BadHeader", text)
         return known
 
     async def have(self, ids: Sequence[bytes], *, deadline: float, space: int = 1) -> Bools:
-        """Which chunks exist durably; their bytes are not read."""
+        """Return for each id whether the daemon stores the chunk durably. The chunks' bytes are not read."""
         return await self._results(Method.HAVE, messages.HaveRequest(tuple(ids), self.disk_id), deadline, "", space)
 
     async def undelete(self, ids: Sequence[bytes], *, deadline: float) -> Bools:
-        """As `have`, after storing the deleted chunks again whose bytes are still on the disk. Raises as `verify`."""
+        """Restore the deleted chunks whose bytes are still on the disk, and return for each id whether the chunk
+        exists.
+
+        Raises Refused (NoSuchMethod) if the daemon's release lacks this call.
+        """
         return await self._results(Method.UNDELETE, messages.HaveRequest(tuple(ids), self.disk_id), deadline)
 
     async def stat(self, chunk_id: bytes, *, deadline: float, trace_id: str = "", space: int = 1) -> ChunkStat:
-        """A chunk's verified length and hash list. Raises Refused (NoSuchChunk), Corrupt (BadHeader)."""
+        """Return a chunk's verified length and hash list.
+
+        Raises Refused (NoSuchChunk) if the daemon lacks the chunk, and Corrupt (BadHeader) if its header is invalid.
+        """
         stat = await self._call(Method.STAT, messages.ChunkRequest(chunk_id), ChunkStat, deadline, trace_id, space)
         reason = invalid(chunk_id, stat.length, stat.hashes)
         if reason is not None:
@@ -536,44 +584,50 @@ class ChunkClient:
     async def renew(
         self, ids: Sequence[bytes], seen: int, *, deadline: float, trace_id: str = "", space: int = 1
     ) -> Bools:
-        """Acknowledge chunks again for `seen`; False for missing ones."""
+        """Have the daemon acknowledge existing chunks again at revision `seen`, which protects them from garbage
+        collection. Return False for each missing chunk."""
         body = messages.RenewRequest(tuple(ids), seen, self.disk_id)
         return await self._results(Method.RENEW, body, deadline, trace_id, space)
 
     async def delete(self, ids: Sequence[bytes], horizon: int, *, deadline: float) -> Bools:
-        """Delete the chunks whose every acknowledgement had `seen < horizon`; False for those put or renewed later.
+        """Delete each chunk whose acknowledgements all had `seen < horizon`. Return False for each chunk that was kept
+        because it was put or renewed later.
 
-        Raises Unavailable (RevisionUnknown) until `present` was called after the daemon's start.
+        Raises Unavailable (RevisionUnknown) if `present` has not been called since the daemon started.
         """
         body = messages.DeleteRequest(tuple(ids), horizon, self.disk_id)
         return await self._results(Method.DELETE, body, deadline)
 
     async def present(self, boot: bytes, revision: int, level: int = 0, *, deadline: float) -> None:
-        """Send the current revision of the space, read after `status` returned this `boot`, and the feature level.
+        """Send the daemon the current metadata revision and the feature level.
 
-        The revision replaces what the daemon forgot at its start. Raises Refused (StaleBoot) after another start.
+        The revision must have been read after `status` returned this `boot` id. It replaces the `seen` revisions that
+        the daemon lost when it restarted. Raises Refused (StaleBoot) if the daemon has restarted again since.
         """
         await self._send(Method.PRESENT, messages.PresentRequest(boot, revision, level), deadline)
 
     async def set_capacity(self, bytes_max: int, *, deadline: float) -> None:
-        """Limit the bytes of all chunk files, durably; 0: no limit. For a first limit the daemon sums up its files."""
+        """Durably limit the total size of the disk's chunk files; 0 means no limit. When a limit is first set, the
+        daemon adds up the sizes of its files."""
         await self._send(Method.SET_CAPACITY, messages.CapacityRequest(bytes_max, self.disk_id), deadline)
 
     async def list(self, after: bytes = b"", limit: int = 1000, *, deadline: float) -> tuple[tuple[bytes, ...], bool]:
-        """Ids greater than `after`, in order, and whether more follow."""
+        """Return up to `limit` chunk ids greater than `after`, in order, and whether more follow."""
         page = await self._call(Method.LIST, messages.ListRequest(after, limit), messages.ChunkPage, deadline)
         return page.ids, page.more
 
     async def files(self, ids: Sequence[bytes], *, deadline: float) -> tuple[ReplicaFile | None, ...]:
-        """Size and age of replicas; None for missing ones. Raises Refused (NoSuchMethod) if the daemon's program does
-        not have this call yet."""
+        """Return the size and age of each replica, or None for a missing replica.
+
+        Raises Refused (NoSuchMethod) if the daemon's release lacks this call.
+        """
         body = messages.FilesRequest(tuple(ids), self.disk_id)
         return (await self._call(Method.FILES, body, messages.ReplicaFiles, deadline)).files
 
     async def copy_from(self, chunk_id: bytes, source: "ChunkClient", seen: int, *, deadline: float) -> None:
-        """Let the daemon copy a chunk from another one in the background; returns when it is durable.
+        """Have the daemon copy a chunk from the daemon `source` as background work. Returns once the copy is durable.
 
-        Raises as `get` of the source and `put` of this daemon; Refused (UnknownNode).
+        Raises the errors of `get` on the source and of `put` on this daemon, and Refused (UnknownNode).
         """
         body = messages.CopyRequest(chunk_id, source.name, seen, self.disk_id, str(source.published))
         await self._send(Method.COPY_FROM, body, deadline)
@@ -581,13 +635,15 @@ class ChunkClient:
     async def copy_many(
         self, ids: Sequence[bytes], source: "ChunkClient", seen: int, *, deadline: float
     ) -> Sequence[TrilithError | None]:
-        """As `copy_from`, for one chunk of any size or for a batch, which is stored with one sync. Raises nothing, and
-        returns the error of each chunk or None."""
+        """Have the daemon copy chunks from `source`: one chunk of any size, or a batch, which is stored with one sync.
+
+        Returns the error of each chunk or None, and does not raise.
+        """
         if len(ids) > 1:
             try:
                 return await self._copy_batch(ids, source, seen, deadline)
             except TrilithError as error:
-                if error.code != "NoSuchMethod":  # which either daemon answers if it is of an earlier release
+                if error.code != "NoSuchMethod":  # NoSuchMethod means that either daemon runs an earlier release
                     return [error] * len(ids)
         until = part_of(deadline, BEGIN_SHARE)
         errors: list[TrilithError | None] = []
@@ -613,13 +669,17 @@ class ChunkClient:
     async def report(
         self, chunk_id: bytes, *, deadline: float, trace_id: str = "", space: int = 1, background: bool = False
     ) -> Verdict:
-        """Let the daemon verify a replica that seems corrupt: `good`, `bad` (now in quarantine) or `missing`."""
+        """Report a replica that seems corrupt. The daemon verifies it, and the result is `good`, `bad` (the replica was
+        quarantined) or `missing`."""
         body = messages.ChunkRequest(chunk_id, background)
         return (await self._call(Method.REPORT, body, messages.ReportResponse, deadline, trace_id, space)).verdict
 
     async def verify(self, ids: Sequence[bytes], *, deadline: float) -> tuple[Verdict, ...]:
-        """As `report`, but throttled, for as many of the first chunks as the daemon verifies in one turn. Raises
-        Refused (NoSuchMethod) if its program does not have this call yet."""
+        """Have the daemon verify replicas as throttled background work, and return a verdict for each.
+
+        The daemon verifies only as many of the first ids as fit into one time slice. Raises Refused (NoSuchMethod) if
+        its release lacks this call.
+        """
         body = messages.VerifyRequest(tuple(ids), self.disk_id)
         found = (await self._call(Method.VERIFY, body, messages.Verdicts, deadline)).verdicts
         if not 0 < len(found) <= len(ids):
@@ -627,25 +687,34 @@ class ChunkClient:
         return found
 
     async def note_read(self, ids: Sequence[bytes], *, deadline: float, space: int = 1) -> None:
-        """Name chunks that clients have read, so that the daemon verifies its replicas later. Raises as `verify`."""
+        """Report chunks that clients have read, so that the daemon verifies its replicas of them later.
+
+        Raises Refused (NoSuchMethod) if the daemon's release lacks this call.
+        """
         await self._send(Method.NOTE_READ, messages.VerifyRequest(tuple(ids), self.disk_id), deadline, "", space)
 
     async def note_short(self, ids: Sequence[bytes], *, dropped: bool, deadline: float) -> None:
-        """Report chunks with too few replicas, and whether additional ones were `dropped`. The daemon need not have
-        them. Raises Refused (NoSuchMethod) if its program does not have this call yet."""
+        """Report under-replicated chunks, which the daemon need not store itself. `dropped` means that the caller had
+        to discard additional reports.
+
+        Raises Refused (NoSuchMethod) if the daemon's release lacks this call.
+        """
         await self._send(Method.NOTE_SHORT, messages.NoteShortRequest(tuple(ids), dropped), deadline)
 
     async def next_short(
         self, done: Sequence[bytes] = (), *, counted: int = 0, deadline: float
     ) -> tuple[tuple[bytes, ...], bool]:
-        """Let the daemon forget the reported chunks that are `done`; the oldest of the others, and whether more
-        follow. `counted` is as in `messages.NextShortRequest`."""
+        """Return the oldest chunks that were reported as under-replicated, and whether more follow.
+
+        The daemon first forgets the chunks in `done`. For `counted`, see `messages.NextShortRequest`.
+        """
         body = messages.NextShortRequest(tuple(done), counted)
         page = await self._call(Method.NEXT_SHORT, body, messages.ChunkPage, deadline)
         return page.ids, page.more
 
     async def status(self, *, deadline: float, workers: bytes = b"", is_last: bool = False) -> NodeStatus:
-        """State of the daemon and its disk. This regular call also closes the connections that no transfer needs."""
+        """Return the status of the daemon and its disk. This call is made regularly, so it also closes unused transfer
+        connections."""
         self._pool.close_unused()
         status = await self._call(Method.STATUS, messages.StatusRequest(workers, is_last), NodeStatus, deadline)
         self.cached_files = (
@@ -654,18 +723,27 @@ class ChunkClient:
         return status
 
     async def worker_reports(self, *, deadline: float) -> Sequence[WorkerReport]:
-        """The reports of the processes that poll the daemon. An earlier release refuses (NoSuchMethod)."""
+        """Return the worker reports of the processes that poll the daemon.
+
+        A daemon of an earlier release refuses the call (NoSuchMethod).
+        """
         return await self._call(Method.WORKER_REPORTS, messages.StatusRequest(), list[WorkerReport], deadline)
 
     async def relay(self, request: messages.RelayRequest, *, deadline: float) -> messages.RelayPage:
-        """Exchange messages with other processes. An earlier release refuses (NoSuchMethod)."""
+        """Exchange messages with other processes through the daemon's relay.
+
+        A daemon of an earlier release refuses the call (NoSuchMethod).
+        """
         return await self._call(Method.RELAY, request, messages.RelayPage, deadline)
 
     async def logs(self, wanted: bytes, *, deadline: float) -> bytes:
-        """As `cluster.rpc.logs.send_logs`, on the daemon's host. An earlier release refuses (NoSuchMethod)."""
+        """Fetch logs from the daemon's host (see `cluster.rpc.logs.send_logs`).
+
+        A daemon of an earlier release refuses the call (NoSuchMethod).
+        """
         return await self._channel.call(Method.LOGS, wanted, deadline=deadline)
 
-    # ---- frames
+    # ---- sending requests and decoding responses
 
     async def _results(
         self,
@@ -727,7 +805,7 @@ class ChunkClient:
 
     @contextmanager
     def _buffer(self, size: int) -> Generator[memoryview]:
-        """A buffer of `size`, at most one piece; those of a whole piece are reused."""
+        """Yield a buffer of `size` bytes, but at most `PIECE_BYTES`. Buffers of that maximum size are reused."""
         if size < PIECE_BYTES:
             yield memoryview(bytearray(size))
             return

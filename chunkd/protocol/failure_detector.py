@@ -1,14 +1,14 @@
-"""Failure detector: the liveness of a daemon, from the times at which it responded. Pure: the caller passes the time.
+"""Estimates the liveness of a daemon from the times of its responses. Does no I/O; the caller passes the time.
 
 | state | meaning |
 |---|---|
 | up | it responds |
 | suspect | no response for `SUSPECT_S`: others are preferred |
 | down | no response for `DOWN_S` |
-| returned | it responds again after it was down; others are preferred until it has done so for the probation |
+| returned | it responds again after it was down; others are preferred until its probation period has passed |
 
-The probation doubles each time a daemon goes down again, so one that flaps is not relied on, and is forgotten once it
-has been up for `FORGET_S`.
+The probation period doubles each time a daemon goes down again, so that a flapping daemon is not relied on. It is reset
+once the daemon has been up for `FORGET_S`.
 """
 
 from typing import Literal
@@ -18,13 +18,14 @@ DOWN_S = 10.0
 PROBATION_MIN_S = 5.0
 PROBATION_MAX_S = 600.0
 FORGET_S = 3600.0
-"""All chosen: a daemon is polled each second and restarts within a few."""
+"""How long a daemon must stay up before its probation period is reset. None of these times is measured; they assume
+that a daemon is polled every second and restarts within a few seconds."""
 
 type Liveness = Literal["up", "suspect", "down", "returned"]
 
 
 class FailureDetector:
-    """The detector of one daemon, which counts as up at the start."""
+    """Tracks the liveness of one daemon. The daemon initially counts as up."""
 
     def __init__(self, now: float) -> None:
         self.responded_at = now
@@ -32,7 +33,7 @@ class FailureDetector:
         self._probation_s = 0.0
 
     def note_response(self, now: float) -> None:
-        """The daemon responded."""
+        """Record that the daemon responded at the time `now`."""
         if now - self.responded_at >= DOWN_S:
             if self.responded_at - self._up_since >= FORGET_S:
                 self._probation_s = 0.0
@@ -41,7 +42,7 @@ class FailureDetector:
         self.responded_at = now
 
     def state(self, now: float) -> Liveness:
-        """The present state."""
+        """Return the daemon's liveness at the time `now`."""
         silent_s = now - self.responded_at
         if silent_s >= DOWN_S:
             return "down"

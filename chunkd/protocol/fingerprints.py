@@ -1,8 +1,8 @@
-"""Verifies blocks that are read again and again, ten times as fast as by their hashes.
+"""Verifies frequently read blocks by fingerprints, which is ten times as fast as verifying their hashes.
 
-When a block has matched the hash list of its chunk, the same bytes get a fingerprint: their XXH3 of 128 bits, with a
-random seed. A later read that has this fingerprint is therefore that block. Fingerprints are only in memory, for the
-chunks that were used last. A block without one, or with a different one, is verified by its hash.
+Once a block has matched the hash list of its chunk, its bytes get a fingerprint: their 128-bit XXH3, with a random
+seed. A later read with the same fingerprint has therefore returned the same block. Fingerprints are kept only in
+memory, for the most recently used chunks. A block with no fingerprint, or a different one, is verified by its hash.
 """
 
 import secrets
@@ -16,25 +16,25 @@ from cluster.limits import BLOCK_BYTES, MIB
 from cluster.memory import memory_budget
 
 MEMORY_BYTES_MAX = 16 * MIB
-"""Enough for 56 GiB in whole chunks, or for 55,000 small chunks."""
+"""Memory limit for fingerprints. It covers 56 GiB of full-size chunks, or 55,000 small chunks."""
 
 FINGERPRINT_BYTES = 16
 
 _UNKNOWN = bytes(FINGERPRINT_BYTES)
 _ENTRY_BYTES = 280
-"""Memory of a chunk's entry without its fingerprints (estimated)."""
+"""Estimated memory overhead of one chunk's entry, excluding its fingerprints."""
 
 _SEED = secrets.randbits(64)
 
 
 def fingerprints_of(data: Buffer) -> bytes:
-    """The fingerprints of consecutive blocks."""
+    """Return the concatenated fingerprints of the blocks in `data`."""
     view = memoryview(data)
     return b"".join([xxh3_128_digest(view[at : at + BLOCK_BYTES], _SEED) for at in range(0, len(view), BLOCK_BYTES)])
 
 
 class Fingerprints:
-    """The fingerprints of verified blocks, by chunk."""
+    """An LRU cache of the fingerprints of verified blocks, keyed by chunk id."""
 
     def __init__(self, bytes_max: int = MEMORY_BYTES_MAX) -> None:
         self._bytes_max = memory_budget.size(1 / 32, bytes_max)
@@ -42,7 +42,8 @@ class Fingerprints:
         self._bytes = 0
 
     def add(self, chunk_id: bytes, length: int, first: int, fingerprints: bytes) -> None:
-        """Remember the blocks from `first` on, which have just been verified. `length` is the chunk's size."""
+        """Store the fingerprints of blocks that were just verified, starting at block `first`. `length` is the chunk's
+        size."""
         known = self._chunks.get(chunk_id)
         if known is None:
             known = self._chunks[chunk_id] = bytearray(block_count(length) * FINGERPRINT_BYTES)
@@ -52,7 +53,7 @@ class Fingerprints:
             self._bytes -= _ENTRY_BYTES + len(self._chunks.popitem(last=False)[1])
 
     def get(self, chunk_id: bytes, first: int, stop: int) -> bytes:
-        """The fingerprints of the blocks [first, stop), or nothing unless all have one."""
+        """Return the fingerprints of the blocks [first, stop), or empty bytes if any of these blocks has none."""
         known = self._chunks.get(chunk_id)
         if known is None:
             return b""

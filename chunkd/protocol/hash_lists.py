@@ -1,5 +1,5 @@
-"""The cache of verified hash lists, which lets a read of a range transfer only its blocks. It also has the places of
-packed chunks on this host (`chunkd.protocol.cached_files`)."""
+"""Caches verified hash lists, so that a range read transfers only its blocks. Also caches the locations of packed
+chunks on this host (`chunkd.protocol.cached_files`)."""
 
 from collections import OrderedDict
 
@@ -11,13 +11,14 @@ HASH_LISTS_BYTES_MAX = 16 * MIB
 """Size of the cache of hash lists; enough for 29 GiB of full chunks, or for 43,000 small ones."""
 
 OVERHEAD_BYTES = 352
-"""Memory of an entry besides its hashes (measured). For a small chunk that is eleven times the hashes."""
+"""Memory overhead of a cache entry, excluding its hashes (measured). For a small chunk it is eleven times the size of
+the hashes."""
 
 PLACE_BYTES = 256
-"""Memory of a place with a usual path (measured)."""
+"""Memory used by one cached chunk location with a path of typical length (measured)."""
 
 type Place = tuple[bytes, int]
-"""The path of a file, and the offset of a chunk's first byte in it."""
+"""The location of a packed chunk: the path of its pack, and the offset of the chunk's first byte in the pack."""
 
 
 class HashLists:
@@ -28,27 +29,28 @@ class HashLists:
         self.fingerprints = Fingerprints(self._bytes_max // 2)
         self._bytes = 0
         self._lists: OrderedDict[bytes, tuple[int, bytes]] = OrderedDict()
-        self._places: dict[bytes, Place] = {}  # only of chunks whose lists are cached
+        self._places: dict[bytes, Place] = {}  # only for chunks whose hash lists are cached
 
     def get(self, chunk_id: bytes) -> tuple[int, bytes] | None:
-        """(length, hash list) of a chunk, if cached."""
+        """Return the cached (length, hash list) of a chunk, or None."""
         found = self._lists.get(chunk_id)
         if found is not None:
             self._lists.move_to_end(chunk_id)
         return found
 
     def add(self, chunk_id: bytes, length: int, hashes: bytes) -> None:
-        """Add a list that was verified against the chunk's id."""
+        """Cache a hash list that was verified against the chunk's id."""
         if chunk_id not in self._lists:
             self._lists[chunk_id] = length, hashes
             self._grow(len(hashes) + OVERHEAD_BYTES)
 
     def place_of(self, chunk_id: bytes) -> Place | None:
-        """Where a packed chunk was last read. Compaction may have moved it since."""
+        """Return the location from which a packed chunk was last read, or None. Compaction may have moved the chunk
+        since."""
         return self._places.get(chunk_id)
 
     def note_place(self, chunk_id: bytes, place: Place) -> None:
-        """Keep the place of a packed chunk for as long as its list."""
+        """Cache the location of a packed chunk for as long as its hash list is cached."""
         if chunk_id in self._lists:
             is_new = chunk_id not in self._places
             self._places[chunk_id] = place

@@ -22,13 +22,14 @@ from cluster.log import get_logger
 type Direction = Literal["in", "out"]
 
 LINK_SHARE = 2 / 3
-"""The default ceiling, as a share of the link's speed."""
+"""The default bandwidth limit for repair, as a fraction of the network link's speed."""
 
 ASSUMED_MBIT_PER_S = 10_000
-"""The speed of a virtual link that reports none."""
+"""The link speed to assume if no network card reports one, as in a virtual machine."""
 
 AHEAD_S_MAX = 60.0
-"""The longest wait, and the longest time for one transfer. A time beyond both is from before a reboot."""
+"""Upper limit both for the wait of a transfer and for the time reserved for one transfer. A stored time that is more
+than twice this far in the future dates from before a reboot."""
 
 FILE_NAME = "repair-ceiling"
 _FILE_BYTES = 16
@@ -37,7 +38,7 @@ _log = get_logger("chunkd")
 
 
 class HostCeiling:
-    """The ceiling of one host. `clock` must be the same for all processes that use the `shared` memory."""
+    """Limits the repair bandwidth of one host. All processes that use the `shared` memory must use the same `clock`."""
 
     def __init__(
         self, bytes_per_s: float, shared: mmap.mmap | None = None, clock: Callable[[], float] = time.monotonic
@@ -47,7 +48,10 @@ class HostCeiling:
         self._clock = clock
 
     async def wait(self, direction: Direction, size: int, until: float) -> None:
-        """Wait until `size` bytes may pass. Raises Unavailable (Overloaded) at `until`."""
+        """Wait until the bandwidth limit allows a transfer of `size` bytes.
+
+        Raises Unavailable (Overloaded) if the transfer cannot start by `until`.
+        """
         index, now = int(direction == "out"), self._clock()
         wait_s = self._free_at[index] - now
         if not 0 < wait_s <= 2 * AHEAD_S_MAX:
@@ -60,7 +64,7 @@ class HostCeiling:
 
 
 def host_ceiling(config: Config) -> HostCeiling:
-    """The ceiling of this host."""
+    """Return this host's bandwidth limiter for repair traffic."""
     return _open(config.path(config.run) / FILE_NAME, config.limits.repair_host_bytes_per_s)
 
 
@@ -77,7 +81,7 @@ def _open(file: Path, bytes_per_s: int) -> HostCeiling:
 
 
 def link_bytes_per_s(interfaces: Path = Path("/sys/class/net")) -> float:
-    """The speed of the fastest network card."""
+    """Return the speed of the fastest network card, in bytes per second."""
     speeds = [0]
     for card in interfaces.glob("*/device"):
         with suppress(OSError, ValueError):  # a link that is down has no speed

@@ -1,11 +1,11 @@
-"""How soon a daemon is expected to answer a read."""
+"""Estimates how soon a daemon will respond to a read."""
 
 from math import exp2
 
 import trio
 
 _LATENCY_MIN_S = 0.001
-"""The lowest latency that is assumed for a holder, also for one without a measurement."""
+"""The lowest latency assumed for a daemon. It also applies to a daemon without a measurement."""
 
 _NEW_SHARE = 0.2
 _HALF_LIFE_S = 10.0
@@ -22,7 +22,7 @@ class LatencyEstimate:
         self._at = 0.0
 
     def add(self, first_byte_s: float) -> None:
-        """Count one more time to the first byte."""
+        """Add a measured time to first byte to the moving average."""
         now = trio.current_time()
         known = self.first_byte_s(now)
         self._first_byte_s = known + _NEW_SHARE * (first_byte_s - known)
@@ -30,13 +30,13 @@ class LatencyEstimate:
 
     @property
     def is_crowded(self) -> bool:
-        """Over three quarters of the connections are in use."""
+        """Whether more than three quarters of the connections to the node are in use."""
         return self.in_flight * 4 > self._connections_max * 3
 
     def cost(self, now: float) -> float:
-        """Expected seconds until an additional read gets its first byte."""
+        """Return the expected time to first byte of an additional read, in seconds."""
         return (1 + self.in_flight) * max(self.first_byte_s(now), _LATENCY_MIN_S)
 
     def first_byte_s(self, now: float) -> float:
-        """The average time to the first byte."""
+        """Return the average time to first byte, decayed to the time `now`."""
         return self._first_byte_s * exp2((self._at - now) / _HALF_LIFE_S)

@@ -1,23 +1,24 @@
 """Messages between chunk client and chunk daemon: method numbers and frame bodies.
 
-PUT, GET and GET_MANY are transfers, on a connection of their own:
+PUT, GET and GET_MANY are transfers, each on its own connection:
 
-* PUT: `PutRequest`, then `PutResponse`. If that says `needed`, `length` raw bytes follow, and an empty response once
-  the chunk is durable. If not, the daemon has a valid replica, which is durable already. For a chunk of up to
-  `EAGER_BYTES_MAX` the raw bytes follow the request at once, and the only response is the empty one.
-* GET: `GetRequest`, then `GetResponse` and the raw bytes of the whole blocks that cover the range; or, if the response
-  says `as_file`, the open chunk file, from which the reader takes them (see `cluster.rpc.streams`).
+* PUT: `PutRequest`, then `PutResponse`. If the response has `needed` set, `length` raw bytes follow, and then an empty
+  response once the chunk is durable. Otherwise the daemon already has a valid, durable replica. For a chunk of up to
+  `EAGER_BYTES_MAX`, the raw bytes follow the request immediately, and the only response is the empty one.
+* GET: `GetRequest`, then `GetResponse` and the raw bytes of the complete blocks that cover the range. If the response
+  has `as_file` set, the open chunk file is passed instead, and the reader reads the blocks from it (see
+  `cluster.rpc.streams`).
 * GET_MANY: `GetManyRequest`, then a list of `BatchEntry` and the raw bytes of the chunks that were read.
 
-A request with `background`, GET_MANY and the copies wait for the disk's budget (`chunkd.budget`).
+Requests with `background` set, GET_MANY, COPY_FROM and COPY_MANY wait for the disk's budget (`chunkd.budget`).
 
-PUT_SMALL and GET_SMALL put and get up to `CALL_BYTES_MAX`, as calls with the bytes in their bodies: a transfer
-costs more than so few bytes. PUT_SHARED is a call that passes the client's shared memory in place of the bytes (see
+PUT_SMALL and GET_SMALL are calls that carry up to `CALL_BYTES_MAX` of a chunk in their bodies, because a transfer is
+too expensive for so few bytes. PUT_SHARED is a call that passes the client's shared memory instead of the bytes (see
 `cluster.rpc.shared_memory`).
 
 The other methods are calls with small bodies. The frame carries the space. The receiver validates every field.
-`disk_id` names the disk that the caller means: a daemon on another disk refuses (WrongDisk). Callers of an earlier
-version send None.
+`disk_id` is the disk that the caller expects: a daemon with another disk refuses the request (WrongDisk). Callers of an
+earlier version send None.
 """
 
 from enum import IntEnum
@@ -33,24 +34,24 @@ EAGER_BYTES_MAX = 256 * KIB
 """In a PUT, chunks up to this size are sent with the request. Repair and earlier releases send such PUTs."""
 
 SENT_BYTES_MAX = 3 * MIB
-"""A chunk up to this size is sent before the daemon asks for it. That saves a round trip and a thread call, and sends a
-duplicate in vain."""
+"""A chunk up to this size is sent without waiting for the daemon to request it. That saves a round trip and a thread
+call, but wastes the transfer if the daemon already has the chunk."""
 
 PUT_PIECE_BYTES = 4 * MIB
-"""A daemon receives this much of a put before it writes, and can refuse the rest between two such pieces."""
+"""How many bytes of a PUT a daemon receives before it writes them. It can refuse the rest between two such pieces."""
 
 CALL_BYTES_MAX = 256 * KIB
-"""Bytes of a chunk in one call (other calls wait behind them)."""
+"""Maximum bytes of chunk data in one call. The limit is low because other calls on the connection wait behind it."""
 
 EARLIER_CALL_BYTES_MAX = 128 * KIB
-"""A daemon of an earlier release refuses a call with more bytes (BadRequest)."""
+"""The limit on chunk data per call in earlier releases. Their daemons refuse a larger call (BadRequest)."""
 
 IDS_MAX = 10_000
-"""Chunk ids in one call: 320 KiB."""
+"""Maximum number of chunk ids in one call, which amounts to 320 KiB."""
 
 BATCH_CHUNKS_MAX = 256
 BATCH_BYTES_MAX = 4 * MIB
-"""The limits of a batch that is copied with one sync."""
+"""Maximum size of a batch of chunks that is copied with one sync."""
 
 RELAY_KEPT_S = 10.0
 """How long the relay keeps a message."""
@@ -68,7 +69,7 @@ type Verdict = Literal["good", "bad", "missing"]
 
 
 class Method(IntEnum):
-    """Methods of service `chunkd`."""
+    """The RPC methods of the `chunkd` service."""
 
     PUT = 1
     GET = 2
@@ -100,11 +101,13 @@ class Method(IntEnum):
 
 
 class PutRequest(msgspec.Struct, frozen=True, array_like=True):
-    """Store a chunk. The hash list comes first, so it is verified before a byte is written. Not `cached`: readers
-    prefer another replica, so this one need not stay in the page cache.
+    """Request to store a chunk. The hash list precedes the data, so it is verified before any byte is written.
 
-    `is_sent`: the bytes follow without a wait for the `PutResponse`. The daemon may then store them first, and respond
-    that they are not needed. A daemon that ignores this field responds as usual, and drops bytes that it does not need.
+    If `cached` is false, readers prefer another replica, so this replica need not stay in the page cache.
+
+    If `is_sent` is true, the bytes follow without waiting for the `PutResponse`. The daemon may then store them first,
+    and respond that they are not needed. A daemon that ignores this field responds as usual, and drops bytes that it
+    does not need.
     """
 
     chunk_id: ChunkId
@@ -112,37 +115,40 @@ class PutRequest(msgspec.Struct, frozen=True, array_like=True):
     hashes: bytes
     seen: Revision
     disk_id: bytes | None = None
-    as_file: bool = False  # earlier releases offer shared memory here and in `file_offset` and `tail`, and do without
+    as_file: bool = False  # ignored, like `file_offset` and `tail`; earlier releases set them to offer shared memory
     cached: bool = True
     file_offset: Count = 0
     tail: bytes = b""
     background: bool = False
     is_sent: bool = False
-    uploads: Count = 0  # as in `SmallPutRequest`
+    uploads: Count = 0  # see `SmallPutRequest.uploads`
 
 
 class PutResponse(msgspec.Struct, frozen=True, array_like=True):
-    """Whether the client must send the chunk's bytes."""
+    """Response to a `PutRequest`: whether the client must send the chunk's bytes."""
 
     needed: bool
 
 
 class GetRequest(msgspec.Struct, frozen=True, array_like=True):
-    """Read a range of a chunk. `length` None: to its end. `with_hashes`: the reader needs the hash list. `as_file`: it
-    prefers the open file to the bytes."""
+    """Request to read a range of a chunk.
+
+    A `length` of None reads to the end of the chunk. `with_hashes` requests the hash list too. `as_file` asks the
+    daemon to pass the open file instead of sending the bytes.
+    """
 
     chunk_id: ChunkId
     offset: Count
     length: Count | None
     with_hashes: bool
     as_file: bool = False
-    ahead: ChunkIds = ()  # earlier releases ask for additional files here, and do without them
+    ahead: ChunkIds = ()  # ignored; earlier releases request additional files here, but work without them
     background: bool = False
 
 
 class GetResponse(msgspec.Struct, frozen=True, array_like=True):
-    """The length of the whole chunk and, if requested, its hash list; the client verifies both. `as_file`: the open
-    file follows, and no bytes."""
+    """Response to a `GetRequest`: the length of the entire chunk and, if requested, its hash list. The client verifies
+    both. If `as_file` is true, the open file follows instead of the bytes."""
 
     length: Count
     hashes: bytes
@@ -150,19 +156,23 @@ class GetResponse(msgspec.Struct, frozen=True, array_like=True):
 
 
 class SmallPutRequest(msgspec.Struct, frozen=True, array_like=True):
-    """Store a chunk; the empty response comes once it is durable."""
+    """Request to store a small chunk, including its bytes. The daemon sends an empty response once the chunk is
+    durable."""
 
     chunk_id: ChunkId
     hashes: bytes
     seen: Revision
     disk_id: bytes
     data: memoryview
-    uploads: Count = 0  # the caller's running uploads of this kind for each disk (`chunkd.put_groups`)
+    uploads: Count = 0  # how many similar uploads the caller is running per disk (`chunkd.put_groups`)
 
 
 class SharedPutRequest(SmallPutRequest, frozen=True, array_like=True):
-    """As `SmallPutRequest`, for a chunk that begins with `length` bytes at `offset` of the passed memory. `data` has
-    the rest of the chunk, and must follow whole blocks. For `cached`, see `PutRequest`."""
+    """Request to store a chunk from shared memory.
+
+    The chunk starts with `length` bytes at `offset` of the passed memory. `data` has the rest of the chunk, and must
+    start at a block boundary. For `cached`, see `PutRequest`.
+    """
 
     offset: Count = 0
     length: Count = 0
@@ -170,8 +180,11 @@ class SharedPutRequest(SmallPutRequest, frozen=True, array_like=True):
 
 
 class SmallGetResponse(msgspec.Struct, frozen=True, array_like=True):
-    """To a `GetRequest`: as `GetResponse`, with the whole blocks that cover the range. The `place` of a packed chunk is
-    the number and the salt of its pack, and the offset of the chunk's first byte in that pack."""
+    """Response to GET_SMALL: the fields of `GetResponse`, and the complete blocks that cover the range.
+
+    For a packed chunk, `place` has the number and the salt of its pack, and the offset of the chunk's first byte in
+    that pack.
+    """
 
     length: Count
     hashes: bytes
@@ -180,14 +193,15 @@ class SmallGetResponse(msgspec.Struct, frozen=True, array_like=True):
 
 
 class HaveRequest(msgspec.Struct, frozen=True, array_like=True):
-    """Which of these chunks exist. UNDELETE first stores the deleted ones again whose bytes are still on the disk."""
+    """Request to check which of these chunks exist. For UNDELETE, the daemon first restores the deleted chunks whose
+    bytes are still on the disk."""
 
     ids: ChunkIds
     disk_id: bytes | None = None
 
 
 class RenewRequest(msgspec.Struct, frozen=True, array_like=True):
-    """Acknowledge existing chunks again, for revision `seen`."""
+    """Request to acknowledge existing chunks again at revision `seen`, which protects them from garbage collection."""
 
     ids: ChunkIds
     seen: Revision
@@ -195,8 +209,10 @@ class RenewRequest(msgspec.Struct, frozen=True, array_like=True):
 
 
 class DeleteRequest(msgspec.Struct, frozen=True, array_like=True):
-    """Delete the chunks whose every acknowledgement had `seen < horizon`. A request without ids only sends the
-    horizon, which lets the daemon forget old acknowledgements."""
+    """Request to delete each chunk whose acknowledgements all had `seen < horizon`.
+
+    A request without ids only sends the horizon, which lets the daemon forget old acknowledgements.
+    """
 
     ids: ChunkIds
     horizon: Revision
@@ -204,13 +220,13 @@ class DeleteRequest(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Results(msgspec.Struct, frozen=True, array_like=True):
-    """One result per id, in order."""
+    """Response with one boolean for each requested chunk id, in order."""
 
     results: tuple[bool, ...]
 
 
 class ChunkRequest(msgspec.Struct, frozen=True, array_like=True):
-    """The chunk of a STAT or REPORT."""
+    """Request that refers to a single chunk, used by STAT and REPORT."""
 
     chunk_id: ChunkId
     background: bool = False
@@ -224,7 +240,7 @@ class ChunkStat(msgspec.Struct, frozen=True, array_like=True):
 
 
 class ListRequest(msgspec.Struct, frozen=True, array_like=True):
-    """List at most `limit` ids greater than `after`, in order."""
+    """Request to list at most `limit` chunk ids greater than `after`, in order."""
 
     after: Annotated[bytes, msgspec.Meta(max_length=32)]
     limit: Annotated[int, msgspec.Meta(ge=1, le=IDS_MAX)]
@@ -238,7 +254,8 @@ class ChunkPage(msgspec.Struct, frozen=True, array_like=True):
 
 
 class CopyRequest(msgspec.Struct, frozen=True, array_like=True):
-    """Copy a chunk from the node of this name. `address`: where it is; empty: where the configuration says."""
+    """Request to copy a chunk from the daemon named `source`. `address` is that daemon's address; if it is empty, the
+    configured address is used."""
 
     chunk_id: ChunkId
     source: str
@@ -248,7 +265,8 @@ class CopyRequest(msgspec.Struct, frozen=True, array_like=True):
 
 
 class CopyManyRequest(msgspec.Struct, frozen=True, array_like=True):
-    """As `CopyRequest`, for a batch. The response lists the error of each chunk, or None if the chunk is durable."""
+    """Request to copy a batch of chunks from another daemon (see `CopyRequest`). The response lists the error of each
+    chunk, or None if the chunk is durable."""
 
     ids: Batch
     source: str
@@ -258,7 +276,7 @@ class CopyManyRequest(msgspec.Struct, frozen=True, array_like=True):
 
 
 class GetManyRequest(msgspec.Struct, frozen=True, array_like=True):
-    """Read a batch of whole chunks."""
+    """Request to read a batch of entire chunks."""
 
     ids: Batch
 
@@ -278,20 +296,22 @@ class ReportResponse(msgspec.Struct, frozen=True, array_like=True):
 
 
 class VerifyRequest(msgspec.Struct, frozen=True, array_like=True):
-    """Verify replicas: now (VERIFY), or in the background because clients have read the chunks (NOTE_READ)."""
+    """Request to verify replicas: immediately (VERIFY), or later because clients have read the chunks (NOTE_READ)."""
 
     ids: ChunkIds
     disk_id: bytes
 
 
 class Verdicts(msgspec.Struct, frozen=True, array_like=True):
-    """One verdict for each of the first ids of a VERIFY, in order. The caller sends the other ids again."""
+    """Response to VERIFY: the verdicts for a prefix of the requested ids, in order. The caller sends the remaining ids
+    again."""
 
     verdicts: tuple[Verdict, ...]
 
 
 class PresentRequest(msgspec.Struct, frozen=True, array_like=True):
-    """The current revision of a space, read after a status response with this boot id, and the feature level."""
+    """Sends a daemon the current metadata revision and the feature level. The revision was read after a status response
+    with this boot id."""
 
     boot: bytes
     revision: Revision
@@ -299,58 +319,65 @@ class PresentRequest(msgspec.Struct, frozen=True, array_like=True):
 
 
 class FilesRequest(msgspec.Struct, frozen=True, array_like=True):
-    """Read size and age of replicas."""
+    """Request for the size and age of replicas."""
 
     ids: ChunkIds
     disk_id: bytes
 
 
 class ReplicaFile(msgspec.Struct, frozen=True, array_like=True):
-    """The file of a replica. `age_s`: since it was written, or since the daemon's start if that was later."""
+    """The size and age of a replica. `age_s` counts from when it was written, or from the daemon's start if that was
+    later."""
 
     bytes: int
     age_s: float
 
 
 class ReplicaFiles(msgspec.Struct, frozen=True, array_like=True):
-    """One file per id, in order; None for missing ones."""
+    """Response to a `FilesRequest`: one entry per id, in order, with None for a missing replica."""
 
     files: tuple[ReplicaFile | None, ...]
 
 
 class CapacityRequest(msgspec.Struct, frozen=True, array_like=True):
-    """Limit the bytes of all chunk files of the disk; 0: no limit."""
+    """Request to limit the total size of the disk's chunk files; 0 means no limit."""
 
     bytes_max: Count
     disk_id: bytes
 
 
 class NoteShortRequest(msgspec.Struct, frozen=True, array_like=True):
-    """Keep the ids of chunks with too few replicas for the steward. `dropped`: the writer had more than it could
-    keep."""
+    """Reports under-replicated chunks, whose ids the daemon keeps for the steward. `dropped` means that the writer had
+    more such chunks than it could remember."""
 
     ids: ChunkIds
     dropped: bool
 
 
 class NextShortRequest(msgspec.Struct, frozen=True, array_like=True):
-    """Forget the ids that are `done`, and return a `ChunkPage` with the oldest of the others. `counted` is the
-    `NodeStatus.short_dropped` at the start of a count that has finished."""
+    """Request for the oldest chunks reported as under-replicated. The daemon first forgets the ids in `done`, and
+    responds with a `ChunkPage`.
+
+    `counted` is the value that `NodeStatus.short_dropped` had at the start of a replica scan that has since finished.
+    """
 
     done: ChunkIds
     counted: int = 0
 
 
 class StatusRequest(msgspec.Struct, frozen=True, array_like=True):
-    """Read the status. `workers` is the caller's report of its background work, which the daemon only passes on.
-    `is_last`: the caller is being stopped in order."""
+    """Request for the daemon's status.
+
+    `workers` is the caller's report on its background work, which the daemon only forwards. `is_last` means that the
+    caller is shutting down cleanly.
+    """
 
     workers: bytes = b""
     is_last: bool = False
 
 
 class WorkerReport(msgspec.Struct, frozen=True, array_like=True):
-    """The `workers` of the last poll by a process, `age_s` ago."""
+    """The report on its background workers that a process sent with its last status poll, `age_s` seconds ago."""
 
     process: str
     age_s: float
@@ -358,7 +385,8 @@ class WorkerReport(msgspec.Struct, frozen=True, array_like=True):
 
 
 class RelayRequest(msgspec.Struct, frozen=True, array_like=True):
-    """Add `body`, unless it is empty, to the topic `to`. Then read `topic` after the `boot` and `last` of a page."""
+    """Request to publish `body`, unless it is empty, to the topic `to`, and then to read new messages from `topic`.
+    `boot` and `after` are the `boot` and `last` of the previous `RelayPage`."""
 
     to: Annotated[str, msgspec.Meta(max_length=64)] = ""
     body: Annotated[bytes, msgspec.Meta(max_length=4 * MIB)] = b""
@@ -368,7 +396,7 @@ class RelayRequest(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Relayed(msgspec.Struct, frozen=True, array_like=True):
-    """A message that the process `sender` has added `age_s` ago."""
+    """A relayed message, which the process `sender` published `age_s` seconds ago."""
 
     sender: str
     age_s: float
@@ -376,7 +404,8 @@ class Relayed(msgspec.Struct, frozen=True, array_like=True):
 
 
 class RelayPage(msgspec.Struct, frozen=True, array_like=True):
-    """Messages up to the number `last`. `has_gap`: some may have been lost since the previous page."""
+    """A page of relayed messages, up to message number `last`. `has_gap` means that messages may have been lost since
+    the previous page."""
 
     boot: bytes
     last: int
@@ -393,11 +422,17 @@ class CorruptReplica(msgspec.Struct, frozen=True, array_like=True):
 
 
 class PollerReport(msgspec.Struct, frozen=True, array_like=True):
-    """The API processes and stewards in a daemon's configuration, and the names of all processes that poll the daemon.
-    `is_complete`: the daemon has run for so long that every running process must have polled it. `folders` has the
-    folders of the daemon and of the members by name, and the cluster's folder on this host under the empty name.
-    The `stopped` processes have ended in order, and have not returned. `command` is the command of `trilith` that runs
-    the daemon's host; it is empty if the daemon's release does not report it."""
+    """A daemon's report on the processes that poll it.
+
+    * `apis` and `stewards` are the processes in the daemon's configuration.
+    * `heard` has the names of all processes that poll the daemon.
+    * `is_complete` means that the daemon has run long enough for every running process to have polled it.
+    * `folders` maps the names of the daemon and the members to their folders, and the empty name to this host's cluster
+      folder.
+    * `stopped` lists the processes that shut down cleanly and have not restarted.
+    * `command` is the `trilith` command that runs the daemon's host. It is empty if the daemon's release does not
+      report it.
+    """
 
     apis: tuple[str, ...] = ()
     stewards: tuple[str, ...] = ()
@@ -409,10 +444,13 @@ class PollerReport(msgspec.Struct, frozen=True, array_like=True):
 
 
 class VerifierStatus(msgspec.Struct):
-    """Replicas since a daemon's start: `verified` by the scrub, on request and after reads, and the `corrupt` ones
-    among them. Of the replicas whose chunks were read, `after_read` were verified, `waiting` will be, and `skipped`
-    were over the daily limit. The scrub is `scrub_late_s` behind its schedule. If it has been behind for a while,
-    `scrub_per_s` is the number of replicas that it verifies in a second."""
+    """Statistics on replica verification since a daemon's start.
+
+    `verified` counts the replicas verified by the scrub, on request and after reads, and `corrupt` counts those found
+    corrupt. Of the replicas whose chunks were read, `after_read` were verified, `waiting` are queued, and `skipped`
+    exceeded the daily limit. The scrub is `scrub_late_s` behind its schedule. If it has been behind for a while,
+    `scrub_per_s` is the number of replicas that it verifies per second.
+    """
 
     verified: int = 0
     corrupt: int = 0
@@ -424,8 +462,12 @@ class VerifierStatus(msgspec.Struct):
 
 
 class PackUsage(msgspec.Struct, frozen=True):
-    """The packs of a disk. Of their `bytes`, the `trash_bytes` can be restored, and the `expired_bytes` wait for
-    compaction. `compactions` counts the packs emptied since the start. `error` says why a pack was not compacted."""
+    """Statistics on the packs of a disk.
+
+    Of their `bytes`, `trash_bytes` belong to deleted chunks that can still be restored, and `expired_bytes` await
+    compaction. `compactions` counts the packs emptied since the daemon started. `error` is the reason why a pack could
+    not be compacted.
+    """
 
     packs: int = 0
     chunks: int = 0
@@ -437,13 +479,20 @@ class PackUsage(msgspec.Struct, frozen=True):
 
 
 class NodeStatus(msgspec.Struct, frozen=True, array_like=True):
-    """A daemon and its disk. `boot` changes at each start; `bad` has the first 1,000 of `bad_count` replicas in
-    quarantine, `missing` some that a reader did not find. `nearly_full`: garbage on the disk must be deleted soon
-    (`cluster.limits.Limits.is_nearly_full`). `scrubbed_ms`: the end of the last complete scrub (0: none), and
-    `scrub_share` how much of the present one is done. `errors`: failed disk calls and corrupt replicas since the
-    start. `short`: the number of chunks that writers have reported here; `short_dropped` grows whenever such a report
-    is lost. `volume_total` and `volume_free` are the bytes of the whole file system, whatever the disk's capacity.
-    `loading`: the daemon is still listing its chunks, so their number is too low."""
+    """The status of a daemon and its disk.
+
+    * `boot` changes at each start of the daemon.
+    * `bad` has the first 1,000 of the `bad_count` quarantined replicas. `missing` has some replicas that a reader did
+      not find.
+    * `nearly_full` means that garbage on the disk must be deleted soon (`cluster.limits.Limits.is_nearly_full`).
+    * `scrubbed_ms` is when the last complete scrub ended (0 if none has). `scrub_share` is the progress of the current
+      scrub.
+    * `errors` counts failed disk calls and corrupt replicas since the start.
+    * `short` is the number of under-replicated chunks that writers have reported here. `short_dropped` grows whenever
+      such a report is lost.
+    * `volume_total` and `volume_free` are the bytes of the entire file system, regardless of the disk's capacity.
+    * `loading` means that the daemon is still listing its chunks, so `chunks` is too low.
+    """
 
     name: str
     disk_id: bytes
@@ -472,12 +521,14 @@ class NodeStatus(msgspec.Struct, frozen=True, array_like=True):
     packs: PackUsage = PackUsage()
     loading: bool = False
     is_traced: bool | None = None
-    """Whether its relay has a message in `TRACE_TOPIC`. None: its release has no relay."""
+    """Whether the daemon's relay has a message in `TRACE_TOPIC`. None if the daemon's release has no relay."""
     capacity: int | None = None
-    """The capacity in bytes, or 0 for the whole drive. None: its release does not report that."""
+    """The disk's capacity limit in bytes, or 0 for the entire drive. None if the daemon's release does not report
+    it."""
     drive_s: float = 0.0
-    """What its drive needs for a sync (`cluster.waits.UsualSync`); 0: not known."""
+    """The typical duration of a sync on the daemon's drive (`cluster.waits.UsualSync`), or 0 if unknown."""
     folder: bytes = b""
-    """Where readers on its host find its files (`chunkd.protocol.cached_files`). Empty if they must ask for each."""
+    """The folder in which readers on the daemon's host can read its files directly (`chunkd.protocol.cached_files`).
+    Empty if they must request every read from the daemon."""
     awaits_count: bool = False
-    """Whether reports of short chunks were lost, and the steward has not counted all chunks since."""
+    """Whether reports of under-replicated chunks were lost, and the steward has not completed a replica scan since."""

@@ -1,7 +1,8 @@
-"""The verified bytes of one range of a chunk, whichever way they come from its daemon.
+"""Reads one range of a chunk as verified pieces, however the daemon delivers the bytes.
 
-The daemon sends them; or it passes its open file to a reader on the same host, which copies from the page cache itself.
-What is not there is requested from the daemon again, so that only a daemon ever waits for its disk.
+The daemon either sends the bytes, or passes its open file to a reader on the same host, which copies them from the page
+cache. Bytes that are not in the page cache are requested from the daemon again, so that only the daemon ever waits for
+its disk.
 """
 
 import mmap
@@ -19,51 +20,52 @@ from cluster.rpc.transfer import OnBytes, TransferStream
 
 
 class ChunkSource(Protocol):
-    """Where the unverified bytes of a chunk come from, in order."""
+    """A sequential source of the unverified bytes of a chunk."""
 
     async def read_into(self, view: memoryview, offset: int) -> None:
-        """Fill `view` with the chunk's bytes from `offset`, which follow those of the last call."""
+        """Fill `view` with the chunk's bytes from `offset`. Each call continues where the previous call ended."""
 
     def end(self, unread: int) -> None:
-        """No more is read, although `unread` bytes are left."""
+        """Release the source after the last read. `unread` bytes of the range were not read."""
 
 
 class SentBytes:
-    """The daemon sends them."""
+    """A chunk source that receives the bytes from the daemon over a transfer stream."""
 
     def __init__(self, stream: TransferStream, on_bytes: OnBytes | None) -> None:
         self._stream = stream
         self._on_bytes = on_bytes
 
     async def read_into(self, view: memoryview, _offset: int) -> None:
-        """See Source."""
+        """Fill `view` with the next bytes from the stream."""
         with idempotent():
             await self._stream.receive_raw_into(view, self._on_bytes)
 
     def end(self, unread: int) -> None:
-        """See Source."""
+        """Close the stream if many bytes remain unread."""
         if unread > PIECE_BYTES:
             self._stream.close()  # a new connection is cheaper than reading the rest
 
 
 class GivenBytes:
-    """They came with the daemon's response, and begin at `start`."""
+    """A chunk source for bytes that arrived in the daemon's response. They begin at chunk offset `start`."""
 
     def __init__(self, data: memoryview, start: int) -> None:
         self._data = data
         self._start = start
 
     async def read_into(self, view: memoryview, offset: int) -> None:
-        """See Source."""
+        """Fill `view` with the chunk's bytes from `offset`, copied from the response."""
         at = offset - self._start
         view[:] = self._data[at : at + len(view)]
 
     def end(self, unread: int) -> None:
-        """See Source."""
+        """Do nothing, because this source holds no resources."""
 
 
 class PassedFile:
-    """The daemon's open file. `request_rest` lets the daemon send what the page cache does not have."""
+    """A chunk source that reads from the open file that the daemon passed. If bytes are not in the page cache,
+    `request_rest` has the daemon send the rest of the range."""
 
     def __init__(self, fd: int, request_rest: Callable[[int], Awaitable[ChunkSource]]) -> None:
         self._disk = Disk()
@@ -72,9 +74,9 @@ class PassedFile:
         self._rest: ChunkSource | None = None
 
     async def read_into(self, view: memoryview, offset: int) -> None:
-        """See Source."""
+        """Fill `view` from the page cache, or from the daemon after the first cache miss."""
         if self._rest is None:
-            await trio.lowlevel.checkpoint_if_cancelled()  # the reader waits between pieces
+            await trio.lowlevel.checkpoint_if_cancelled()  # no need to yield: the consumer awaits between pieces
             if self._copy_cached(view, offset):
                 return
             self._rest = await self._request_rest(offset)
@@ -83,22 +85,22 @@ class PassedFile:
     def _copy_cached(self, view: memoryview, offset: int) -> bool:
         try:
             return self._disk.read_nowait(self._fd, view, DATA_OFFSET + offset) == len(view)
-        except OSError:  # also a fault of the disk: the daemon finds and reports it
+        except OSError:  # if this is a disk fault, the daemon will detect and report it
             return False
 
     def end(self, unread: int) -> None:
-        """See Source."""
+        """Close the file, and release the fallback source if there is one."""
         self._disk.close(self._fd)
         if self._rest is not None:
             self._rest.end(unread)
 
 
 class Pieces:
-    """The verified bytes of a range, in order, in pieces of up to `PIECE_BYTES`. The pieces follow each other in the
-    buffer, and start at its beginning again when it is full.
+    """An async iterator over the verified bytes of a range, in pieces of up to `PIECE_BYTES`. The pieces are stored
+    consecutively in the buffer, and wrap around to its start when it is full.
 
-    Raises Unavailable, Refused (NoSuchChunk), or Corrupt (ChunkCorrupt, and the daemon's errors) after all bytes before
-    the corrupt block were returned. Nothing follows an error.
+    Raises Unavailable, Refused (NoSuchChunk), or Corrupt (ChunkCorrupt, and the daemon's errors). All bytes before a
+    corrupt block are returned before the error is raised. No piece follows an error.
     """
 
     def __init__(
@@ -123,7 +125,7 @@ class Pieces:
 
     @property
     def left(self) -> int:
-        """Bytes that were not read yet."""
+        """The number of bytes that have not been read yet."""
         return self._end - self._next
 
     def __aiter__(self) -> AsyncIterator[memoryview]:
@@ -138,7 +140,8 @@ class Pieces:
         view = self._buffer[(start - self._first) % len(self._buffer) :][: min(PIECE_BYTES, self._end - start)]
         await self._source.read_into(view, start)
         self._next = stop = start + len(view)
-        wrong = first_wrong(view, self._hashes, start // BLOCK_BYTES)  # 0.4 ms per MiB; a thread costs more (measured)
+        # Inline at 0.4 ms per MiB; a thread costs more (measured).
+        wrong = first_wrong(view, self._hashes, start // BLOCK_BYTES)
         if wrong is not None:
             self._wrong = corrupt_block(self._chunk_id, wrong, self._peer)
             stop = wrong * BLOCK_BYTES
@@ -148,7 +151,7 @@ class Pieces:
 
 
 def corrupt_block(chunk_id: bytes, block: int, peer: str) -> Corrupt:
-    """The error for a block that does not match its hash."""
+    """Return the error for a block that does not match its hash."""
     return Corrupt(
         "ChunkCorrupt",
         f"block {block} of chunk {chunk_id.hex()} from {peer} does not match its hash",
@@ -157,13 +160,13 @@ def corrupt_block(chunk_id: bytes, block: int, peer: str) -> Corrupt:
 
 
 def piece_buffer(size: int = PIECE_BYTES) -> memoryview:
-    """Memory for one piece, aligned for writes past the page cache."""
+    """Allocate a buffer for one piece, aligned for writes that bypass the page cache."""
     return memoryview(mmap.mmap(-1, size, flags=mmap.MAP_PRIVATE))
 
 
 @contextmanager
 def idempotent() -> Generator[None]:
-    """Raise an unknown outcome as Unavailable: the call is idempotent."""
+    """Convert OutcomeUnknown to Unavailable, because the enclosed call is idempotent and safe to retry."""
     try:
         yield
     except OutcomeUnknown as error:
@@ -171,5 +174,5 @@ def idempotent() -> Generator[None]:
 
 
 def repeatable(error: OutcomeUnknown) -> Unavailable:
-    """The error of an idempotent call whose outcome is unknown."""
+    """Return the Unavailable error that replaces OutcomeUnknown for an idempotent call, which is safe to retry."""
     return Unavailable(error.code, error.message, retry_after_s=error.retry_after_s, detail=error.detail)

@@ -1,10 +1,12 @@
 """Decides when a process polls the status of each daemon.
 
-If every process polled every daemon in each interval, the polls would grow with processes times disks. So a process
-polls `POLLS_MAX` daemons per interval, in turn, and skips the others. It never skips a daemon that it has a reason to
-doubt. The steward polls all daemons, and records those that are down in the metadata, which is such a reason.
+If every process polled every daemon in each interval, the number of polls would grow with processes times disks. So a
+process polls `POLLS_MAX` daemons per interval, round-robin, and skips the others. It never skips a daemon whose health
+is in doubt. The steward polls all daemons, and records those that are down in the metadata, which puts their health in
+doubt for every process.
 
-Each idle process gives turns, also among few daemons: at least one in `idle_ticks`, and one to each within four ticks.
+An idle process polls round-robin even if there are few daemons: at least one daemon every `idle_ticks`, and each daemon
+within four ticks.
 """
 
 from collections.abc import Callable
@@ -14,30 +16,34 @@ import trio
 from cluster.idle import TICK_S, is_idle, note_activity, tick, tick_number
 
 POLLS_MAX = 16
-"""Polls per interval of daemons that are in order (each of 300 disks then has its turn within 20 s)."""
+"""Maximum number of healthy daemons polled per interval. With 300 disks, each is then polled within 20 s."""
 
 IDLE_TURN_S = 3.25 * TICK_S
-"""An idle process polls a daemon at the first tick after this time, because a daemon forgets a process after 10 s."""
+"""Longest interval between an idle process's polls of one daemon, rounded up to the next tick. It is short enough
+because a daemon forgets a process only after 10 s."""
 
 
 class PollSchedule[N]:
-    """The turns of the daemons. `skip` returns whether a daemon's poll may be left out, and then counts that poll as
-    answered. An active process leaves no poll out until `is_sparing` is set."""
+    """Schedules the status polls of the daemons round-robin.
+
+    `skip` returns whether a daemon's poll may be skipped, and if so counts that poll as answered. An active process
+    skips no poll until `is_sparing` is set.
+    """
 
     def __init__(self, interval_s: float, skip: Callable[[N], bool]) -> None:
         self.is_sparing = False
         self.idle_ticks = 1
         self._interval_s = interval_s
         self._skip = skip
-        self._waiting: dict[N, tuple[trio.Event, float]] = {}  # with the time of the last poll, the oldest first
+        self._waiting: dict[N, tuple[trio.Event, float]] = {}  # values include the last poll time; oldest first
         self._awaited: dict[N, trio.Event] = {}
 
     async def run(self) -> None:
-        """Give turns, until cancelled."""
+        """Trigger the polls that are due at each interval, until cancelled."""
         while True:
             await tick(self._interval_s)
             if self.is_sparing and len(self._waiting) > POLLS_MAX * IDLE_TURN_S:
-                note_activity()  # the usual turns of this many daemons are rarer
+                note_activity()  # with this many daemons, the active schedule polls less often than the idle one
             overdue, turns = trio.current_time() - IDLE_TURN_S, int(tick_number() % self.idle_ticks == 0)
             for position, (node, (turn, polled_at)) in enumerate(self._waiting.items()):
                 is_due = (position < turns or polled_at < overdue) if is_idle() else position < POLLS_MAX
@@ -48,11 +54,12 @@ class PollSchedule[N]:
         return (self.is_sparing or is_idle()) and self._skip(node)
 
     def round_s(self, daemons: int) -> float:
-        """The time in which each of this many daemons has its turn."""
+        """Return how long it takes to poll each of `daemons` daemons once."""
         return self._interval_s * (1 + daemons // POLLS_MAX)
 
     async def wait_turn(self, node: N, began: float) -> None:
-        """Wait until the next poll of a daemon is due. Its last poll has ended, and began at `began`."""
+        """Wait until the next poll of a daemon is due. Call this after each poll, with the poll's start time as
+        `began`."""
         if node in self._awaited:
             self._awaited.pop(node).set()
         if not (is_skipped := is_idle() and self._skip(node)):
@@ -65,7 +72,7 @@ class PollSchedule[N]:
                 del self._waiting[node]
 
     async def poll_all(self) -> None:
-        """Poll the skipped daemons now, and wait for their responses, for one interval at most."""
+        """Poll the skipped daemons now, and wait at most one interval for their responses."""
         for node, (turn, _) in self._waiting.items():
             self._awaited.setdefault(node, trio.Event())
             turn.set()

@@ -1,31 +1,32 @@
-"""Detects a daemon whose puts are far slower than those of others. Pure: the caller passes the time.
+"""Detects a daemon whose puts are far slower than those of other daemons. Does no I/O; the caller passes the time.
 
-A put is compared with the fastest one of the same chunk, which had the same size and the same load: on a machine that
-is busy all are slow, and none stands out. A daemon is slow after `SLOW_PUTS` slow puts in a row, each begun after the
-one before had ended, so a single stall counts once however many puts it delays. The rules are cautious because each
-chunk that passes over a daemon has a replica that the steward must move later.
+A put is compared with the fastest put of the same chunk, which had the same size and the same load. So on a busy
+machine, where all puts are slow, no daemon stands out. A daemon counts as slow after `SLOW_PUTS` consecutive slow puts,
+each of which started after the previous one had ended. A single stall therefore counts once, however many puts it
+delays. The rules are cautious because each chunk that skips a daemon gets a replica that the steward must move later.
 """
 
 import math
 
 MARGIN = 4.0
 FLOOR_S = 0.25
-"""A slow put takes `MARGIN` times as long as the fastest, and `FLOOR_S` longer (not measured)."""
+"""A put is slow if it takes at least this much longer than the fastest put of the chunk, and also `MARGIN` times as
+long (not measured)."""
 
 SLOW_PUTS = 3
 PASSED_OVER_S = 30.0
-"""Then the daemon gets puts again, and one more slow put restarts this time."""
+"""How long a slow daemon is avoided. Afterwards it receives puts again, and one more slow put restarts this period."""
 
 
 class SlowDetector:
-    """The detector of one daemon."""
+    """Detects whether one daemon's puts are consistently slow."""
 
     def __init__(self) -> None:
         self._slow_puts = 0
         self._slow_at = -math.inf
 
     def note_put(self, now: float, took_s: float, fastest_s: float, *, complete: bool) -> None:
-        """A put has ended. One that is not `complete` was cancelled, and would have taken longer."""
+        """Record the duration of a put. If `complete` is false, the put was cancelled and would have taken longer."""
         if took_s < max(MARGIN * fastest_s, fastest_s + FLOOR_S):
             if complete:
                 self._slow_puts = 0
@@ -34,5 +35,5 @@ class SlowDetector:
             self._slow_at = now
 
     def is_slow(self, now: float) -> bool:
-        """Whether other daemons should be preferred."""
+        """Return whether the daemon currently counts as slow, so that puts should prefer other daemons."""
         return self._slow_puts >= SLOW_PUTS and now < self._slow_at + PASSED_OVER_S

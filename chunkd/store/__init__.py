@@ -1,1 +1,1 @@
-"""Chunk files on one disk."""
+"""Stores chunks on one disk, as individual files and in packs."""

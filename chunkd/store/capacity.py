@@ -1,10 +1,11 @@
-"""The space of one disk: that of its file system, or less if an operator has set a capacity.
+"""Tracks the total and free space of one disk: that of its file system, or less if an operator has set a capacity.
 
-With a capacity, the sizes of all chunk files and packs are summed up, with the files in quarantine and trash: after
-the start, which costs a `stat` for each, and from then on as files change. So they are renamed, resized and erased only
-here. Until that sum is complete, the last sum of the process before stands in for it. A file that changes while its
-folder is measured may be counted wrongly until the next start. Members write the mirrors of the metadata, so those
-files are measured each second in which the free space has changed.
+With a capacity, the sizes of all chunk files and packs are added up, including the files in quarantine and trash. This
+happens once after the start, at the cost of one `stat` per file, and then incrementally as files change. So these files
+must be renamed, resized and erased only through this module. Until the sum is complete, the last sum saved by the
+previous process is used. A file that changes while its folder is being measured may be counted wrongly until the next
+start. The metadata mirrors are written by members, so their files are measured again in each second in which the free
+space has changed.
 """
 
 import threading
@@ -26,8 +27,11 @@ from cluster.volumes import volume_of
 
 
 class Capacity:
-    """`bytes_max`: the capacity, 0 for none. `volume_space`: total and free bytes of the file system at the last call
-    of `space`. All methods block and are thread-safe."""
+    """Tracks the space used by one disk against its optional capacity limit. All methods block and are thread-safe.
+
+    `bytes_max` is the capacity, or 0 for no limit. `volume_space` has the total and free bytes of the file system at
+    the last call of `space`.
+    """
 
     def __init__(self, disk: Disk, layout: Layout) -> None:
         self.bytes_max = 0
@@ -37,22 +41,27 @@ class Capacity:
         self._layout = layout
         self._used_bytes = 0
         self._saved_bytes = 0
-        self._unmeasured: set[Path] = set()  # the folders that `measure` has still to read
-        self._changed_bytes = 0  # in the other folders, since `measure` began
-        self._mirrors = (-1, -1, 0)  # the second of the measurement, the free space at that time, and the bytes
+        self._unmeasured: set[Path] = set()  # the folders that `measure` has not read yet
+        self._changed_bytes = 0  # size changes in already measured folders since `measure` began
+        self._mirrors = (-1, -1, 0)  # (second of the measurement, free space at that time, bytes in mirrors)
         self._guard = threading.Lock()
         self._setting = threading.Lock()
         self._measuring = threading.Lock()
 
     def load(self) -> None:
-        """Apply the stored capacity, if there is one. `measure` must follow. Raises Refused (BadFormat), OSError."""
+        """Load the stored capacity, if there is one. Call `measure` afterwards.
+
+        Raises Refused (BadFormat) if both copies of the capacity file are corrupt, and OSError.
+        """
         try:
             self.bytes_max = read_twins(self._layout.capacity, msgspec.json.Decoder(Count).decode)
         except FileNotFoundError:
             return
         except UNDECODABLE as error:
             path = self._layout.capacity
-            text = f"{path} has no number of bytes, and no valid copy; delete {path}*, and set the capacity again"
+            text = (
+                f"the capacity file {path} is corrupt and has no valid copy; delete {path}*, and set the capacity again"
+            )
             raise Refused("BadFormat", text) from error
         with suppress(OSError, ValueError):
             self._used_bytes = self._saved_bytes = int(self._layout.used.read_bytes())
@@ -64,7 +73,7 @@ class Capacity:
                 replace_twins(self._disk, self._layout, self._layout.capacity, b"%d" % self.bytes_max)
 
     def measure(self) -> Iterator[None]:
-        """Sum up the sizes if there is a capacity, one file in each step. Raises OSError."""
+        """Add up the sizes of the disk's files if a capacity is set, yielding after each file. Raises OSError."""
         with self._measuring:
             if not self.bytes_max:
                 return
@@ -84,14 +93,14 @@ class Capacity:
                 self._used_bytes = found + self._changed_bytes
 
     def save_used(self) -> None:
-        """Store the sum for the next start."""
+        """Save the number of used bytes, which the next start uses until it has measured the files."""
         if self.bytes_max and (used := self._used_bytes) != self._saved_bytes:
             with suppress(OSError):
                 write_file(self._layout.used, b"%d\n" % used)
                 self._saved_bytes = used
 
     def set(self, bytes_max: int) -> None:
-        """Store another capacity durably, and apply it. Raises OSError."""
+        """Store a new capacity durably, and apply it. Raises OSError."""
         with self._setting:
             replace_twins(self._disk, self._layout, self._layout.capacity, b"%d" % bytes_max)
             is_first, self.bytes_max = not self.bytes_max, bytes_max
@@ -99,14 +108,14 @@ class Capacity:
                 pass
 
     def space(self) -> tuple[int, int]:
-        """Total and free bytes. Raises OSError."""
+        """Return the disk's total and free bytes, taking its capacity into account. Raises OSError."""
         total, free = self.volume_space = self._disk.space(self._layout.root)
         if bytes_max := self.bytes_max:
             return min(total, bytes_max), max(0, min(free, bytes_max - self._used_bytes - self._mirror_bytes()))
         return total, free
 
     def describe_full(self, free: int, reserve: int) -> str:
-        """Why the disk is full, with this many bytes free and reserved."""
+        """Return a message that explains why the disk is full, given its free and reserved bytes."""
         root = self._layout.root
         with suppress(OSError):
             if inodes := inode_shortage(root):
@@ -116,7 +125,8 @@ class Capacity:
         )
 
     def rename(self, source: Path, target: Path, *, is_new: bool = False) -> None:
-        """Move a chunk file, perhaps in place of another one. `is_new`: it is not counted yet."""
+        """Rename a chunk file, possibly replacing `target`, and update the used bytes. `is_new` means that the file has
+        not been counted yet."""
         if not self.bytes_max:
             self._disk.rename(source, target)
             return
@@ -126,14 +136,14 @@ class Capacity:
         self._add(source, 0 if is_new else -size)
 
     def erase(self, path: Path) -> None:
-        """Erase a file."""
+        """Delete a file, and subtract its size from the used bytes."""
         size = self._size(path)
         self._disk.unlink(path)
         self._add(path, -size)
 
     @contextmanager
     def resizing(self, path: Path) -> Iterator[None]:
-        """Wraps the calls that change the size of a file."""
+        """Update the used bytes by how much the file's size changes within the `with` block."""
         before = file_size(path) if self.bytes_max else None
         try:
             yield
@@ -143,7 +153,8 @@ class Capacity:
 
     def _mirror_bytes(self) -> int:
         second, free = int(time.monotonic()), self.volume_space[1]
-        if second != self._mirrors[0] and free != self._mirrors[1]:  # a drive without changes may be asleep
+        # Skip if nothing changed, so as not to wake a sleeping drive.
+        if second != self._mirrors[0] and free != self._mirrors[1]:
             self._mirrors = second, free, sum(map(file_size, self._layout.root.glob(f"{MIRRORS}/*/*")))
         return self._mirrors[2]
 
@@ -158,7 +169,7 @@ class Capacity:
 
 
 def file_size(path: Path) -> int:
-    """The size of a file; 0 if it is missing or cannot be read."""
+    """Return the size of a file, or 0 if it is missing or cannot be read."""
     with suppress(OSError):
         return path.lstat().st_size
     return 0

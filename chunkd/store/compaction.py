@@ -1,14 +1,15 @@
 """Frees the space of deleted records: copies the other records of a pack to the open pack, and removes the pack.
 
 Rules:
-* A record is verified before it is copied, and its copy is durable before the table names it.
-* A record is given up only if it has a mark. A pack with a corrupt record or an unreadable sector stays, and only the
-  pages of its marked records are freed. The same frees room for the copies on a disk without any free space.
-* A pack stays unchanged for `kept_s` after its records were copied, because a program that copies the disk may have
-  read the open pack before. A second pass then copies the records that are in the trash, and removes the pack.
+* A record is verified before it is copied, and its copy is durable before the table refers to it.
+* A record is discarded only if the pack's log marks it as deleted. A pack with a corrupt record or an unreadable sector
+  is kept, and only the pages of its marked records are freed, by punching holes. Punching holes also frees space for
+  the copies on a completely full disk.
+* A pack stays unchanged for `kept_s` after its records were copied, because a program that is copying the disk may have
+  read the open pack earlier. A second pass then copies the records that are in the trash, and removes the pack.
 * A nearly full disk keeps neither such packs nor the trash.
-* An error is shown until the pack's next attempt. That may be far off, so a disk with room shows neither the errors
-  that it had while it was nearly full, nor those of packs that stay anyway.
+* An error stays in the status until the pack's next compaction attempt, which may be far off. So a disk with enough
+  free space reports neither the errors from when it was nearly full, nor those of packs that are being kept anyway.
 """
 
 import time
@@ -29,21 +30,23 @@ from cluster.log import get_logger
 
 EXPIRED_SHARE = 0.5
 EXPIRED_SHARE_LOW = 0.1
-"""A pack is compacted when this share of it has expired: usually, and on a nearly full disk."""
+"""On a nearly full disk, a pack is compacted once this fraction of it has expired. Otherwise `EXPIRED_SHARE`
+applies."""
 
 OVERDUE_S = 28 * 86_400.0
 """A pack is compacted at the latest when a record has been expired for this time. The manual promises 30 days."""
 
 SMALL_BYTES = 2 * MIB
 SMALL_PACKS_MAX = 8
-"""Each start begins a new pack. Additional packs below this size are merged."""
+"""Small packs (below `SMALL_BYTES`) are merged once there are more than this many. They accumulate because each start
+of the daemon begins a new pack."""
 
 STEP_BYTES = 2 * MIB
 STEP_RECORDS = 2000
-"""Puts and deletions wait while this much is copied."""
+"""Maximum number of records that one compaction step copies. Puts and deletions wait during a step."""
 
 RETRY_S = 60.0
-"""The wait before a pack that could not be removed is tried again. It doubles up to a day."""
+"""The initial delay before a failed compaction of a pack is retried. The delay doubles up to one day."""
 
 _log = get_logger("chunkd")
 
@@ -53,15 +56,15 @@ class _Job:
     pack: Pack
     size: int
     contents: PackContents
-    records: deque[Record]  # not handled yet
+    records: deque[Record]  # the records that have not been processed yet
     deleted: dict[Record, Mark]
-    log_bytes: int  # the part of the log that is in `deleted`
+    log_bytes: int  # how much of the pack's log has been read into `deleted`
     must_stay: bool
     is_first_pass: bool
 
 
 class Compaction:
-    """The compaction of one disk. `is_low` says that the disk is nearly full. All methods are thread-safe."""
+    """Compacts the packs of one disk. All methods are thread-safe; `is_nearly_full` refers to the disk."""
 
     def __init__(self, packs: Packs, kept_s: float) -> None:
         self._kept_s = kept_s
@@ -69,21 +72,24 @@ class Compaction:
         self._folder = packs.folder
         self._table = packs.table
         self._job: _Job | None = None
-        self._retries: dict[int, tuple[float, float, str]] = {}  # by pack: when it failed, the wait, and the error
+        self._retries: dict[int, tuple[float, float, str]] = {}  # pack number -> (failure time, retry delay, error)
         self._failed_when_low: set[int] = set()
-        self._emptied: set[int] = set()  # the packs after their first pass
+        self._emptied: set[int] = set()  # packs whose live records were copied in the first pass
         self._done = 0
         self._usage = PackUsage()
         self._usage_until = self._idle_until = 0.0
 
     def usage(self, *, is_low: bool = False) -> PackUsage:
-        """The figures for the status."""
+        """Return the pack statistics for the daemon's status."""
         if time.monotonic() >= self._usage_until:
             self._usage, self._usage_until = self._sum_up(is_low=is_low), self._next_look()
         return self._usage
 
     def _next_look(self) -> float:
-        """Many processes poll the status. So a look at all packs is valid for a time that grows with their number."""
+        """Return the time until which the result of a scan of all packs may be reused.
+
+        Many processes poll the status, so the result is cached for a time that grows with the number of packs.
+        """
         return time.monotonic() + len(self._table.packs) // 100 / 10
 
     def _sum_up(self, *, is_low: bool) -> PackUsage:
@@ -105,7 +111,7 @@ class Compaction:
             )
 
     def is_due(self, *, is_low: bool) -> bool:
-        """Whether `step` has work."""
+        """Return whether there is compaction work for `step` to do."""
         if not self._packs.is_loaded or self._folder.health.state != "ok" or time.monotonic() < self._idle_until:
             return False
         if self._job is None and self._choose(is_low=is_low) is None:
@@ -114,7 +120,10 @@ class Compaction:
         return True
 
     def step(self, *, is_low: bool) -> bool:
-        """Do the next piece of work; False if there is none. Blocks. A failure is logged and shown in `usage`."""
+        """Run one step of compaction, and return False if there was nothing to do.
+
+        A failure is logged and reported by `usage`. Blocks; call it in a thread.
+        """
         with self._folder.changing:
             while self._failed_when_low and not is_low:
                 self._retries.pop(self._failed_when_low.pop(), None)
@@ -143,7 +152,7 @@ class Compaction:
         def is_overdue(pack: Pack) -> bool:
             return pack.expired_hour is not None and pack.expired_hour * HOUR_S + table.trash_s + OVERDUE_S <= now
 
-        # After the clock was set back, a failure lies in the future.
+        # Ignore a failure time in the future, which occurs after the clock was set back.
         waiting = {number for number, (at, wait_s, _) in self._retries.copy().items() if at <= now < at + wait_s}
         with table.guard:
             table.expire()
@@ -154,7 +163,7 @@ class Compaction:
             if due := [pack for pack in packs if gain(pack) >= max(1, share * pack.record_bytes) or is_overdue(pack)]:
                 return max(due, key=lambda pack: (not is_low and is_overdue(pack), gain(pack)))
             if failed := [pack for pack in packs if self._retries.get(pack.id.number, ("",))[-1]]:
-                return failed[0]  # it may not be due any more, but only an attempt ends its error
+                return failed[0]  # retry even if it is not due, because only a new attempt clears the error
             small = [pack for pack in packs if pack.size < SMALL_BYTES and pack is not self._packs.writer.open_pack]
             return min(small, key=lambda pack: pack.size) if len(small) > SMALL_PACKS_MAX and not is_low else None
 
@@ -166,7 +175,7 @@ class Compaction:
         return _Job(pack, pack.size, contents, records, deleted, pack.log_bytes, contents.has_unreadable, is_first)
 
     def _rests(self, pack: Pack) -> bool:
-        """Whether the pack is between its two passes."""
+        """Return whether the pack is waiting between its first and second compaction pass."""
         return pack.id.number in self._emptied and self._is_kept(pack)
 
     def _is_kept(self, pack: Pack) -> bool:
@@ -174,7 +183,8 @@ class Compaction:
         return is_needed and not is_expired(pack.moved_hour, self._kept_s, self._table.wall())
 
     def _continue(self, job: _Job, *, is_low: bool) -> _Job | None:
-        """Returns the job if it is not finished."""
+        """Copy the next records of the pack being compacted. Return the job if it is not finished, and otherwise
+        None."""
         if job.pack.size != job.size:  # another program has changed the pack
             return None
         try:
@@ -194,7 +204,8 @@ class Compaction:
                 self._retries.pop(number, None)
         elif job.must_stay:
             self._punch(job)
-            is_repeated = number in self._retries  # repair has had time to replace the record
+            # On a retry, repair has already had time to replace the corrupt record.
+            is_repeated = number in self._retries
             self._postpone(job.pack, f"pack {job.pack.id} has a damaged record" if is_repeated else "")
         else:
             self._folder.remove(job.pack)
@@ -237,7 +248,7 @@ class Compaction:
     def _punch(self, job: _Job) -> None:
         self._read_new_marks(job)
         records = job.contents.records
-        if job.contents.has_unreadable:  # a gap may be an unknown record, and not padding
+        if job.contents.has_unreadable:  # a gap between records may be an unreadable record rather than padding
             ends = [record.end for record in records]
         else:
             ends = [record.offset for record in records[1:]] + [job.size]

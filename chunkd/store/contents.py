@@ -1,4 +1,5 @@
-"""The replicas in the folder of a disk, in files and in packs, for programs other than the disk's daemon."""
+"""Lists and restores the replicas in a disk's folder, both files and packed chunks. For use outside the disk's
+daemon."""
 
 from collections.abc import Iterator
 from contextlib import suppress
@@ -32,9 +33,9 @@ class Replica(NamedTuple):
 
 
 def replicas(directory: Path, disk: Disk | None = None) -> Iterator[Replica]:
-    """All replicas of a disk; changes nothing. A chunk may occur several times. Raises OSError.
+    """Yield all replicas on a disk, without changing anything. A chunk may occur several times.
 
-    Beside a running daemon, the result may lack a chunk that is being moved.
+    If the disk's daemon is running, a chunk that is being moved may be missed. Raises OSError.
     """
     disk, layout = disk or Disk(), Layout(directory)
     for name in chunk_names(disk, layout):
@@ -45,14 +46,15 @@ def replicas(directory: Path, disk: Disk | None = None) -> Iterator[Replica]:
 
 
 def live_names(directory: Path, disk: Disk | None = None) -> Iterator[Name]:
-    """The names of the live `replicas`, without the cost of a `stat` for each file."""
+    """Yield the names of the chunks that are neither deleted nor quarantined. Unlike `replicas`, this needs no `stat`
+    for each file."""
     disk, layout = disk or Disk(), Layout(directory)
     yield from chunk_names(disk, layout)
     yield from (one.name for one in _packed(disk, layout) if one.state == "live")
 
 
 def replicas_in_pack(disk: Disk, layout: Layout, pack: PackId) -> Iterator[Replica]:
-    """The `replicas` in one pack. Raises OSError."""
+    """Yield the replicas in one pack. Raises OSError."""
     states: dict[Fate | None, State] = {None: "live", Fate.TRASHED: "trashed", Fate.CORRUPT: "quarantined"}
     path, fates = layout.pack(pack), {mark.record: mark.fate for mark in read_marks(disk, layout, pack)}
     for record in read_contents(disk, layout, pack, path.stat().st_size).records:
@@ -61,9 +63,11 @@ def replicas_in_pack(disk: Disk, layout: Layout, pack: PackId) -> Iterator[Repli
 
 
 def restore_trash(directory: Path, disk: Disk | None = None) -> int:
-    """Restore the deleted chunks, except those that exist again, and return their number. Raises OSError.
+    """Restore the deleted chunks from the trash, except those that have been stored again, and return how many were
+    restored.
 
     The caller holds the folder's lock, and syncs the file system afterwards. An interrupted call may be repeated.
+    Raises OSError.
     """
     disk, layout = disk or Disk(), Layout(directory)
     files = list(_trashed_files(disk, layout))
@@ -75,7 +79,7 @@ def restore_trash(directory: Path, disk: Disk | None = None) -> int:
             wanted.remove(file.name)
             make_space(disk, layout, file.name[0])
             disk.rename(file.path, layout.chunk(file.name))
-    if disk.exists(layout.table):  # the saved table lacks the deleted chunks
+    if disk.exists(layout.table):  # the saved pack table lacks the deleted chunks, so it must be rebuilt
         disk.unlink(layout.table)
         disk.sync_directory(layout.packs)
     for pack in pack_ids(disk, layout):
@@ -84,7 +88,8 @@ def restore_trash(directory: Path, disk: Disk | None = None) -> int:
 
 
 def _restore_records(disk: Disk, layout: Layout, pack: PackId, wanted: set[Name]) -> None:
-    """Remove the marks of intact records from a pack's log, and their names from `wanted`."""
+    """Undelete the intact records in a pack whose names are in `wanted`, by removing their marks from the pack's log.
+    Their names are removed from `wanted`."""
     marks, restored = read_marks(disk, layout, pack), set()
     with PackFile(disk, layout.pack(pack)) as file:
         for record in sorted(mark.record for mark in marks):
@@ -115,5 +120,5 @@ def _trashed_files(disk: Disk, layout: Layout) -> Iterator[Replica]:
 
 def _packed(disk: Disk, layout: Layout) -> Iterator[Replica]:
     for pack in pack_ids(disk, layout):
-        with suppress(FileNotFoundError):  # compacted meanwhile
+        with suppress(FileNotFoundError):  # the pack was removed by compaction in the meantime
             yield from replicas_in_pack(disk, layout, pack)

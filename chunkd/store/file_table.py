@@ -1,8 +1,9 @@
-"""The ids of the chunks that are files, so that `have` and `page` need not read large folders.
+"""Keeps the ids of the chunks that are stored as files in memory, so that `have` and `page` need not read large
+folders.
 
-The ids of a folder are trusted only while the folder's modification time is the one that this process left. So a file
-that another program deletes or adds is noticed at once. A folder that is small, changed or not listed yet is looked up
-in the file system.
+The cached ids of a folder are trusted only while the folder's modification time is the same as after this process last
+changed it. So a file that another program deletes or adds is detected immediately. A folder that is small, has changed
+or has not been listed yet is looked up in the file system.
 """
 
 import os
@@ -19,23 +20,24 @@ from chunkd.store.sorted_entries import ids_after, locate
 from cluster.disk import Disk
 
 SMALL_FILES_MAX = 100
-"""The kernel keeps folders of this size in its cache."""
+"""A folder with at most this many files is looked up directly, because the kernel keeps such folders in its cache."""
 
 RELIST_S = 86_400.0
-"""Large folders are listed again at this interval, because two changes within milliseconds may have the same time."""
+"""How often large folders are listed again. This is needed because two changes within milliseconds may leave the same
+modification time."""
 
 type _Key = tuple[int, int]
-"""Space and first byte of the ids."""
+"""Identifies a folder of chunk files: the space, and the first byte of the chunk ids."""
 
 
 class _Folder:
     def __init__(self) -> None:
         self.listing = threading.Lock()
-        self.guard = threading.Lock()  # for the fields below, and for changes of the folder
+        self.guard = threading.Lock()  # protects the fields below, and changes to the folder on disk
         self.ids = bytearray()
-        self.modified_ns: int | None = None  # None: the ids are not trusted
+        self.modified_ns: int | None = None  # None if the cached ids cannot be trusted
         self.listed_at = 0.0
-        self.changes: dict[bytes, bool] | None = None  # during a listing
+        self.changes: dict[bytes, bool] | None = None  # files added or removed while a listing is running
 
     @property
     def is_large(self) -> bool:
@@ -50,7 +52,7 @@ class _Folder:
 
 
 class FileTable:
-    """The chunk files of one disk. All methods are thread-safe."""
+    """An in-memory index of the chunk files of one disk. All methods are thread-safe."""
 
     def __init__(self, disk: Disk, layout: Layout) -> None:
         self._disk = disk
@@ -62,25 +64,25 @@ class FileTable:
         return sum(len(folder.ids) for folder in list(self._folders.values())) // ID_BYTES
 
     def load(self) -> Iterator[None]:
-        """List all folders, one in each step. Raises OSError."""
+        """List all chunk folders, yielding after each one. Raises OSError."""
         for key in chunk_folders(self._disk, self._layout):
-            with suppress(OSError):  # the folder stays untrusted
+            with suppress(OSError):  # after an error the folder's cached ids stay untrusted
                 self._list(key)
             yield
         self._is_loaded = True
 
     def relist_one(self) -> bool:
-        """List a large folder again that has changed or is due. False: there is none."""
+        """List one large folder again whose listing is stale or too old. Return False if there is no such folder."""
         for key, folder in list(self._folders.items()):
             if folder.is_large and (folder.listed_at + RELIST_S < time.monotonic() or not self._is_trusted(key)):
-                with suppress(OSError):  # the folder stays untrusted
+                with suppress(OSError):  # after an error the folder's cached ids stay untrusted
                     self._list(key)
                     return True
         return False
 
     @contextmanager
     def changing(self, name: Name, *, exists: bool) -> Iterator[None]:
-        """Wraps each call that adds or removes a chunk's file."""
+        """Update the index for a chunk file that the `with` block adds or removes. Every such change must use this."""
         key = _key(name)
         folder = self._folder(key)
         with folder.guard:
@@ -92,12 +94,12 @@ class FileTable:
                 folder.changes[name[1]] = exists
 
     def may_have(self, name: Name) -> bool:
-        """False if the chunk was not listed or stored as a file. Does not access the disk."""
+        """Return False if the index shows that the chunk is not stored as a file. Does not access the disk."""
         is_loaded, folder = self._is_loaded, self._folders.get(_key(name))
         return not is_loaded or (folder is not None and bool(folder.ids) and folder.has(name[1]))
 
     def have(self, names: Sequence[Name]) -> list[bool]:
-        """Which chunks have a file. Raises OSError."""
+        """Return for each chunk whether it is stored as a file. Raises OSError."""
         trusted = {key for key in set(map(_key, names)) if self._is_trusted(key)}
         return [
             self._folder(key).has(name[1])
@@ -107,7 +109,8 @@ class FileTable:
         ]
 
     def page(self, space: int, after: bytes, limit: int, last_byte: int, hidden: Container[Name]) -> list[bytes]:
-        """Up to `limit` ids greater than `after` up to the folder `last_byte`, without the `hidden`. Raises OSError."""
+        """Return up to `limit` chunk ids greater than `after` whose first byte is at most `last_byte`, omitting those
+        in `hidden`. Raises OSError."""
         found: list[bytes] = []
         for first_byte in range(after[0] if after else 0, last_byte + 1):
             if len(found) == limit:

@@ -1,8 +1,8 @@
 """The health of one disk: ok, failed or read-only, with the reason.
 
 A failed fsync or write is never retried: what the kernel did with the dirty pages is unknown (PostgreSQL's "fsyncgate",
-2018). The disk then stays `failed` until the process ends. It takes no puts but serves reads, since readers verify each
-block. A read-only disk takes puts again when its file system does.
+2018). The disk then stays `failed` until the process exits. It accepts no puts but serves reads, since readers verify
+each block. A read-only disk accepts puts again once its file system is writable.
 """
 
 import errno
@@ -18,8 +18,10 @@ OUT_OF_RESOURCES = (errno.EMFILE, errno.ENFILE, errno.ENOMEM)
 
 
 class Health:
-    """The lasting state of a disk. A full disk is not part of it: `Store` reads the free space
-    each time. `errors`: failed calls and corrupt replicas since the start."""
+    """The health state of a disk. Being full is not a state here, because `Store` reads the free space each time.
+
+    `errors` counts the failed disk calls and corrupt replicas since the daemon started.
+    """
 
     def __init__(self, on_change: Callable[[DiskState, str], None] | None = None) -> None:
         self.state: DiskState = "ok"
@@ -29,33 +31,36 @@ class Health:
         self._is_final = False
 
     def check_writable(self) -> None:
-        """Raises Unavailable (DiskFailed, DiskReadOnly)."""
+        """Check that the disk accepts writes. Raises Unavailable (DiskFailed, DiskReadOnly) otherwise."""
         if self.state == "failed":
-            raise Unavailable("DiskFailed", f"the disk has failed and takes no writes: {self.reason}")
+            raise Unavailable("DiskFailed", f"the disk has failed and accepts no writes: {self.reason}")
         if self.state == "read_only":
             raise Unavailable("DiskReadOnly", f"the disk's file system is read-only: {self.reason}")
 
     def mark_failed(self, error: OSError, doing: str) -> None:
-        """Refuse writes until the process ends, whatever the error: they would rely on what was not done."""
+        """Mark the disk as failed until the process exits, whatever the error, because later writes would depend on the
+        operation that failed."""
         self.classify_error(error, doing)
         self._is_final = True
         if self.state == "ok":
             self._change("failed", f"{doing}: {error.strerror or error}")
 
     def mark_writable(self) -> None:
-        """The read-only file system takes writes again."""
+        """Record that the read-only file system is writable again. A disk that `mark_failed` was called for becomes
+        failed."""
         if self._is_final:
             self._change("failed", self.reason)
         else:
             self._change("ok", "")
 
     def classify_error(self, error: OSError, doing: str) -> TrilithError:
-        """The error to raise for a failed write, fsync or rename; changes the state if the failure is lasting."""
+        """Return the error to raise for a failed write, fsync or rename. If the failure is persistent, also change the
+        disk's state."""
         what = f"{doing}: {error.strerror or error}"
         if error.errno in FULL:
             return Unavailable("DiskFull", f"no space left: {what}")
         if error.errno in OUT_OF_RESOURCES:
-            return Unavailable("Overloaded", f"out of files or memory: {what}")
+            return Unavailable("Overloaded", f"out of file descriptors or memory: {what}")
         self.errors += 1
         if error.errno == errno.EROFS:
             self._change("read_only", what)
@@ -65,7 +70,7 @@ class Health:
 
     @contextmanager
     def classifying(self, doing: str) -> Iterator[None]:
-        """Replace an OSError of the block by the error of `classify_error`."""
+        """Convert an OSError raised in the `with` block to the error that `classify_error` returns."""
         try:
             yield
         except OSError as error:

@@ -1,25 +1,25 @@
 """The folder of one disk: its layout, its format file, and how a new disk is prepared.
 
     format                  JSON: format version, cluster id, disk id; on a disk that replaced another one, its node
-    capacity                the most bytes that chunks may take, as a decimal number; no limit if 0 or missing
+    capacity                the maximum total size of the chunks, as a decimal number; no limit if 0 or missing
     NAME.copy               the second copy of each of these two files (`cluster.twin_files`)
-    used                    the bytes that counted towards the capacity a short time ago; may be lost
+    used                    a recent total of the bytes that count towards the capacity; may be lost
     temp/                   files being written; emptied at every start
     space-N/00 ... ff/      chunk files of space N, named by the chunk id's 64 hex digits
     packs/                  small chunks, in `NUMBER-SALT.pack` with `.index` and `.log` (`chunkd.store.pack_format`)
-    packs/table             where each packed chunk is; may be lost
+    packs/table             the location of each packed chunk; may be lost
     quarantine/             corrupt replicas, `N-ID`; readable block by block until a good one replaces them
     mirrors/                mirrors of the metadata, which members write (`cluster.mirror_folders`)
-    scrub                   how far the verification of all replicas has come; may be lost
+    scrub                   the progress of the scrub, which verifies all replicas; may be lost
     short                   empty; exists while chunks may have too few replicas (`chunkd.under_replicated_flag`)
     trash/HOUR/             deleted chunk files, `N-ID`; HOUR is the hour of deletion, counted from 1970
 
 Empty folders may be missing, because some programs do not copy them.
 
 A folder without a format file, or with that of another disk, is never used: an unmounted disk is not an empty one. The
-configuration names the id of a node's first disk; each later one gets a new id, because the metadata still lists the
-replicas of the old disk under the old id. Paths are built here, from integers and 32 raw bytes; no text
-from the network is ever part of one.
+configuration has the id of a node's first disk. Each replacement gets a new id, because the metadata still lists the
+replicas of the old disk under the old id. Paths are built here, from integers and 32 raw bytes; no text from the
+network is ever part of a path.
 """
 
 import errno
@@ -41,22 +41,25 @@ from cluster.twin_files import FORMAT_NAME, differing_twins, encode_line, has_fo
 
 FORMAT = 1
 PACKS_FORMAT = 2
-"""Versions of the layout. A disk gets the second before its first pack, so programs without packs refuse it."""
+"""The layout version of a disk with packs. It is written before the first pack, so that releases without pack support
+refuse the disk."""
 
 SPACE_MAX = 4095
-"""Largest space number; each space has 256 folders."""
+"""The largest allowed space number. Each space (chunk namespace) has 256 folders."""
 
 DEFAULT_SPACE = 1
 
 SCRUB = "scrub"
 
 _SPACE_PREFIX = "space-"
-_BESIDE_A_DISK = re.compile(r"(meta|before-recovery)-\d+($|\.)")  # `--member-dir` may name the folder of a disk
+# Member folders, which `--member-dir` may put inside a disk's folder.
+_BESIDE_A_DISK = re.compile(r"(meta|before-recovery)-\d+($|\.)")
 _PREFIXES = [f"{number:02x}" for number in range(256)]
 
 
 class FolderFormat(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True, omit_defaults=True):
-    """Content of the format file. `node` is empty on a node's first disk."""
+    """The content of a disk's format file. `node` is set only on a replacement disk, and empty on a node's first
+    disk."""
 
     format: int
     cluster_id: str
@@ -71,7 +74,7 @@ _decode_format = msgspec.json.Decoder(FolderFormat).decode
 
 
 class Layout:
-    """Paths in a disk's folder."""
+    """Builds the paths of the files and folders inside a disk's folder."""
 
     def __init__(self, root: Path) -> None:
         self.root = root
@@ -86,48 +89,48 @@ class Layout:
         self._spaces: dict[int, Path] = {}
 
     def space(self, space: int) -> Path:
-        """Folder of a space. Raises Refused (BadSpace)."""
+        """Return the folder of a space (chunk namespace). Raises Refused (BadSpace) if the number is out of range."""
         if not 0 <= space <= SPACE_MAX:
-            raise Refused("BadSpace", f"space {space} is not one of 0 to {SPACE_MAX}")
+            raise Refused("BadSpace", f"space number {space} is out of range; it must be 0 to {SPACE_MAX}")
         if space not in self._spaces:
             self._spaces[space] = self.root / f"{_SPACE_PREFIX}{space}"
         return self._spaces[space]
 
     def chunk_folder(self, space: int, first_byte: int) -> str:
-        """Folder of the chunk files whose ids begin with one byte. Raises Refused (BadSpace)."""
+        """Return the folder of the chunk files whose ids begin with `first_byte`. Raises Refused (BadSpace)."""
         return f"{self.space(space)}/{_PREFIXES[first_byte]}"
 
     def chunk(self, name: Name) -> Path:
-        """Path of a chunk's file. Raises Refused (BadSpace, BadChunkId)."""
+        """Return the path of a chunk's file. Raises Refused (BadSpace, BadChunkId) if the name is invalid."""
         return _chunk_path(self.space(name[0]), name[1])
 
     def folder_of(self, name: Name) -> Path:
-        """Folder of a chunk's file. Raises Refused (BadSpace)."""
+        """Return the folder that contains a chunk's file. Raises Refused (BadSpace)."""
         return _as_path(self.chunk_folder(name[0], name[1][0]))
 
     def pack(self, pack: PackId, suffix: str = ".pack") -> Path:
-        """Path of a pack, of its `.index` or of its `.log`."""
+        """Return the path of a pack, or with another `suffix` the path of its `.index` or `.log`."""
         return _pack_path(self.packs, pack, suffix)
 
     def quarantined(self, name: Name) -> Path:
-        """Path of a corrupt replica. Raises Refused (BadChunkId)."""
+        """Return the path of a replica in the quarantine folder. Raises Refused (BadChunkId)."""
         return self.quarantine / flat(name)
 
 
 def flat(name: Name) -> str:
-    """File name of a chunk in quarantine or trash."""
+    """Return the file name that a chunk has in the quarantine or the trash."""
     return f"{name[0]}-{_hex(name[1])}"
 
 
 def parse_flat(text: str) -> Name | None:
-    """The chunk of a file in quarantine or trash; None for a foreign name."""
+    """Parse the name of a file in the quarantine or the trash. Return None if it is not the name of a chunk."""
     space, _, rest = text.partition("-")
     name = parse_chunk(rest)
     return (int(space), name) if name is not None and space.isascii() and space.isdigit() else None
 
 
 def parse_chunk(text: str) -> bytes | None:
-    """The chunk id of a file name; None for a foreign name."""
+    """Parse the name of a chunk file into its chunk id. Return None if it is not the name of a chunk."""
     try:
         name = bytes.fromhex(text)
     except ValueError:
@@ -137,7 +140,10 @@ def parse_chunk(text: str) -> bytes | None:
 
 @lru_cache(maxsize=64)
 def _chunk_path(space: Path, chunk_id: bytes) -> Path:
-    """Cached: a put needs it several times, and pathlib takes longer to parse it than the kernel."""
+    """Return the path of a chunk's file in the folder of its space.
+
+    The result is cached, because a put needs it several times, and pathlib parses a path more slowly than the kernel.
+    """
     text = _hex(chunk_id)
     return Path(f"{space}/{text[:2]}/{text}")
 
@@ -152,7 +158,7 @@ def _pack_path(packs: Path, pack: PackId, suffix: str) -> Path:
 
 def _hex(chunk_id: bytes) -> str:
     if len(chunk_id) != ID_BYTES:
-        raise Refused("BadChunkId", f"a chunk id has {ID_BYTES} bytes, this has {len(chunk_id)}")
+        raise Refused("BadChunkId", f"a chunk id must be {ID_BYTES} bytes long, not {len(chunk_id)}")
     return chunk_id.hex()
 
 
@@ -195,7 +201,7 @@ def _require_format(layout: Layout) -> FolderFormat:
 
 
 def make_pack_folder(disk: Disk, layout: Layout) -> None:
-    """Set the format with packs and create their folder, both durably."""
+    """Upgrade the format file to the version with packs, and create the folder for packs, both durably."""
     found = _require_format(layout)
     if found.format != PACKS_FORMAT:
         _replace_format(disk, layout, msgspec.structs.replace(found, format=PACKS_FORMAT))
@@ -205,9 +211,9 @@ def make_pack_folder(disk: Disk, layout: Layout) -> None:
 
 
 def prepare(directory: Path, cluster_id: str, disk_id: str, node: str = "", disk: Disk | None = None) -> None:
-    """Prepare an empty folder as a disk, durably. Raises Refused (DiskNotEmpty), also for a disk of this cluster.
+    """Format an empty folder as a disk, durably. An interrupted attempt (no format file and no chunks) is completed.
 
-    An interrupted attempt (no format file and no chunks) is completed.
+    Raises Refused (DiskNotEmpty) if the folder is not empty, even if it is a disk of this cluster.
     """
     disk = disk or Disk()
     layout = Layout(directory)
@@ -222,7 +228,8 @@ def prepare(directory: Path, cluster_id: str, disk_id: str, node: str = "", disk
 
 
 def require_empty(directory: Path, disk: Disk | None = None) -> None:
-    """Raises Refused (DiskNotEmpty) if a folder has more than an interrupted `prepare` leaves."""
+    """Check that a folder is empty, apart from what an interrupted `prepare` leaves. Raises Refused (DiskNotEmpty)
+    otherwise."""
     disk, layout = disk or Disk(), Layout(directory)
     if not disk.exists(directory):
         return
@@ -233,16 +240,18 @@ def require_empty(directory: Path, disk: Disk | None = None) -> None:
         found = read_format(directory)
         raise Refused(
             "DiskNotEmpty",
-            f"{directory} is {found}, which may have the only replicas of chunks: mount it where it belongs, and an "
-            "empty disk here",
+            f"{directory} is {found}, which may hold the only replicas of some chunks: mount it where it belongs, "
+            "and mount an empty disk here",
         )
     if foreign or any(chunk_names(disk, layout)):
         what = ", ".join(sorted(foreign)[:5]) or "chunk files"
-        raise Refused("DiskNotEmpty", f"{directory} is not empty: it has {what}; a new disk needs an empty folder")
+        raise Refused(
+            "DiskNotEmpty", f"{directory} is not empty: it contains {what}; a new disk needs an empty directory"
+        )
 
 
 def write_format(disk: Disk, layout: Layout, cluster_id: str, disk_id: str, node: str = "") -> None:
-    """Replace the format file atomically, and make everything on the disk durable with it."""
+    """Replace the format file atomically, and sync the entire file system."""
     version = PACKS_FORMAT if disk.exists(layout.packs) else FORMAT
     _replace_format(disk, layout, FolderFormat(format=version, cluster_id=cluster_id, disk_id=disk_id, node=node))
     disk.sync_filesystem(layout.root)
@@ -253,7 +262,8 @@ def _replace_format(disk: Disk, layout: Layout, facts: FolderFormat) -> None:
 
 
 def replace_twins(disk: Disk, layout: Layout, path: Path, text: bytes) -> None:
-    """Give both copies of a file this text, durably. A copy that has the text is not written."""
+    """Durably write `text` to both copies of a file that is stored twice. A copy that already has the text is
+    skipped."""
     for one in differing_twins(path, text):
         replace_file(disk, layout, one, [encode_line(text)])
         disk.sync_directory(layout.root)
@@ -270,7 +280,7 @@ def replace_file(disk: Disk, layout: Layout, path: Path, parts: Iterable[bytes])
         disk.fdatasync(fd)
         disk.rename(fresh, path)
     except OSError:
-        with suppress(OSError):  # the next start removes it
+        with suppress(OSError):  # if this fails, the next start removes the temporary file
             disk.unlink(fresh)
         raise
     finally:
@@ -278,22 +288,26 @@ def replace_file(disk: Disk, layout: Layout, path: Path, parts: Iterable[bytes])
 
 
 def check(directory: Path, cluster_id: str, disk_id: str, node: str = "") -> str:
-    """Check that a folder is `disk_id`, a node's first disk, or one that replaced it; returns its disk id.
+    """Check that a folder is the node's first disk (`disk_id`) or a replacement for it, and return the folder's disk
+    id.
 
-    Raises Refused (NoDisk, WrongDisk, BadFormat).
+    Raises Refused (NoDisk, WrongDisk, BadFormat) otherwise.
     """
     found = read_format(directory)
     if found.cluster_id == cluster_id and (found.disk_id == disk_id or (node and found.node == node)):
         return found.disk_id
     raise Refused(
         "WrongDisk",
-        f"{directory} is {found} of cluster {found.cluster_id}; "
-        f"the configuration says disk {disk_id} of cluster {cluster_id}",
+        f"{directory} is {found} of cluster {found.cluster_id}, but the configuration expects disk {disk_id} of "
+        f"cluster {cluster_id}",
     )
 
 
 def read_format(directory: Path) -> FolderFormat:
-    """Read a valid copy of the format file, and write nothing. Raises Refused (NoDisk, BadFormat), OSError."""
+    """Read the format file from whichever copy is valid, without writing anything.
+
+    Raises Refused if the file is missing (NoDisk), or is corrupt or of an unknown version (BadFormat), and OSError.
+    """
     try:
         found = read_twins(directory / FORMAT_NAME, _decode_format)
     except (FileNotFoundError, NotADirectoryError):
@@ -303,12 +317,18 @@ def read_format(directory: Path) -> FolderFormat:
     except UNDECODABLE as error:
         raise Refused("BadFormat", f"{directory}/format cannot be read: {error}") from error
     if found.format not in (FORMAT, PACKS_FORMAT):
-        raise Refused("BadFormat", f"{directory} has format {found.format}; this version reads up to {PACKS_FORMAT}")
+        raise Refused(
+            "BadFormat",
+            f"{directory} has format {found.format}, but this version supports only disk formats up to {PACKS_FORMAT}",
+        )
     return found
 
 
 def names_in(disk: Disk, layout: Layout, folder: Path | str) -> list[str]:
-    """The names in a folder of the disk. A missing folder is empty, unless the disk is gone too. Raises OSError."""
+    """Return the names of the entries in one of the disk's folders.
+
+    A missing folder counts as empty, unless the entire disk is missing. Raises OSError.
+    """
     try:
         return disk.names(folder)
     except FileNotFoundError:
@@ -318,32 +338,33 @@ def names_in(disk: Disk, layout: Layout, folder: Path | str) -> list[str]:
 
 
 def spaces(disk: Disk, layout: Layout) -> list[int]:
-    """Numbers of the spaces on a disk."""
+    """Return the numbers of the spaces (chunk namespaces) that have a folder on the disk."""
     numbers = [name.removeprefix(_SPACE_PREFIX) for name in disk.names(layout.root) if name.startswith(_SPACE_PREFIX)]
     return sorted(int(number) for number in numbers if number.isascii() and number.isdigit())
 
 
 def chunk_ids(disk: Disk, layout: Layout, space: int, first_byte: int) -> list[bytes]:
-    """Chunk ids of a space that begin with one byte, in order."""
+    """Return the sorted ids of a space's chunk files that begin with `first_byte`."""
     names = [parse_chunk(text) for text in names_in(disk, layout, layout.chunk_folder(space, first_byte))]
     return sorted(name for name in names if name is not None and name[0] == first_byte)
 
 
 def chunk_folders(disk: Disk, layout: Layout) -> Iterator[tuple[int, int]]:
-    """Space and first byte of each folder of chunk files."""
+    """Yield (space, first byte of the chunk ids) for each folder of chunk files on the disk."""
     for space in spaces(disk, layout):
         found = set(disk.names(layout.space(space)))
         yield from ((space, first_byte) for first_byte, prefix in enumerate(_PREFIXES) if prefix in found)
 
 
 def chunk_names(disk: Disk, layout: Layout) -> Iterator[Name]:
-    """All chunks of a disk that are files."""
+    """Yield the names of all chunks that the disk stores as individual files."""
     for space, first_byte in chunk_folders(disk, layout):
         yield from ((space, chunk_id) for chunk_id in chunk_ids(disk, layout, space, first_byte))
 
 
 def sweep(disk: Disk, folder: Path, erase: Callable[[Path], None] | None = None) -> int:
-    """Remove everything in a folder, files by `erase` if it is given; returns the number of its entries."""
+    """Recursively delete a folder's contents, and return how many entries it had. Files are deleted with `erase`, if
+    given."""
     names = disk.names(folder)
     for name in names:
         path = folder / name

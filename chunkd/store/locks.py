@@ -1,6 +1,6 @@
-"""Coordination of threads: one lock per chunk, and group fsync of folders.
+"""Coordinates the store's threads: one lock per chunk, and shared fsyncs of folders.
 
-Both use memory only for chunks and folders in use.
+Both use memory only for the chunks and folders that are in use.
 """
 
 import errno
@@ -14,7 +14,7 @@ from chunkd.store.seen_revisions import Name
 
 
 class NameLocks:
-    """One lock per name, created on first use and dropped when nobody holds or awaits it."""
+    """One lock per chunk name, created on first use and dropped when no thread holds or awaits it."""
 
     def __init__(self) -> None:
         self._guard = threading.Lock()
@@ -22,7 +22,7 @@ class NameLocks:
 
     @contextmanager
     def hold(self, *names: Name) -> Iterator[None]:
-        """Hold the locks of names. They are taken in order, so that two callers never wait for each other."""
+        """Hold the locks of the given chunks. The locks are acquired in sorted order to prevent deadlocks."""
         locks = {}
         with self._guard:
             for name in sorted(set(names)):
@@ -44,7 +44,7 @@ class NameLocks:
 
 
 class _Round:
-    """One fsync and its result; `users` wait for it."""
+    """One shared fsync of a folder and its result. `users` is the number of threads that wait for it."""
 
     def __init__(self) -> None:
         self.ended = threading.Event()
@@ -54,10 +54,11 @@ class _Round:
 
 
 class GroupFsync:
-    """Fsyncs of folders, shared by threads: calls that arrive during an fsync share the next one.
+    """Lets threads share the fsyncs of folders: all calls that arrive during an fsync share the next one.
 
-    An fsync covers only what was done before it began, so it never serves a call that arrived later. If it fails, the
-    next one fails too, for all that wait for it: the kernel reports an error once, and a second fsync proves nothing.
+    An fsync covers only what was done before it began, so it never serves a call that arrived later. If an fsync fails,
+    the next one fails too, for all its waiters: the kernel reports an error only once, so a second fsync proves
+    nothing.
     """
 
     def __init__(self, sync_directory: Callable[[Path], None]) -> None:
@@ -67,8 +68,9 @@ class GroupFsync:
         self._next: dict[str, _Round] = {}
 
     def sync(self, folder: Path) -> None:
-        """Return when an fsync of the folder that began after this call has ended. Raises its OSError."""
-        key = str(folder)  # the hash of a path is slow
+        """Wait until an fsync of the folder that began after this call has finished. Raises OSError if that fsync
+        failed."""
+        key = str(folder)  # hashing a `Path` is slower than hashing a string
         with self._guard:
             running = self._running.get(key)
             mine = self._next.get(key)

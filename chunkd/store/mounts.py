@@ -1,4 +1,4 @@
-"""Finds out whether the file system of a disk takes writes, without a write that would wake or wear its drive."""
+"""Checks whether a disk's file system accepts writes, without a write that would wake or wear its drive."""
 
 import errno
 import os
@@ -8,9 +8,12 @@ from cluster.volumes import has_aborted
 
 
 def write_refusal(layout: Layout) -> OSError | None:
-    """The error that a write would get: EROFS if that may change, and EIO if the file system has stopped."""
+    """Return the error that a write to the disk would get, or None if the disk is writable.
+
+    The error is EROFS if the condition may be temporary, and EIO if the file system has shut down.
+    """
     try:
-        # The flags of the mount do not suffice: an ext4 that has aborted its journal stays mounted `rw`.
+        # Checking the mount flags is not enough: an ext4 that has aborted its journal stays mounted `rw`.
         os.close(os.open(layout.format, os.O_WRONLY | os.O_CLOEXEC))
     except OSError as error:
         if error.errno == errno.EROFS and has_aborted(layout.root):
@@ -18,5 +21,5 @@ def write_refusal(layout: Layout) -> OSError | None:
         if error.errno == errno.EROFS:
             return error
         if os.access(layout.root, os.R_OK) and not os.access(layout.root, os.W_OK):
-            return OSError(errno.EROFS, f"user {os.getuid()} may not write there")
+            return OSError(errno.EROFS, f"user {os.getuid()} has no permission to write to the disk's directory")
     return None

@@ -1,9 +1,9 @@
-"""Changes the files beside the packs, and frees the space of packs.
+"""Writes the index and log files that accompany the packs, and frees the space of packs.
 
-Indexes and logs are written without a sync. A lost index is rebuilt, and a lost mark only leaves an orphan.
+Indexes and logs are written without a sync. A lost index is rebuilt, and a lost deletion mark only leaves an orphan.
 
-A put may acknowledge such an orphan again. So a mark that one process has missed must never reach a later process: a
-log or a saved table that cannot be read completely is erased durably.
+A put may acknowledge such an orphan again. So a mark that one process has missed must never be seen by a later process.
+For that reason, a log or a saved table that cannot be read completely is erased durably.
 """
 
 import threading
@@ -22,9 +22,10 @@ from cluster.errors import Unavailable
 
 
 class PackFolder:
-    """The folder of the packs, with what all code for packs shares. All methods block and are thread-safe.
+    """Manages the files in the `packs` folder, and holds the state shared by all pack code. All methods block and are
+    thread-safe.
 
-    `changing` is held to delete, move or reload records, and to save the table. Puts and reads do not need it.
+    The lock `changing` is held to delete, move or reload records, and to save the table. Puts and reads do not need it.
     """
 
     def __init__(self, disk: Disk, layout: Layout, capacity: Capacity, health: Health, table: PackTable) -> None:
@@ -34,24 +35,25 @@ class PackFolder:
         self.health = health
         self.table = table
         self.changing = threading.RLock()
-        self._misleading: set[Path] = set()  # discarded while the disk took no writes
+        self._misleading: set[Path] = set()  # stale files to erase once the disk accepts writes again
 
     def write_index(self, pack: PackId, size: int, entries: bytes) -> None:
-        """Write the index of a closed pack, if the disk takes it."""
+        """Write the index of a closed pack. Does nothing if the disk does not accept the write."""
         if self.health.state == "ok":
             path = self.layout.pack(pack, ".index")
-            with self.optional("writing an index"):
+            with self.optional("writing the index of a pack file"):
                 self._erase(path)
                 self._write(path, encode_index(pack, size, entries), 0)
 
     def write_marks(self) -> None:
-        """Append the new marks to the logs. The marks that a full disk does not take are kept for the next call."""
+        """Append the new marks to the logs of their packs. Marks that do not fit on a full disk are kept for the next
+        call."""
         table = self.table
         with self.changing:
             for number in list(table.unlogged) if self.health.state == "ok" else ():
                 pack = table.packs[number]
                 data = b"".join([encode_mark(pack.id, mark) for mark in list(pack.unlogged)])
-                with self.optional("writing the log of a pack"):
+                with self.optional("writing the deletion log of a pack file"):
                     self._write(self.layout.pack(pack.id, ".log"), data, pack.log_bytes)
                     with table.guard:
                         pack.log_bytes += len(data)
@@ -60,9 +62,9 @@ class PackFolder:
                             table.unlogged.remove(number)
 
     def marks(self, pack: Pack, start: int = 0) -> list[Mark]:
-        """The marks of a pack from an offset of its log on, and the unlogged ones. The caller holds `changing`.
+        """Return the marks in a pack's log from offset `start`, followed by the marks not yet written to the log.
 
-        A damaged log is erased, and its valid marks become unlogged.
+        A damaged log is erased, and its valid marks are queued to be written again. The caller holds `changing`.
         """
         if self.layout.pack(pack.id, ".log") in self._misleading:
             return pack.unlogged.copy()
@@ -75,7 +77,7 @@ class PackFolder:
         return pack.unlogged.copy()
 
     def discard_log(self, pack: Pack) -> None:
-        """Erase a pack's log durably. Its valid marks become unlogged. The caller holds `changing`."""
+        """Erase a pack's log durably, and queue its valid marks to be written again. The caller holds `changing`."""
         path = self.layout.pack(pack.id, ".log")
         marks = [] if path in self._misleading else read_marks(self.disk, self.layout, pack.id)
         self.discard_table()
@@ -86,7 +88,8 @@ class PackFolder:
             self.table.unlogged.add(pack.id.number)
 
     def resume(self) -> None:
-        """Erase what was discarded while the disk was read-only, and then allow writes. Raises OSError."""
+        """Erase the files that were discarded while the disk was read-only, and then allow writes again. Raises
+        OSError."""
         with self.changing:
             for path in self._misleading:
                 self._erase(path)
@@ -95,13 +98,13 @@ class PackFolder:
             self.health.mark_writable()
 
     def discard_table(self) -> None:
-        """Erase the saved table durably, and make the next saving due."""
+        """Erase the saved pack table durably, and schedule the table to be saved again."""
         self._discard(self.layout.table)
         with self.table.guard:
             self.table.changes += self.table.count
 
     def _discard(self, path: Path) -> None:
-        """Erase a file that would mislead the next start. If that fails, the disk takes no more writes."""
+        """Erase a stale file that the next start must not read. If that fails, the disk accepts no more writes."""
         if self.health.state == "ok":
             try:
                 with suppress(FileNotFoundError):
@@ -113,8 +116,8 @@ class PackFolder:
             self._misleading.add(path)
 
     def remove(self, pack: Pack) -> None:
-        """Erase a pack that has no records in the table. Raises Unavailable."""
-        with self.health.classifying("removing a pack"):
+        """Delete a pack that has no records left in the table. Raises Unavailable if the disk reports an error."""
+        with self.health.classifying("removing a pack file"):
             self._erase(self.layout.pack(pack.id))
             self.table.forget(pack)
             for source in self.table.packs.copy().values():
@@ -124,8 +127,9 @@ class PackFolder:
         self.write_marks()
 
     def _remove_leftovers(self) -> None:
-        """Erase the indexes and logs of the packs that are gone. Raises OSError."""
-        self.disk.sync_directory(self.layout.packs)  # without its log, a pack would bring its deleted chunks back
+        """Erase the indexes and logs of packs that have been deleted. Raises OSError."""
+        # Sync first: a pack that outlived its log would bring back deleted chunks.
+        self.disk.sync_directory(self.layout.packs)
         known = {str(pack.id) for pack in self.table.packs.copy().values()}
         for text in self.disk.names(self.layout.packs):
             stem, _, suffix = text.partition(".")
@@ -134,13 +138,17 @@ class PackFolder:
                 self._erase(self.layout.packs / text)
 
     def punch(self, pack: Pack, ranges: Iterable[tuple[int, int]]) -> None:
-        """Free the pages in ranges of marked records. This needs no free space. Raises Unavailable."""
+        """Free the pages within these ranges of deleted records by punching holes, which needs no free space.
+
+        Raises Unavailable if the disk reports an error.
+        """
         if holes := _whole_pages(ranges):
-            with self.health.classifying("freeing a part of a pack"):
+            with self.health.classifying("freeing space in a pack file"):
                 self._punch(pack, holes)
 
     def _punch(self, pack: Pack, holes: list[tuple[int, int]]) -> None:
-        # A record with a hole must not pass for a replica if its mark is lost. So the next start must scan the pack.
+        # If the deletion mark of a punched record is lost, the record must not be taken for a valid replica. So force
+        # the next start to scan the pack.
         self.discard_table()
         self.health.check_writable()
         self._erase(self.layout.pack(pack.id, ".index"))
@@ -148,12 +156,12 @@ class PackFolder:
         with self._opened(self.layout.pack(pack.id)) as fd:
             for start, end in holes:
                 self.disk.punch(fd, start, end - start)
-            self.disk.fsync(fd)  # a journaling file system reuses the space only after this
+            self.disk.fsync(fd)  # a journaling file system reuses the freed space only after the fsync
         self.write_marks()
 
     @contextmanager
     def optional(self, doing: str) -> Iterator[None]:
-        """Suppress the OSError of a write that may be lost. The error still counts for the disk's health."""
+        """Suppress the OSError of a write that is not essential. The error still counts towards the disk's health."""
         with suppress(Unavailable), self.health.classifying(doing):
             yield
 
@@ -178,7 +186,7 @@ class PackFolder:
 
 
 def _whole_pages(ranges: Iterable[tuple[int, int]]) -> list[tuple[int, int]]:
-    """Start and end of the runs of pages that these sorted ranges fill."""
+    """Return the (start, end) of each run of complete pages that the sorted ranges cover."""
     runs: list[list[int]] = []
     for start, end in ranges:
         if runs and runs[-1][1] == start:

@@ -1,14 +1,14 @@
-"""The bytes of a pack, of its index and of its log. Pure; `docs/internals/packs.md` describes the design.
+"""Encodes and decodes a pack, its index and its log. Does no I/O. `docs/internals/packs.md` describes the design.
 
 All numbers are little endian. Every checksum is a CRC32C that also covers the random salt in the pack's name.
 
-* A record is `marker, space u16, chunk id, length u32, batch u32, checksum`, the hash list, and the chunk's bytes.
-  `batch` is the offset of the first record that was written with it. The checksum also covers the record's offset, so
-  a pack that is stored inside an object is never mistaken for records.
+* A record is `marker, space u16, chunk id, length u32, batch u32,
+  checksum`, the hash list, and the chunk's bytes. `batch` is the offset of the first record that was written with it.
+  The checksum also covers the record's offset, so a pack that is stored inside an object is never mistaken for records.
 * An index is the pack's size as u64, `space u16, chunk id, offset u32, length u32` for each record, and a checksum.
-* A log is a sequence of marks. A mark is an entry as in the index, `fate u16, hour u32`, and a checksum.
-  The entry of a MOVED mark has the salt, number and size of another pack as its id, offset and length. Earlier releases
-  take such a mark for damage, and write the log again without it.
+* A log is a sequence of marks. A mark is an entry as in the index, `fate u16, hour u32`, and a checksum. The entry of a
+  MOVED mark has the salt, number and size of another pack as its id, offset and length. Earlier releases treat such a
+  mark as damage, and rewrite the log without it.
 """
 
 import re
@@ -26,10 +26,10 @@ from cluster.disk import Bytes
 from cluster.limits import KIB
 
 PACKED_BYTES_MAX = 256 * KIB
-"""Larger chunks are files."""
+"""Maximum size of a chunk that is stored in a pack. Larger chunks are stored as individual files."""
 
 PAGE_BYTES = 4096
-"""Each batch ends on such a boundary, so a torn write cannot damage an earlier batch."""
+"""Each batch of records is padded to a multiple of this size, so a torn write cannot damage an earlier batch."""
 
 MARKER = b"TRIREC"
 SALT_BYTES = 8
@@ -47,7 +47,7 @@ MARK_BYTES = _MARK.size + _CRC_BYTES
 
 
 class PackId(NamedTuple):
-    """The name of a pack. A later pack has a higher number."""
+    """Identifies a pack file. A later pack has a higher number."""
 
     number: int
     salt: bytes
@@ -57,7 +57,7 @@ class PackId(NamedTuple):
 
 
 class Record(NamedTuple):
-    """The place of a chunk of `length` bytes. Records sort in the order in which they were written."""
+    """The location in a pack of a chunk of `length` bytes. Records sort in the order in which they were written."""
 
     pack: int
     offset: int
@@ -66,7 +66,7 @@ class Record(NamedTuple):
 
     @property
     def size(self) -> int:
-        """The bytes of the whole record."""
+        """The size of the entire record, including its header and hash list."""
         return record_bytes(self.length)
 
     @property
@@ -75,16 +75,16 @@ class Record(NamedTuple):
 
 
 class Fate(IntEnum):
-    """What has happened to a record."""
+    """What a mark in a pack's log says about a record: deleted, corrupt or moved."""
 
     TRASHED = 1
-    DROPPED = 2  # deleted without a time in the trash, or replaced by another record
+    DROPPED = 2  # deleted without going through the trash, or replaced by another record
     CORRUPT = 3
-    MOVED = 4  # not about one record: another pack has replaced some of the records that are dropped next
+    MOVED = 4  # applies to the pack: some of the records dropped next were copied to another pack
 
 
 class Mark(NamedTuple):
-    """An entry of a pack's log. `hour` is counted from 1970."""
+    """An entry in a pack's log, which marks a record as deleted, corrupt or moved. `hour` is counted from 1970."""
 
     record: Record
     fate: Fate
@@ -96,34 +96,39 @@ class Mark(NamedTuple):
 
 
 def encode_move(source: int, target: PackId, size: int) -> Record:
-    """The entry of a MOVED mark. The new records lie in the first `size` bytes of `target`; 0: it has none any more."""
+    """Return the log entry for a MOVED mark.
+
+    The copied records are within the first `size` bytes of the pack `target`. A size of 0 means that `target` has none
+    of them left.
+    """
     return Record(source, target.number, size, (0, target.salt.ljust(ID_BYTES, b"\0")))
 
 
 def decode_move(entry: Record) -> tuple[PackId, int]:
-    """The target and the size of `encode_move`."""
+    """Return the target pack and the size from the log entry of a MOVED mark. This reverses `encode_move`."""
     return PackId(entry.offset, entry.name[1][:SALT_BYTES]), entry.length
 
 
 def parse_pack_id(stem: str) -> PackId | None:
-    """The pack of a file name without its suffix; None for a foreign name."""
+    """Parse a pack's file name without its suffix. Return None if it is not the name of a pack."""
     found = _STEM.fullmatch(stem)
     return PackId(int(found[1], 16), bytes.fromhex(found[2])) if found else None
 
 
 def record_bytes(length: int) -> int:
-    """The size of the record for a chunk of `length` bytes."""
+    """Return the size of the record that stores a chunk of `length` bytes."""
     return HEAD_BYTES + block_count(length) * HASH_BYTES + length
 
 
 def encode_head(pack: PackId, record: Record, batch: int) -> bytes:
-    """The bytes of a record before its hash list."""
+    """Return the header of a record, which precedes its hash list."""
     head = _HEAD.pack(MARKER, *record.name, record.length, batch)
     return head + _checksum(pack, head + _SIZE.pack(record.offset))
 
 
 def decode_head(pack: PackId, offset: int, data: Bytes) -> tuple[Record, int] | None:
-    """The record and its batch, if the `data` from this offset of the pack begins with a valid head."""
+    """Decode the record header at the start of `data`, which was read from `offset` in the pack. Return the record and
+    the offset of its batch, or None if the header is invalid."""
     if len(data) < HEAD_BYTES:
         return None
     _, space, chunk_id, length, batch = _HEAD.unpack_from(data)
@@ -133,7 +138,8 @@ def decode_head(pack: PackId, offset: int, data: Bytes) -> tuple[Record, int] | 
 
 
 def correct_head(pack: PackId, offset: int, data: Bytes) -> tuple[Record, int] | None:
-    """As `decode_head`, for a record with valid content whose head has one wrong byte."""
+    """Decode a record header that has one corrupt byte, provided that the record's content is valid. Returns the same
+    as `decode_head`."""
     head = bytes(data[:HEAD_BYTES])
     if sum(one == other for one, other in zip(head, MARKER, strict=False)) < len(MARKER) - 1:
         return None
@@ -147,20 +153,21 @@ def correct_head(pack: PackId, offset: int, data: Bytes) -> tuple[Record, int] |
 
 
 def valid_content(record: Record, data: Bytes) -> tuple[memoryview, bytes] | None:
-    """The chunk's bytes and their hash list, if those bytes are valid. The rest of the record may be damaged."""
+    """Return the chunk's bytes and their hash list if the bytes match the chunk id, and otherwise None. The rest of the
+    record may be damaged."""
     content = split_record(record, data)[1]
     chunk_id, hashes = name_chunk(content)
     return (content, hashes) if chunk_id == record.name[1] else None
 
 
 def split_record(record: Record, data: Bytes) -> tuple[bytes, memoryview]:
-    """The hash list and the chunk's bytes in the `data` of a record, both unverified."""
+    """Split the `data` of a record into the hash list and the chunk's bytes, without verifying them."""
     size = record.size
     return bytes(data[HEAD_BYTES : size - record.length]), memoryview(data)[size - record.length : size]
 
 
 def is_intact(pack: PackId, record: Record, data: Bytes) -> bool:
-    """Whether every byte in the `data` of a record is valid."""
+    """Return whether the header, the hash list and the content in the `data` of a record are all valid."""
     head = decode_head(pack, record.offset, data)
     hashes, content = split_record(record, data)
     return (
@@ -172,12 +179,12 @@ def is_intact(pack: PackId, record: Record, data: Bytes) -> bool:
 
 
 def encode_entry(record: Record) -> bytes:
-    """A record's entry in the index."""
+    """Encode a record's entry in the pack index."""
     return _ENTRY.pack(*record.name, record.offset, record.length)
 
 
 def decode_entries(pack: PackId, entries: bytes) -> list[Record]:
-    """The records of consecutive entries."""
+    """Decode consecutive index entries into records."""
     return [
         Record(pack.number, offset, length, (space, chunk_id))
         for space, chunk_id, offset, length in _ENTRY.iter_unpack(entries)
@@ -185,13 +192,13 @@ def decode_entries(pack: PackId, entries: bytes) -> list[Record]:
 
 
 def encode_index(pack: PackId, pack_bytes: int, entries: bytes) -> bytes:
-    """The index of a pack of this size."""
+    """Encode the index file of a pack from the pack's size and its index entries."""
     body = _SIZE.pack(pack_bytes) + entries
     return body + _checksum(pack, body)
 
 
 def decode_index(pack: PackId, data: bytes) -> tuple[int, list[Record]] | None:
-    """The pack's size and its records; None if the index is damaged."""
+    """Decode an index file into the pack's size and its records. Return None if the index is damaged."""
     body = data[:-_CRC_BYTES]
     if len(body) % ENTRY_BYTES != _SIZE.size or _checksum(pack, body) != data[-_CRC_BYTES:]:
         return None
@@ -199,13 +206,13 @@ def decode_index(pack: PackId, data: bytes) -> tuple[int, list[Record]] | None:
 
 
 def encode_mark(pack: PackId, mark: Mark) -> bytes:
-    """A mark as the log stores it."""
+    """Encode a mark for the pack's log."""
     body = _MARK.pack(*mark.record.name, mark.record.offset, mark.record.length, mark.fate, mark.hour)
     return body + _checksum(pack, body)
 
 
 def decode_marks(pack: PackId, data: bytes) -> Iterator[Mark]:
-    """The marks of a log, without the damaged ones."""
+    """Yield the marks in a pack's log, skipping damaged marks."""
     for start in range(0, len(data) - MARK_BYTES + 1, MARK_BYTES):
         body = data[start : start + _MARK.size]
         space, chunk_id, offset, length, fate, hour = _MARK.unpack(body)
@@ -214,7 +221,7 @@ def decode_marks(pack: PackId, data: bytes) -> Iterator[Mark]:
 
 
 def marked_records(pack: PackId, data: bytes, names: Set[Name]) -> list[Record]:
-    """The records of these chunks that have a mark in a log. This decodes no other marks."""
+    """Return the records of the chunks in `names` that have a mark in the log `data`. Other marks are not decoded."""
     ids = {chunk_id for _, chunk_id in names}
     starts = (at for at in range(0, len(data), MARK_BYTES) if data[at + 2 : at + 2 + ID_BYTES] in ids)
     marks = decode_marks(pack, b"".join(data[at : at + MARK_BYTES] for at in starts))

@@ -1,10 +1,10 @@
-"""Makes the table agree with the packs on the disk: at the start, and when another program has changed a pack.
+"""Synchronizes the pack table with the packs on the disk: at startup, and when another program has changed a pack.
 
-Records that are gone or deleted leave the table before any record enters it. Otherwise they could displace the only
+Missing or deleted records are removed from the table before any record is added. Otherwise they could displace the only
 usable record of their chunk.
 
-The files of a copied disk may be of different times. A record that was dropped for a record in another pack returns at
-the start, if that pack is missing or too short.
+The files of a copied disk may date from different times. So a record that was dropped in favor of a copy in another
+pack is restored at startup, if that other pack is missing or too short.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -25,8 +25,11 @@ _log = get_logger("chunkd")
 
 
 class PackLoader:
-    """`on_lost` is called for each chunk whose record vanishes while the daemon runs. The methods block, raise OSError,
-    and need `PackFolder.changing` once the table is loaded."""
+    """Loads the records of the packs on the disk into the pack table.
+
+    `on_lost` is called for each chunk whose record vanishes while the daemon runs. The methods block and raise OSError.
+    Once the table is loaded, the caller must hold `PackFolder.changing`.
+    """
 
     def __init__(self, folder: PackFolder, writer: PackWriter, on_lost: Callable[[Name], None]) -> None:
         self._folder = folder
@@ -37,7 +40,7 @@ class PackLoader:
         self._on_lost = on_lost
 
     def load_saved(self, saved: SavedTable) -> Iterator[None]:
-        """Enter the saved table in steps. The table has its packs already. Raises nothing."""
+        """Load the saved table, yielding after each step. The packs must already be in the table. Does not raise."""
         is_damaged = not saved.summary.packs
         for group in saved.summary.groups:
             if (entries := saved.read_group(group)) is None:
@@ -53,8 +56,10 @@ class PackLoader:
             self._table.apply(Mark(record, Fate.CORRUPT, 0))
 
     def load_changes(self, saved: SavedTable) -> Iterator[None]:
-        """Apply in steps what has happened since the table was saved. May be repeated after an error."""
-        for _ in self._remove_vanished():  # usually deleted or moved, in packs that were compacted
+        """Apply the changes made since the table was saved, yielding after each step. May be repeated after an
+        error."""
+        # Usually records that were deleted or moved before compaction removed their pack.
+        for _ in self._remove_vanished():
             yield
         for pack in saved.summary.packs:
             if self._table.packs.get(pack.id.number) is pack:
@@ -72,7 +77,8 @@ class PackLoader:
                 yield
 
     def _take_back(self, pack: Pack) -> None:
-        """Enter the valid dropped records of the chunks that have no intact record. Deleted ones become orphans."""
+        """Restore a pack's valid dropped records for the chunks that have no intact record. Chunks that had been
+        deleted become orphans."""
         table = self._table
         dropped = sorted({mark.record for mark in self._folder.marks(pack) if mark.fate == Fate.DROPPED})
         needed = (one for one in dropped if table.find(one.name) is None or one.name in table.corrupt)
@@ -86,7 +92,8 @@ class PackLoader:
         self.read(pack)
 
     def refresh(self) -> None:
-        """Notice packs that were deleted, cut, or put back. This takes `changing` itself."""
+        """Update the table for packs that were deleted, truncated or restored by another program. Acquires `changing`
+        itself."""
         with self._folder.changing:
             lost = 0
             for record in self._remove_vanished():
@@ -100,13 +107,14 @@ class PackLoader:
                 pass
 
     def maybe_refresh(self, numbers: Iterable[int]) -> bool:
-        """Call `refresh` and return True if one of these packs was cut or deleted."""
+        """Call `refresh` if one of these packs was truncated or deleted, and return whether that was the case."""
         if has_shrunk := any(map(self._has_shrunk, filter(None, map(self._table.packs.get, numbers)))):
             self.refresh()
         return has_shrunk
 
     def read(self, pack: Pack) -> tuple[PackContents, dict[Record, Mark]]:
-        """Enter the records of a closed pack. Returns them, and the marks of the records that are deleted."""
+        """Add the records of a closed pack to the table. Return the pack's contents, and the marks of its deleted
+        records."""
         table, size = self._table, max(pack.size, self._layout.pack(pack.id).stat().st_size)
         marks = self._folder.marks(pack)
         deleted = {mark.record: mark for mark in marks if mark.is_deletion}
@@ -132,14 +140,15 @@ class PackLoader:
         return contents, deleted
 
     def _contents(self, pack: Pack, size: int, corrupt: set[Record]) -> PackContents:
-        """The records of a closed pack, with the known ones that a scan does not find. Writes a missing index."""
+        """Return the records of a closed pack. Known records that a scan does not find are included as corrupt. Writes
+        the index if it is missing."""
         contents = read_contents(self._disk, self._layout, pack.id, size)
         if contents.was_scanned:
             known = self._table.records_in({pack.id.number}) if pack.record_bytes else ()
             damaged = corrupt.union(known).difference(contents.records)
             contents.corrupt += damaged
             contents.records = sorted([*contents.records, *damaged])
-            # An index must not hide damage, nor omit a record that the saved table may have.
+            # Write no index if it would hide damage, or omit a record that the saved table may have.
             if not contents.corrupt and not contents.has_unreadable and contents.record_bytes >= pack.record_bytes:
                 self._folder.write_index(pack.id, size, b"".join(map(encode_entry, contents.records)))
         return contents

@@ -1,7 +1,7 @@
-"""Reads the files of packs, and changes nothing.
+"""Reads packs, their indexes and their logs, without changing anything.
 
-The pack is the truth. Without a valid index its records are found by a scan, which continues behind damage. Sectors
-that cannot be read count as zeros, so they cost only the records that lie in them.
+The pack file is authoritative. Without a valid index, its records are found by a scan, which continues past damage.
+Unreadable sectors are treated as zeros, so only the records in those sectors are lost.
 """
 
 import errno
@@ -19,12 +19,12 @@ from cluster.disk import Disk
 from cluster.limits import MIB
 
 SCAN_BYTES = 2 * MIB
-"""A scan reads this much at once."""
+"""How many bytes a scan of a pack reads in one step."""
 
 
 @dataclass
 class PackContents:
-    """The records of a pack in their order. The `corrupt` ones are cut off, or a scan found them damaged."""
+    """The records of a pack, in order. `corrupt` lists the records that are truncated or that a scan found damaged."""
 
     records: list[Record]
     was_scanned: bool = False
@@ -37,7 +37,7 @@ class PackContents:
 
 
 class PackFile:
-    """A pack, an index or a log that is open for reading. `direct` reads past the page cache where that is possible."""
+    """A pack, index or log that is open for reading. With `direct`, reads bypass the page cache where possible."""
 
     def __init__(self, disk: Disk, path: Path, *, direct: bool = False) -> None:
         self._disk = disk
@@ -52,7 +52,11 @@ class PackFile:
         self._disk.close(self.fd)
 
     def read(self, offset: int, length: int) -> memoryview:
-        """A range, which is shorter at the end of the file. Raises OSError only for a lack of memory."""
+        """Read a range of the file. The result is shorter if the file ends first, and unreadable pages are returned as
+        zeros.
+
+        Raises OSError only if memory runs out.
+        """
         if self._direct:
             with suppress(OSError):
                 return self._read_direct(offset, length)
@@ -81,7 +85,7 @@ class PackFile:
 
 
 def pack_ids(disk: Disk, layout: Layout, suffix: str = ".pack") -> list[PackId]:
-    """The packs that have a file with this suffix, oldest first."""
+    """Return the ids of the packs that have a file with this suffix, oldest first."""
     try:
         stems = [text.removesuffix(suffix) for text in disk.names(layout.packs) if text.endswith(suffix)]
     except FileNotFoundError:
@@ -90,15 +94,18 @@ def pack_ids(disk: Disk, layout: Layout, suffix: str = ".pack") -> list[PackId]:
 
 
 def read_contents(disk: Disk, layout: Layout, pack: PackId, size: int) -> PackContents:
-    """The records that begin in a pack of `size` bytes. Raises OSError if a scan cannot open the pack."""
+    """Return the records that start within the first `size` bytes of a pack, from its index or else by a scan.
+
+    Raises OSError if a scan cannot open the pack.
+    """
     index = pack_format.decode_index(pack, _read_rest(disk, layout.pack(pack, ".index"), 0) or b"")
     if index is not None and index[0] >= size:
         records = [record for record in index[1] if record.offset < size]
         return PackContents(records, corrupt=[record for record in records[-1:] if record.end > size])
-    # After a failed sync, the page cache may have bytes that the disk lacks.
+    # Bypass the page cache: after a failed sync, it may have bytes that the disk lacks.
     with PackFile(disk, layout.pack(pack), direct=True) as file:
         found = list(_scan(file, pack, size))
-    # A crash can tear only the last batch, which was not acknowledged then.
+    # A crash can tear only the last batch, and a torn batch was never acknowledged.
     torn = found[-1][1] if found and not file.has_unreadable else None
     return PackContents(
         [record for record, batch, is_intact in found if is_intact or batch != torn],
@@ -109,19 +116,21 @@ def read_contents(disk: Disk, layout: Layout, pack: PackId, size: int) -> PackCo
 
 
 def read_marks(disk: Disk, layout: Layout, pack: PackId) -> list[Mark]:
-    """The valid marks in a pack's log."""
+    """Return the valid marks in a pack's log."""
     return read_log(disk, layout, pack, 0)[0]
 
 
 def read_log(disk: Disk, layout: Layout, pack: PackId, start: int) -> tuple[list[Mark], bool]:
-    """The valid marks from the offset `start` on, and whether the log is that long and has no other marks there."""
+    """Return the valid marks in a pack's log from offset `start`, and whether the log is intact: at least `start` bytes
+    long, and without damaged marks after that offset."""
     data = _read_rest(disk, layout.pack(pack, ".log"), start)
     marks = list(pack_format.decode_marks(pack, data or b""))
     return marks, data is not None and len(marks) == len(data) // pack_format.MARK_BYTES
 
 
 def _read_rest(disk: Disk, path: Path, start: int) -> bytes | None:
-    """An index or a log from an offset on. None: it is shorter, or cannot be opened. A missing file is empty."""
+    """Read an index or a log from offset `start` to its end. A missing file counts as empty. Return None if the file is
+    shorter than `start` or cannot be opened."""
     try:
         with PackFile(disk, path) as file:
             size = disk.size(file.fd)
@@ -133,7 +142,8 @@ def _read_rest(disk: Disk, path: Path, start: int) -> bytes | None:
 
 
 def _scan(file: PackFile, pack: PackId, size: int) -> Iterator[tuple[Record, int, bool]]:
-    """Each record with a valid or correctable head, its batch, and whether its content is valid."""
+    """Scan a pack, and yield (record, batch offset, whether the content is valid) for each record whose header is valid
+    or correctable."""
     start = 0
     while start < size:
         length = SCAN_BYTES + PAGE_BYTES + pack_format.record_bytes(PACKED_BYTES_MAX)
@@ -146,7 +156,8 @@ def _scan(file: PackFile, pack: PackId, size: int) -> Iterator[tuple[Record, int
 
 
 def _next_head(pack: PackId, window: bytes, start: int, done: int) -> tuple[Record, int] | None:
-    """The first head behind `done` bytes of a window that begins at the offset `start`."""
+    """Find the first record header after the first `done` bytes of `window`, which was read from offset `start` of the
+    pack."""
     view, padding = memoryview(window), -(start + done) % PAGE_BYTES
     if window.startswith(bytes(padding), done):
         done += padding

@@ -1,10 +1,11 @@
-"""What a daemon knows about its packs: the record of each chunk, and the deleted bytes of each pack. No disk access.
+"""The in-memory table of a disk's packs: the record of each chunk, and the deleted bytes of each pack. Does no I/O.
 
 Rules:
-* A chunk has at most one record in the table. Among several, an intact record wins, and then the newest.
-* A record that leaves the table gets a mark for its pack's log, unless its bytes have vanished from the disk.
-* A mark names a record and not a chunk, because the chunk may be stored again.
-* Before an intact record is dropped for another one, its log names the other pack, which a copy of the disk may lack.
+* A chunk has at most one record in the table. Among several records, an intact one wins, and then the newest.
+* A record that leaves the table gets a mark in its pack's log, unless its bytes have vanished from the disk.
+* A mark refers to a record and not to a chunk, because the chunk may be stored again.
+* Before an intact record is dropped in favor of another, its log records the other pack, which a copy of the disk may
+  lack.
 """
 
 import struct
@@ -21,16 +22,23 @@ from chunkd.store.sorted_entries import Entries, ids_after, locate
 from chunkd.store.trash import HOUR_S, is_expired
 
 GROUPS = 4096
-"""The entries of a space lie in this many arrays, by the first bits of the id, so that an insertion moves few bytes."""
+"""The table entries of a space are split into this many arrays, by the first bits of the chunk id, so that an insertion
+moves few bytes."""
 
 TABLE_ENTRY = struct.Struct("=32sIII")  # chunk id, pack, offset, length
 
 
 class Pack(msgspec.Struct, array_like=True):
-    """One pack with `size` durable bytes. `record_bytes` omits the padding. `trash` has the bytes by the
-    hour of their deletion. `expired_hour` is the earliest such hour of the `expired_bytes`. The log has `log_bytes`,
-    and lacks the marks that are `unlogged`. `is_unread`: the table may lack records of the pack. `moved_to` has
-    the packs that have replaced records of this pack, each with its size then, last in `moved_hour`."""
+    """The bookkeeping for one pack file.
+
+    * `size` is the number of durable bytes. `record_bytes` is the same without the padding.
+    * `trash` maps each hour of deletion to the bytes deleted in it. `expired_hour` is the earliest deletion hour of the
+      `expired_bytes`.
+    * `log_bytes` is the size of the log. `unlogged` has the marks not yet written to it.
+    * `is_unread` means that the table may lack records of the pack.
+    * `moved_to` maps each pack that has replaced records of this pack to its size at that time. `moved_hour` is the
+      hour of the last such move.
+    """
 
     id: PackId
     size: int = 0
@@ -45,7 +53,7 @@ class Pack(msgspec.Struct, array_like=True):
     moved_hour: int = 0
 
     def add_move(self, target: PackId, size: int, hour: int) -> None:
-        moved_to = self.moved_to | {target: size}  # a new dictionary, because a table that is being saved shares it
+        moved_to = self.moved_to | {target: size}  # copy the dictionary, because a table that is being saved shares it
         self.moved_to = {one: size for one, size in moved_to.items() if size}
         self.moved_hour = max(self.moved_hour, hour if size else 0)
 
@@ -55,18 +63,21 @@ class Pack(msgspec.Struct, array_like=True):
 
 
 def group_of(name: Name) -> int:
-    """The number of the array that has a chunk's entry."""
+    """Return the number of the array (group) that holds a chunk's table entry."""
     return name[0] * GROUPS + (int.from_bytes(name[1][:2].ljust(2, b"\0")) * GROUPS >> 16)
 
 
 def find_in(entries: Entries, name: Name) -> Record | None:
-    """A chunk's record among the entries of its group."""
+    """Find a chunk's record among the table entries of its group. Return None if it has none."""
     return _decode(name[0], entries[locate(entries, TABLE_ENTRY.size, name[1])])
 
 
 class PackTable:
-    """All methods are thread-safe, and `guard` protects the fields. `corrupt` has the records of the table that are in
-    quarantine. `unlogged` has the numbers of the packs with such marks. `changes` counts changed entries."""
+    """Maps each packed chunk to its record. All methods are thread-safe, and `guard` protects the fields.
+
+    `corrupt` has the quarantined records of the table. `unlogged` has the numbers of the packs with marks not yet
+    written to their logs. `changes` counts the changed entries.
+    """
 
     def __init__(self, trash_s: float, wall: Callable[[], float]) -> None:
         self.guard = threading.RLock()
@@ -81,20 +92,20 @@ class PackTable:
 
     @property
     def count(self) -> int:
-        """The number of chunks outside the quarantine."""
+        """The number of packed chunks, excluding quarantined chunks."""
         return self._entries - len(self.corrupt)
 
     def find(self, name: Name) -> Record | None:
-        """A chunk's record, which may be in quarantine."""
+        """Return a chunk's record, even if it is quarantined, or None."""
         with self.guard:
             return find_in(self.groups.get(group_of(name), b""), name)
 
     def has(self, record: Record) -> bool:
-        """Whether this is the record of its chunk."""
+        """Return whether this record is the current record of its chunk."""
         return self.find(record.name) == record
 
     def page(self, space: int, after: bytes, limit: int) -> list[bytes]:
-        """Up to `limit` ids greater than `after`, in order, without the quarantine."""
+        """Return up to `limit` chunk ids greater than `after`, in order, omitting quarantined chunks."""
         found: list[bytes] = []
         for group in filter(self.groups.__contains__, range(group_of((space, after)), (space + 1) * GROUPS)):
             with self.guard:
@@ -105,7 +116,7 @@ class PackTable:
         return found
 
     def records_in(self, packs: Set[int]) -> Iterator[Record]:
-        """The records in these packs. This searches the whole table."""
+        """Yield the table's records that are in these packs. This searches the entire table."""
         for group in list(self.groups) if packs else ():
             entries = bytes(self.groups[group])
             numbers = memoryview(entries).cast("I")[ID_BYTES // 4 :: TABLE_ENTRY.size // 4].tolist()
@@ -117,7 +128,7 @@ class PackTable:
                     yield Record(number, offset, length, (group // GROUPS, chunk_id))
 
     def enter(self, record: Record, *, is_corrupt: bool = False) -> None:
-        """Add a durable record. If its chunk has another record, one of the two is dropped."""
+        """Add a durable record to the table. If its chunk already has another record, one of the two is dropped."""
         name = record.name
         with self.guard:
             entries = self.groups.setdefault(group_of(name), bytearray())
@@ -146,11 +157,11 @@ class PackTable:
         self.mark(record, Fate.DROPPED)
 
     def note_move(self, source: Pack, target: PackId, size: int) -> None:
-        """Apply and keep a MOVED mark (`encode_move`)."""
+        """Record with a MOVED mark (`encode_move`) that records of `source` were copied to `target`."""
         self.mark(encode_move(source.id.number, target, size), Fate.MOVED)
 
     def enter_group(self, group: int, entries: bytearray) -> None:
-        """Add the saved entries of a group to the records that were stored since the start."""
+        """Merge a group of entries from the saved table with the records that were stored since startup."""
         with self.guard:
             stored, self.groups[group] = self.groups.get(group, b""), entries
             self._entries += (len(entries) - len(stored)) // TABLE_ENTRY.size
@@ -159,7 +170,7 @@ class PackTable:
                 self.enter(Record(pack, offset, length, name), is_corrupt=self.corrupt.pop(name, None) is not None)
 
     def remove(self, record: Record) -> None:
-        """Remove a record if the table has it, without a mark."""
+        """Remove a record from the table, if it is there, without adding a mark to the pack's log."""
         with self.guard:
             entries = self.groups.get(group_of(record.name), bytearray())
             place = locate(entries, TABLE_ENTRY.size, record.name[1])
@@ -170,13 +181,13 @@ class PackTable:
                 self.changes += 1
 
     def forget(self, pack: Pack) -> None:
-        """Remove a pack that has no records in the table."""
+        """Forget a pack that has no records left in the table."""
         with self.guard:
             self.packs.pop(pack.id.number, None)
             self.unlogged.discard(pack.id.number)
 
     def mark(self, record: Record, fate: Fate, hour: int | None = None) -> None:
-        """Apply a new mark, and keep it for the log. The default is the present hour."""
+        """Apply a new mark to the table, and queue it for the pack's log. `hour` defaults to the current hour."""
         mark = Mark(record, fate, int(self.wall() // HOUR_S) if hour is None else hour)
         with self.guard:
             self.apply(mark)
@@ -184,7 +195,8 @@ class PackTable:
             self.unlogged.add(record.pack)
 
     def apply(self, mark: Mark) -> None:
-        """Note a move, put a record into the quarantine, or remove it and count its bytes as deleted."""
+        """Update the table for a mark: record a move, quarantine a record, or remove a record and count its bytes as
+        deleted."""
         record = mark.record
         with self.guard:
             if mark.fate == Fate.MOVED:
@@ -202,11 +214,11 @@ class PackTable:
                 pack.add_expired(record.size, mark.hour)
 
     def is_trash(self, mark: Mark) -> bool:
-        """Whether a mark keeps its record in the trash at present."""
+        """Return whether a mark moved its record to the trash, and the record has not expired there yet."""
         return mark.fate == Fate.TRASHED and not is_expired(mark.hour, self.trash_s, self.wall())
 
     def expire(self) -> None:
-        """Count the trash whose time has passed as expired."""
+        """Move the trash bytes whose retention time has passed to the packs' expired bytes."""
         now = self.wall()
         with self.guard:
             for pack in self.packs.values():

@@ -1,8 +1,8 @@
-"""Appends records to the open pack, with one write and one sync for all threads that wait.
+"""Appends records to the open pack, with one write and one sync for all waiting threads.
 
 Rules:
-* A record enters the table after the sync of its pack, and for a new pack also of the folder.
-* A failed write or sync fails the whole batch and closes the pack. Neither is tried again.
+* A record enters the table only after its pack is synced, and for a new pack also the folder.
+* A failed write or sync fails the entire batch and closes the pack. Neither is retried.
 * A process appends only to packs that it has created.
 """
 
@@ -33,11 +33,13 @@ from cluster.limits import MIB
 
 PACK_BYTES_MAX = 256 * MIB
 PACK_RECORDS_MAX = 50_000
-"""A pack is closed before it would exceed either limit. The second bounds the memory for its index."""
+"""Maximum number of records in a pack, which bounds the memory for its index. A pack is closed before it would exceed
+this limit or `PACK_BYTES_MAX`."""
 
 
 class Chunk(NamedTuple):
-    """A verified chunk. Compaction also moves records of the trash, which keep their `trashed_hour`."""
+    """A verified chunk to append to a pack. `trashed_hour` is set for a deleted chunk that compaction moves while it is
+    in the trash."""
 
     name: Name
     data: memoryview
@@ -49,11 +51,11 @@ class _Batch:
     def __init__(self) -> None:
         self.chunks: list[Chunk] = []
         self.ended = threading.Event()
-        self.error: TrilithError | None = Unavailable("DiskError", "the write of a pack was interrupted")
+        self.error: TrilithError | None = Unavailable("DiskError", "a write to a pack file was interrupted")
 
 
 class PackWriter:
-    """`open_pack` is the pack that may still grow. All methods block and are thread-safe."""
+    """Appends chunks to `open_pack`, the only pack that may still grow. All methods block and are thread-safe."""
 
     def __init__(self, folder: PackFolder, last_number: int) -> None:
         self.open_pack: Pack | None = None
@@ -62,16 +64,17 @@ class PackWriter:
         self._table = folder.table
         self._guard = threading.Lock()
         self._next: _Batch | None = None
-        self._writing = threading.Lock()  # for the open pack and the fields below
+        self._writing = threading.Lock()  # protects the open pack and the fields below
         self._last_number = last_number
         self._fd = -1
         self._inode = 0
         self._entries = bytearray()
 
     def append(self, chunks: Sequence[Chunk]) -> None:
-        """Make chunks durable and enter them in the table. Raises Unavailable.
+        """Append chunks to the open pack durably, and add them to the table. Raises Unavailable if the write fails.
 
-        The first thread of a batch writes it, and the batch grows while that thread waits for the batch before.
+        Concurrent calls form a batch. The batch's first thread writes it, and the batch grows while that thread waits
+        for the previous batch.
         """
         with self._guard:
             leads = self._next is None
@@ -85,13 +88,13 @@ class PackWriter:
             raise Unavailable(batch.error.code, batch.error.message) from batch.error
 
     def close(self, pack: Pack | None) -> None:
-        """Close a pack and write its index, if it is the open one."""
+        """If `pack` is the open pack, close it and write its index."""
         with self._writing:
             if pack is self.open_pack:
                 self._close()
 
     def records(self, pack: Pack) -> list[Record] | None:
-        """The records of a pack; None unless it is the open one."""
+        """Return the records of `pack` if it is the open pack, and otherwise None."""
         with self._writing:
             entries = bytes(self._entries) if pack is self.open_pack else None
         return None if entries is None else decode_entries(pack.id, entries)
@@ -107,7 +110,7 @@ class PackWriter:
             except Unavailable as error:
                 batch.error = error
             except OSError as error:
-                batch.error = self._folder.health.classify_error(error, "writing a pack")
+                batch.error = self._folder.health.classify_error(error, "writing a pack file")
                 self._abandon()
             finally:
                 batch.ended.set()
@@ -116,7 +119,9 @@ class PackWriter:
         records: list[Record] = []
         parts: list[Bytes] = []
         end = pack.size
-        assert end % PAGE_BYTES == 0, "a write never touches a page with acknowledged records"
+        assert end % PAGE_BYTES == 0, (
+            "a write to a pack must start on a page boundary, so that it cannot damage acknowledged records"
+        )
         for chunk in chunks:
             records.append(record := Record(pack.id.number, end, len(chunk.data), chunk.name))
             parts += encode_head(pack.id, record, pack.size) + chunk.hashes, chunk.data
@@ -136,7 +141,8 @@ class PackWriter:
                     self._table.mark(record, Fate.TRASHED, chunk.trashed_hour)
 
     def _pack_for(self, chunks: list[Chunk]) -> Pack:
-        """The open pack if it has room and no other program has deleted or cut it, and otherwise a new pack."""
+        """Return the pack to write these chunks to: the open pack if they fit and no other program has deleted or
+        truncated it, and otherwise a new pack."""
         pack, layout = self.open_pack, self._folder.layout
         if (
             pack is not None
@@ -164,7 +170,7 @@ class PackWriter:
         return (found.st_ino, found.st_size) == (self._inode, pack.size)
 
     def _abandon(self) -> None:
-        """Remove what a failed batch has left in the open pack, and close the pack."""
+        """Remove the partial data of a failed batch from the open pack, and close the pack."""
         if (pack := self.open_pack) is None:
             return
         path = self._folder.layout.pack(pack.id)
@@ -175,8 +181,9 @@ class PackWriter:
             elif self._fd >= 0:
                 self._folder.capacity.erase(path)
         except OSError as error:
-            if self._folder.health.state != "failed":  # a later put would rely on records that were never synced
-                self._folder.health.mark_failed(error, "removing a failed write from a pack")
+            # Otherwise a later put could rely on records that were never synced.
+            if self._folder.health.state != "failed":
+                self._folder.health.mark_failed(error, "removing a failed write from a pack file")
         self._close()
 
     def _close(self) -> None:
@@ -188,5 +195,5 @@ class PackWriter:
             self._table.forget(pack)
         fd, self._fd, self._entries, self.open_pack = self._fd, -1, bytearray(), None
         if fd >= 0:
-            with self._folder.optional("closing a pack"):
+            with self._folder.optional("closing a pack file"):
                 self._disk.close(fd)

@@ -1,12 +1,13 @@
 """The packed chunks of one disk. `docs/internals/packs.md` describes the design.
 
 Rules:
-* Until the table is loaded, no chunk is reported as missing. Calls that need the whole table wait for a short time, and
-  then raise Unavailable (Loading). Puts, and reads of the chunks in the saved table, are served from the start.
-* A reader takes a whole record, and then checks that the table still has it. So compaction never waits for readers.
-* A corrupt record stays where it is until its chunk is stored again or deleted. That is the quarantine.
+* Until the table is loaded, no chunk is reported as missing. Calls that need the entire table wait for a short time,
+  and then raise Unavailable (Loading). Puts, and reads of the chunks in the saved table, are served from the start.
+* A reader reads an entire record, and then checks that the table still has it. So compaction never waits for readers.
+* A corrupt record stays where it is until its chunk is stored again or deleted. For a packed chunk, that is what
+  quarantine means.
 
-The caller excludes concurrent puts, deletions and verifications of one chunk.
+The caller prevents concurrent puts, deletions and verifications of one chunk.
 """
 
 import threading
@@ -28,21 +29,25 @@ from chunkd.store.seen_revisions import Name
 from cluster.errors import Corrupt, Unavailable
 
 PACKS_LEVEL = 4
-"""The feature level from which daemons write packs. Below it, an operator may go back to a release without packs."""
+"""The feature level from which daemons write packs. Below this level, an operator can still downgrade to a release
+without packs."""
 
 LOADING_WAIT_S = 5.0
-"""For this time after the start, calls wait for the table. A longer wait would occupy all threads."""
+"""How long after startup calls wait for the pack table to load. A longer wait would occupy all threads."""
 
 SAVE_CHANGES_MIN = 10_000
 SAVE_SHARE = 1 / 16
-"""The table is saved after this many changes, if they are also this share of its chunks."""
+"""The pack table is saved once this fraction of its entries has changed, and at least `SAVE_CHANGES_MIN`."""
 
 
 class Packs:
-    """`is_enabled`: new small chunks go to packs. All methods are thread-safe, and most of them block."""
+    """Stores and reads the small chunks of one disk in pack files. All methods are thread-safe, and most of them block.
+
+    `is_enabled` says whether new small chunks are written to packs.
+    """
 
     def __init__(self, folder: PackFolder, on_lost: Callable[[Name], None]) -> None:
-        """Reads the names of the packs and the summary of the saved table. Raises OSError."""
+        """List the packs, and read the summary of the saved table. Raises OSError."""
         self.folder = folder
         self.table = folder.table
         self._disk = folder.disk
@@ -61,11 +66,11 @@ class Packs:
 
     @property
     def is_loaded(self) -> bool:
-        """Whether the table has all packs."""
+        """Whether all packs have been loaded into the table."""
         return self._saved is None
 
     def load(self) -> Iterator[None]:
-        """Load the table in steps. Raises OSError, and may then be repeated."""
+        """Load the pack table, yielding after each step. May be repeated if it raises OSError."""
         if self._saved is not None:
             yield from self._saved_steps
             yield from self.loader.load_changes(self._saved)
@@ -79,22 +84,25 @@ class Packs:
         return has_changed and self.is_loaded and self.folder.health.state == "ok"
 
     def require_loaded(self) -> None:
-        """Raises Unavailable (Loading)."""
+        """Wait briefly for the pack table to load. Raises Unavailable (Loading) if it is still not loaded."""
         if not self.is_loaded and not self._loaded.wait(self._wait_until - time.monotonic()):
-            raise Unavailable("Loading", "the daemon is still loading the table of its chunks", retry_after_s=1.0)
+            raise Unavailable(
+                "Loading", "the chunk daemon is starting and still loading its chunk index", retry_after_s=1.0
+            )
 
     def note_level(self, level: int) -> None:
-        """The cluster has at least this feature level."""
+        """Record that the cluster has at least this feature level, and enable packs if the level allows them."""
         self.is_enabled |= level >= PACKS_LEVEL
 
     def takes(self, length: int) -> bool:
-        """Whether a new chunk of this length goes to a pack."""
+        """Return whether a new chunk of this length is stored in a pack."""
         return self.is_enabled and length <= PACKED_BYTES_MAX
 
     # ---- reading
 
     def open_nowait(self, name: Name) -> PackedChunk | None:
-        """A chunk that is in the page cache. `upkeep` keeps the names of the packs in the kernel's cache."""
+        """Return a packed chunk if it is in the page cache, and otherwise None. Opening the pack does not block,
+        because `upkeep` keeps the packs' names in the kernel's cache."""
         if (record := self.table.find(name)) is None or name in self.table.corrupt or not self.is_loaded:
             return None
         data = memoryview(bytearray(record.size))
@@ -104,7 +112,8 @@ class Packs:
         return None
 
     def open_early(self, name: Name) -> PackedChunk | None:
-        """An intact chunk whose place is known before the table is loaded."""
+        """Read a chunk before the table has finished loading. Return None unless its location is already known and its
+        record is intact."""
         saved = self._saved
         if record := self.table.find(name) or (saved.find(name) if saved else None):
             with suppress(OSError), PackFile(self._disk, self._layout.pack(pack := self._pack_id(record))) as file:
@@ -113,17 +122,23 @@ class Packs:
         return None
 
     def open(self, name: Name) -> PackedChunk | None:
-        """A chunk, also from the quarantine. Raises Corrupt (BadHeader), Unavailable (Loading, Overloaded)."""
+        """Read a packed chunk, even if it is quarantined. Return None if it is not in a pack.
+
+        Raises Corrupt (BadHeader) and Unavailable (Loading, Overloaded).
+        """
         found = self._read(name, direct=False)
         return None if found is None else PackedChunk(*found)
 
     def verify(self, name: Name, *, mend: bool = False) -> Verdict:
-        """Verify a chunk's record, read past the page cache. With `mend`, valid content behind a damaged head or hash
-        list is good, and gets a new record if the disk takes one. Raises Unavailable (Loading, Overloaded)."""
+        """Verify a chunk's record, bypassing the page cache, and return the verdict.
+
+        With `mend`, a record whose content is valid but whose header or hash list is damaged counts as good, and is
+        rewritten if the disk accepts writes. Raises Unavailable (Loading, Overloaded).
+        """
         while found := self._read(name, direct=True):
             is_good = is_intact(*found)
-            # After a passing read error, the pack's log marks an intact record as corrupt for good. So only a new
-            # record ends its quarantine.
+            # After a transient read error, the pack's log permanently marks an intact record as corrupt. So only
+            # writing a new record ends the chunk's quarantine.
             needs_record = name in self.table.corrupt if is_good else mend
             if needs_record and (content := valid_content(*found[1:])):
                 self.folder.health.errors += not is_good
@@ -141,7 +156,7 @@ class Packs:
         return "missing"
 
     def quarantine(self, record: Record) -> bool:
-        """Move a record into the quarantine. False: the table does not have the record any more."""
+        """Mark a record as corrupt. Return False if the record is not in the table any more."""
         with self.table.guard:
             if not self.table.has(record):
                 return False
@@ -162,7 +177,7 @@ class Packs:
                 with PackFile(self._disk, self._layout.pack(pack), direct=direct) as file:
                     data = file.read(record.offset, record.size)
             except OSError as error:
-                if error.errno in OUT_OF_RESOURCES:  # not the fault of the replica
+                if error.errno in OUT_OF_RESOURCES:  # a lack of resources does not mean that the replica is corrupt
                     raise self.folder.health.classify_error(error, f"reading chunk {name[1].hex()}") from error
             if len(data) < record.size:
                 self.loader.maybe_refresh([record.pack])
@@ -171,13 +186,14 @@ class Packs:
 
     def _pack_id(self, record: Record) -> PackId:
         if (pack := self.table.packs.get(record.pack)) is None:
-            raise FileNotFoundError(f"pack {record.pack} is gone")
+            raise FileNotFoundError(f"pack file {record.pack} has been removed")
         return pack.id
 
     # ---- listing
 
     def have(self, names: Sequence[Name]) -> list[bool]:
-        """Which chunks have a record outside the quarantine. Raises Unavailable (Loading), OSError."""
+        """Return for each chunk whether it has a record that is not quarantined. Raises Unavailable (Loading) and
+        OSError."""
         self.require_loaded()
         records = [self.table.find(name) for name in names]
         if self.loader.maybe_refresh({record.pack for record in records if record}):
@@ -185,15 +201,19 @@ class Packs:
         return [record is not None and record.name not in self.table.corrupt for record in records]
 
     def page(self, space: int, after: bytes, limit: int) -> list[bytes]:
-        """Up to `limit` ids greater than `after`, in order. Raises Unavailable (Loading), OSError."""
+        """Return up to `limit` ids of packed chunks greater than `after`, in order. Raises Unavailable (Loading) and
+        OSError."""
         self.require_loaded()
         if not after:
             self.loader.refresh()
         return self.table.page(space, after, limit)
 
     def records_after(self, number: int | None, offset: int) -> list[Record]:
-        """The table's records behind an offset of a pack, or else the records of the next older pack that has some.
-        None begins with the newest pack. Raises as `page`."""
+        """Return the next records to scrub: those after `offset` in pack `number`, or else those of the next older pack
+        that has any.
+
+        If `number` is None, start with the newest pack. Raises the same errors as `page`.
+        """
         self.require_loaded()
         for one in sorted((one for one in self.table.packs.copy() if number is None or one <= number), reverse=True):
             after = offset if one == number else -1
@@ -202,7 +222,8 @@ class Packs:
         return []
 
     def share_before(self, number: int, offset: int) -> float:
-        """The share of all bytes that `records_after` has passed at this place."""
+        """Return the fraction of all pack bytes that `records_after` has passed when it reaches this pack and
+        offset."""
         sizes = {one: pack.size for one, pack in self.table.packs.copy().items()}
         passed = min(offset, sizes.get(number, 0)) + sum(size for one, size in sizes.items() if one > number)
         return passed / max(1, sum(sizes.values()))
@@ -218,24 +239,25 @@ class Packs:
                 return sorted(self.table.records_in({number}))
 
     def stat(self, name: Name) -> tuple[int, float] | None:
-        """The size of a chunk's record, and when its pack was last written. Raises Unavailable (Loading), OSError."""
+        """Return the size of a chunk's record and its pack's modification time, or None if the chunk is missing or
+        quarantined. Raises Unavailable (Loading) and OSError."""
         self.require_loaded()
         with suppress(FileNotFoundError):
             if (record := self.table.find(name)) and name not in self.table.corrupt:
                 return record.size, self._layout.pack(self._pack_id(record)).stat().st_mtime
         return None
 
-    # ---- changing
+    # ---- writing and deleting
 
     def append(self, chunks: Sequence[Chunk]) -> None:
-        """Store chunks durably, in place of their corrupt records. Raises Unavailable."""
+        """Store chunks durably, replacing any corrupt records of them. Raises Unavailable if the write fails."""
         replaces = any(chunk.name in self.table.corrupt for chunk in chunks)
         self.writer.append(chunks)
         if replaces and self.is_loaded:
             self.folder.write_marks()
 
     def delete(self, names: Sequence[Name], *, erase: bool) -> set[Name]:
-        """Move chunks to the trash, or let them expire at once. Returns the chunks that had a record.
+        """Move chunks to the trash, or with `erase` let them expire immediately. Return the chunks that had a record.
 
         Raises Unavailable (Loading).
         """
@@ -250,7 +272,8 @@ class Packs:
         return deleted
 
     def upkeep(self, *, has_room: bool) -> None:
-        """Notice changed packs, and write the marks that wait. Save the table if that is due and the disk `has_room`.
+        """Detect changed packs, and write the pending marks. Also save the table if that is due and the disk has enough
+        free space.
 
         Raises OSError.
         """
@@ -262,13 +285,14 @@ class Packs:
             folder.write_marks()
             if self.is_save_due and has_room:
                 table.changes = 0
-                with folder.optional("saving the table"), folder.capacity.resizing(self._layout.table):
-                    # Logs become durable first, so that no later mark lies before the length that the table notes.
+                with folder.optional("saving the index of packed chunks"), folder.capacity.resizing(self._layout.table):
+                    # Sync the logs first, so that no later mark is written below the log length that the saved table
+                    # records.
                     self._disk.sync_filesystem(self._layout.root)
                     save_table(self._disk, self._layout, table)
 
     def close(self) -> None:
-        """Close the open pack, and write the marks that wait."""
+        """Close the open pack, and write the pending marks to the packs' logs."""
         self.writer.close(self.writer.open_pack)
         if self.is_loaded:
             self.folder.write_marks()

@@ -1,7 +1,7 @@
-"""Reads ranges of chunks, and verifies chunk files in full.
+"""Reads ranges of chunks, and verifies entire chunk files.
 
 Opening a chunk checks its header against the chunk id. Data is returned unverified: the reader checks each block
-against the hash list. A damaged header is derived from the data, if that data has the chunk's id.
+against the hash list. A damaged header is recomputed from the data, if that data matches the chunk's id.
 """
 
 import threading
@@ -27,12 +27,16 @@ type OpenChunk = FileChunk | PackedChunk
 
 
 class FileChunk:
-    """An open chunk file with the hash list of its id. `is_derived`: its header is damaged. Close it."""
+    """An open chunk file whose hash list matches its id. The caller must close it.
+
+    `is_derived` means that the file's header is damaged, and was recomputed from the data.
+    """
 
     def __init__(self, disk: Disk, fd: int, name: bytes, *, wait: bool = True) -> None:
-        """Owns the descriptor only once it returns. Raises Corrupt (BadHeader, ReadFailed).
+        """Read the header of an open chunk file. The object owns `fd` only if this succeeds.
 
-        With `wait=False`: BlockingIOError if the header is not in the page cache.
+        Raises Corrupt (BadHeader, ReadFailed). With `wait=False`, raises BlockingIOError if the header is not in the
+        page cache.
         """
         self._disk = disk
         self._fd = fd
@@ -76,20 +80,25 @@ class FileChunk:
 
     @property
     def descriptor(self) -> int:
-        """The open file, which others may read but not write."""
+        """The read-only file descriptor, which may be passed to other processes."""
         return self._fd
 
     def read_into(self, view: memoryview, offset: int) -> None:
-        """Fill a buffer with the chunk's bytes from `offset`. Raises Corrupt (ChunkShort, ReadFailed)."""
+        """Fill a buffer with the chunk's bytes from `offset`. Raises Corrupt if the file is truncated (ChunkShort) or
+        unreadable (ReadFailed)."""
         try:
             got = self._disk.read_into(self._fd, view, DATA_OFFSET + offset)
         except OSError as error:
             raise _read_failed(self.name, offset, error) from error
         if got < len(view):
-            raise Corrupt("ChunkShort", f"the file of chunk {self.name.hex()} ends after {offset + got} bytes of data")
+            raise Corrupt(
+                "ChunkShort",
+                f"the file of chunk {self.name.hex()} is truncated: it ends after {offset + got} bytes of data",
+            )
 
     def read_nowait(self, view: memoryview, offset: int) -> bool:
-        """As `read_into`, from the page cache only; False if not all is there, or the file is short or unreadable."""
+        """Fill a buffer with the chunk's bytes from the page cache only. Return False if some bytes are not cached, or
+        the file is truncated or unreadable."""
         try:
             return self._disk.read_nowait(self._fd, view, DATA_OFFSET + offset) == len(view)
         except OSError:
@@ -107,11 +116,13 @@ class FileChunk:
 
 
 class PackedChunk:
-    """A record in memory whose hash list matches its id, with the methods of `FileChunk`. For `place`, see
-    `SmallGetResponse`."""
+    """A packed chunk that was read into memory, and whose hash list matches its id. It has the methods of `FileChunk`.
+
+    For `place`, see `SmallGetResponse`.
+    """
 
     def __init__(self, pack: PackId, record: Record, data: memoryview) -> None:
-        """Raises Corrupt (BadHeader)."""
+        """Split a record into its hash list and data. Raises Corrupt (BadHeader) if neither matches the chunk id."""
         self.place = pack.number, pack.salt, record.end - record.length
         self.name, self.length = record.name[1], record.length
         self.hashes, self.data = split_record(record, data)
@@ -123,7 +134,11 @@ class PackedChunk:
 
     def read_into(self, view: memoryview, offset: int) -> None:
         if not self.read_nowait(view, offset):
-            raise Corrupt("ChunkShort", f"the pack of chunk {self.name.hex()} ends after {len(self.data)} of its bytes")
+            raise Corrupt(
+                "ChunkShort",
+                f"the pack file of chunk {self.name.hex()} is truncated: it ends after {len(self.data)} bytes of the "
+                "chunk",
+            )
 
     def read_nowait(self, view: memoryview, offset: int) -> bool:
         if offset + len(view) > len(self.data):
@@ -132,18 +147,21 @@ class PackedChunk:
         return True
 
     def read_ahead(self, offset: int, length: int) -> None:
-        """All bytes were read already."""
+        """Do nothing, because the entire chunk is already in memory."""
 
     def close(self) -> None:
-        """The pack was closed already."""
+        """Do nothing, because the pack file was closed after the chunk was read."""
 
 
 def verify_replica(disk: Disk, path: Path, name: bytes, *, sync: bool, health: Health) -> str | None:
-    """Read a chunk file in full, from the disk and not from the page cache; returns what is wrong with it, or None.
+    """Verify an entire chunk file, reading from the disk and not from the page cache. Return what is wrong with it, or
+    None.
 
-    The file is in the page cache afterwards only if it was there before, so that it displaces nothing that clients
-    read. `sync` makes it durable first. Raises FileNotFoundError, and the OSError of the sync; a read error counts as
-    corruption. A damaged header of valid data is written again, if the disk takes that.
+    The file stays in the page cache afterwards only if it was there before, so that it evicts nothing that clients
+    read. `sync` makes the file durable first. If the data is valid but the header is damaged, the header is rewritten,
+    provided that the disk accepts writes.
+
+    Raises FileNotFoundError, and the OSError of the sync. A read error counts as corruption.
     """
     fd = disk.open_readonly(path)
     try:
@@ -168,7 +186,7 @@ def verify_replica(disk: Disk, path: Path, name: bytes, *, sync: bool, health: H
 def _mend_header(disk: Disk, path: Path, chunk: FileChunk, health: Health) -> None:
     health.errors += 1
     if health.state == "ok":
-        with suppress(OSError):  # the header is then derived again
+        with suppress(OSError):  # if this fails, the next read recomputes the header
             fd = disk.open(path)
             try:
                 write_all(disk, fd, encode_header(chunk.length, chunk.hashes), 0)
@@ -186,7 +204,9 @@ def _is_cached(disk: Disk, fd: int, offset: int) -> bool:
 
 def _verify(chunk: FileChunk, file_bytes: int) -> None:
     if file_bytes != DATA_OFFSET + chunk.length:
-        raise Corrupt("ChunkShort", f"the file has {file_bytes} bytes and should have {DATA_OFFSET + chunk.length}")
+        raise Corrupt(
+            "ChunkShort", f"the chunk file has {file_bytes} bytes and should have {DATA_OFFSET + chunk.length}"
+        )
     buffer = _thread_buffer()
     for offset in range(0, chunk.length, PIECE_BYTES):
         view = buffer[: min(PIECE_BYTES, chunk.length - offset)]
@@ -197,14 +217,14 @@ def _verify(chunk: FileChunk, file_bytes: int) -> None:
 
 
 def _read_failed(name: bytes, offset: int, error: OSError) -> Corrupt:
-    return Corrupt("ReadFailed", f"chunk {name.hex()} cannot be read at {offset}: {error.strerror or error}")
+    return Corrupt("ReadFailed", f"chunk {name.hex()} cannot be read at offset {offset}: {error.strerror or error}")
 
 
 _BUFFERS = threading.local()
 
 
 def _thread_buffer() -> memoryview:
-    """One buffer per thread, kept: fresh megabytes cost a page fault per 4 KiB."""
+    """Return this thread's read buffer. It is reused, because a newly allocated buffer costs a page fault per 4 KiB."""
     if not hasattr(_BUFFERS, "view"):
         _BUFFERS.view = memoryview(bytearray(PIECE_BYTES))
     view: memoryview = _BUFFERS.view

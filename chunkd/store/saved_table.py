@@ -1,8 +1,8 @@
-"""The table of the packed chunks in one file, which spares a start from reading every index.
+"""Saves the table of packed chunks in one file, so that startup need not read every pack's index.
 
 The file has the table's groups, then a summary in MessagePack, and then the summary's length and CRC32C. Each group has
-its own checksum, so a starting daemon can find a chunk before it has loaded the others. The file may be old, damaged or
-lost: `chunkd.store.pack_loader` compares it with the packs.
+its own checksum, so a starting daemon can find a chunk before it has loaded the other groups. The file may be outdated,
+damaged or lost: `chunkd.store.pack_loader` compares it with the packs.
 """
 
 import struct
@@ -25,7 +25,8 @@ _END = struct.Struct("=II")  # in the machine's byte order, like the entries
 
 
 class Summary(msgspec.Struct, array_like=True):
-    """The packs, the quarantine, and the offset, length and checksum of each group."""
+    """The summary in a saved pack table: the packs, the quarantined records, and the offset, length and checksum of
+    each group of entries."""
 
     packs: list[Pack] = []
     corrupt: list[Record] = []
@@ -33,7 +34,7 @@ class Summary(msgspec.Struct, array_like=True):
 
 
 class SavedTable:
-    """The file as it was at the start. If it cannot be read, its `summary` is empty."""
+    """Reads the saved pack table as it was at startup. If the file cannot be read, `summary` is empty."""
 
     def __init__(self, disk: Disk, layout: Layout) -> None:
         self._disk = disk
@@ -46,7 +47,7 @@ class SavedTable:
                 self.summary = msgspec.msgpack.decode(data, type=Summary)
 
     def read_group(self, group: int) -> bytearray | None:
-        """The entries of a group; None if they are missing or damaged."""
+        """Return the saved entries of a group, or None if they are missing or damaged."""
         with suppress(KeyError, OSError):
             offset, length, checksum = self.summary.groups[group]
             with PackFile(self._disk, self._path) as file:
@@ -55,12 +56,15 @@ class SavedTable:
         return None
 
     def find(self, name: Name) -> Record | None:
-        """Where a chunk was when the table was saved."""
+        """Return the record that a chunk had when the table was saved, or None."""
         return find_in(self.read_group(group_of(name)) or b"", name)
 
 
 def save_table(disk: Disk, layout: Layout, table: PackTable) -> None:
-    """Replace the file. Puts may continue meanwhile, but nothing else may change the table. Raises OSError."""
+    """Write the pack table to its file, replacing the previous file. Raises OSError.
+
+    Puts may continue meanwhile, but nothing else may change the table.
+    """
     replace_file(disk, layout, layout.table, _encode(table))
 
 
@@ -79,6 +83,6 @@ def _encode(table: PackTable) -> Iterator[bytes]:
         yield entries
     sizes, summary.packs = {pack.id: pack.size for pack in summary.packs}, _summarize(table).packs
     for pack in summary.packs:
-        pack.is_unread |= pack.size != sizes.get(pack.id)  # the first groups lack the latest puts
+        pack.is_unread |= pack.size != sizes.get(pack.id)  # the groups written first may lack puts made during the save
     data = msgspec.msgpack.encode(summary)
     yield data + _END.pack(len(data), crc32c(data))

@@ -1,9 +1,11 @@
-"""Verifies all replicas of a disk in the background, each once in `timings.chunk_scrub_s`.
+"""Verifies all replicas of a disk in the background, each once every `timings.chunk_scrub_s`.
 
-`chunkd.verifier` runs the steps within the disk's budget, and `chunkd.store.scrub_pace` says when one is due.
-Each pack is read from its start to its end. The packs go from the newest to the oldest, so that new puts cannot keep a
-scrub from ending. The chunk files go in the order of their ids. Both advance evenly, because files have more bytes.
-A scrub continues where the last process stopped: the position is in the file `scrub`, which may be lost.
+`chunkd.verifier` runs the steps within the disk's budget, and `chunkd.store.scrub_pace` decides when a step is due.
+Each pack is read from its start to its end. The packs are processed from newest to oldest, so that new puts cannot keep
+a scrub from finishing. Chunk files are processed in the order of their ids. Packs and files advance at the same
+relative pace, which evens out the load, because a file has more bytes than a packed chunk.
+
+A scrub resumes where the previous process stopped. The position is stored in the file `scrub`, which may be lost.
 """
 
 import time
@@ -28,20 +30,22 @@ from cluster.twin_files import decode_line, encode_line
 PAGE = 1000
 SAVE_S = 60.0
 IDLE_S = 60.0
-"""Longest wait between two steps: chunks may arrive meanwhile."""
+"""Longest wait between two scrub steps. It is limited because new chunks may arrive during the wait."""
 
 TURN_S = 0.05
-"""A turn of verification ends with the first replica that is finished after this time."""
+"""Length of one time slice of verification. The slice ends when the first replica finishes after this time."""
 
 GATHER_S = 5.0
-"""Shortest wait of a scrub that is on time, so that the disk reads neighbouring replicas together."""
+"""Shortest wait between the steps of a scrub that is on schedule, so that the disk reads neighbouring replicas
+together."""
 
 YIELD_SHARE = 0.05
-"""The scrub pauses for a repair until it is late by this share of its interval (17 hours of 14 days)."""
+"""The scrub pauses during a repair, until it is behind schedule by this fraction of its interval (17 hours of 14
+days)."""
 
 POSTPONED_SHARE = 1 / 12
-"""The scrub leaves a sleeping drive alone until it is late by this share of its interval (28 hours of 14 days,
-so it runs each midnight)."""
+"""The scrub does not wake a sleeping drive until it is behind schedule by this fraction of its interval (28 hours of 14
+days, so it runs each midnight)."""
 
 _log = get_logger("chunkd")
 
@@ -58,7 +62,7 @@ class ScrubPosition(msgspec.Struct, frozen=True):
 
 
 class Scrub:
-    """The scrub of one disk. Its methods block."""
+    """Verifies all replicas of one disk periodically, in small steps. Its methods block."""
 
     def __init__(
         self,
@@ -80,17 +84,18 @@ class Scrub:
         self._position = ScrubPosition()
         with suppress(OSError, *UNDECODABLE):
             content = self._file.read_bytes()
-            text = content if content.endswith(b"}") else decode_line(content)  # earlier releases wrote no line end
+            # Earlier releases wrote no trailing newline.
+            text = content if content.endswith(b"}") else decode_line(content)
             self._position = msgspec.json.decode(text, type=ScrubPosition)
 
     @property
     def done_ms(self) -> int:
-        """When the last complete scrub ended; 0 if none did."""
+        """When the last complete scrub ended, in milliseconds since 1970, or 0 if none has."""
         return self._position.done_ms
 
     @property
     def share(self) -> float:
-        """How much of the present scrub is done, from 0 to 1."""
+        """The progress of the current scrub, from 0 to 1."""
         packed = min(1.0, self._store.packs.table.count / max(1, self._store.count))
         return packed * self._share_of_packs() + (1 - packed) * self._share_of_files()
 
@@ -99,12 +104,16 @@ class Scrub:
         return 0.0 if position.pack is None else self._store.packs.share_before(position.pack, position.offset)
 
     def _share_of_files(self) -> float:
-        """Chunk ids are spread evenly."""
+        """Return the fraction of the chunk files scrubbed so far, estimated from the last id, since ids are uniformly
+        distributed."""
         return int.from_bytes(self._position.chunk_id[:4].ljust(4, b"\0")) / 2**32
 
     def step(self, is_repairing: bool = False) -> float:
-        """Verify the replicas that are due, for one turn; returns how long to wait for the next step. Raises
-        Unavailable."""
+        """Verify the replicas that are due, for at most one time slice. Return the seconds to wait before the next
+        step.
+
+        Raises Unavailable.
+        """
         pace, began = self.pace, self._clock()
         pace.advance(began, self._store.count)
         gather_s = min(GATHER_S, self._interval_s / 100)
@@ -120,8 +129,8 @@ class Scrub:
         return min(max(-pace.late_s, gather_s), IDLE_S)
 
     def postpone(self) -> bool:
-        """Let the replicas that are due wait for a later step. False if the scrub is too late for that. Does not
-        block."""
+        """Postpone the replicas that are due to a later step. Return False if the scrub is too far behind schedule for
+        that. Does not block."""
         self.pace.advance(self._clock(), self._store.count)
         if may_wait := self.pace.late_s < POSTPONED_SHARE * self._interval_s:
             self.pace.note_postponed()
@@ -140,7 +149,7 @@ class Scrub:
             self.save()
 
     def save(self) -> None:
-        """Store the position. It may be lost: then some replicas are verified again."""
+        """Save the scrub position. If it is lost, some replicas are merely verified again."""
         self._saved_at = self._clock()
         fresh = self._file.with_name(f"{SCRUB}.new")
         with suppress(OSError):
@@ -148,7 +157,8 @@ class Scrub:
             fresh.replace(self._file)
 
     def _read_page(self) -> bool:
-        """Read the next names, from the start again after the last one. False: there are none."""
+        """Queue the next chunks to verify, starting a new scrub after the last chunk. Return False if the disk has no
+        chunks."""
         if self._share_of_packs() <= self._share_of_files():
             self._names.extend(self._next_records() or self._next_files())
         else:

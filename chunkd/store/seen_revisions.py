@@ -1,16 +1,17 @@
-"""The highest `seen` revision with which each chunk was put or renewed: garbage collection must not overtake it.
+"""Tracks the highest `seen` revision with which each chunk was put or renewed, so that garbage collection cannot delete
+a chunk that a writer still relies on.
 
-A writer sends the metadata revision it has read (`seen`) with every put and renew. The metadata refuses a commit that
-relies on an acknowledgement whose `seen` is below the space's horizon. So a chunk may be deleted under horizon z only
-if every acknowledgement for it had `seen < z`.
+A writer sends the metadata revision that it has read (`seen`) with every put and renew. The metadata refuses a commit
+that relies on an acknowledgement whose `seen` is below the space's horizon. So a chunk may be deleted under horizon z
+only if every acknowledgement for it had `seen < z`.
 
-The values are kept in memory. After a start they are unknown, and the cluster's current revision stands in for all of
-them: no writer can have read a higher one before. That revision must have been read after this process started. The
-caller proves it by sending the process's `boot` id; a `seen` that arrives with a put proves nothing of the kind. Until
-then nothing is deleted.
+The values are kept in memory. After a restart they are unknown, and the cluster's current revision is used for all
+chunks, since no writer can have read a higher revision before. That revision must have been read after this process
+started. The caller proves this by sending the process's `boot` id; a `seen` that arrives with a put is no such proof.
+Until the revision arrives, nothing is deleted.
 
-Only recent puts need an entry of their own. Entries below the horizon are dropped, and a floor stands in for them,
-because a deletion under an older horizon may still arrive. So the bound of a chunk never falls.
+Only recent puts need their own entry. Entries below the horizon are dropped and replaced by a floor value, because a
+deletion under an older horizon may still arrive. So the upper bound for a chunk never decreases.
 """
 
 import threading
@@ -21,37 +22,40 @@ from collections import defaultdict
 from cluster.errors import Refused, Unavailable
 
 type Name = tuple[int, bytes]
-"""Space and chunk id."""
+"""Identifies a chunk on a disk: (space number, chunk id)."""
 
 SHARDS = 4096
-"""Shards of a space (the search of a full shard takes some microseconds)."""
+"""Number of shards per space. Searching a full shard then takes a few microseconds."""
 
 ENTRIES_MAX = 4096
-"""Entries of a shard; beyond it the oldest entry is dropped. All shards then take 256 MiB, and hold an hour of more
-than 4,000 puts a second."""
+"""Maximum number of entries in a shard; beyond it the oldest entry is dropped. When full, all shards together use 256
+MiB, and cover one hour at more than 4,000 puts per second."""
 
 _PREFIX_BYTES = 8
 
 
 class Seen:
-    """Highest `seen` per chunk, in 16 bytes for each recent put. Thread-safe."""
+    """Tracks the highest `seen` revision with which each chunk was put or renewed, using 16 bytes per recent put.
+    Thread-safe."""
 
     def __init__(self, boot: bytes) -> None:
         self.boot = boot
         self._guard = threading.Lock()
-        self._shards = defaultdict[int, defaultdict[int, Shard]](lambda: defaultdict(Shard))  # by space and number
-        self._at_start: dict[int, int] = {}  # the current revision of each space, as first reported
+        # Space -> shard number -> shard.
+        self._shards = defaultdict[int, defaultdict[int, Shard]](lambda: defaultdict(Shard))
+        self._at_start: dict[int, int] = {}  # each space's revision as first reported after startup
         self._horizons: dict[int, int] = {}
 
     def note(self, name: Name, seen: int) -> None:
-        """Call before a put or renew with this `seen` is acknowledged."""
+        """Record a put or renew of a chunk at revision `seen`. Call this before acknowledging the request."""
         with self._guard:
             self._shard(name).note(name[1][:_PREFIX_BYTES], seen)
 
     def set_current_revision(self, space: int, boot: bytes, revision: int) -> None:
-        """Set the cluster's current revision, read by a caller that had got `boot` from this process before.
+        """Set the cluster's current revision, which the caller must have read after it received `boot` from this
+        process.
 
-        Raises Refused (StaleBoot) for the boot id of another process.
+        Raises Refused (StaleBoot) if `boot` is the id of another process.
         """
         if boot != self.boot:
             raise Refused("StaleBoot", "the daemon has restarted since it sent this boot id; read its status again")
@@ -59,19 +63,25 @@ class Seen:
             self._at_start.setdefault(space, revision)
 
     def of(self, name: Name) -> int:
-        """An upper bound of `seen` over all acknowledgements for this chunk. Raises Unavailable (RevisionUnknown)."""
+        """Return an upper bound on the `seen` revisions of all acknowledgements of this chunk.
+
+        Raises Unavailable (RevisionUnknown) until `set_current_revision` has been called.
+        """
         with self._guard:
             if name[0] not in self._at_start:
                 raise Unavailable(
                     "RevisionUnknown",
-                    f"this daemon has not received the current revision of space {name[0]} since it started",
+                    "the daemon cannot delete chunks yet: it has not received the current revision of space "
+                    f"{name[0]} since it started",
                 )
             return max(self._shard(name).of(name[1][:_PREFIX_BYTES]), self._at_start[name[0]])
 
     def note_horizon(self, space: int, horizon: int) -> None:
-        """If the horizon has risen, drop the entries below the previous horizon. Any value is safe.
+        """Record the garbage collection horizon, and if it has risen, drop the entries below the previous horizon. Any
+        value is safe.
 
-        Deletions under the previous horizon may still be on their way, and a higher floor would refuse them.
+        Only those entries are dropped because deletions under the previous horizon may still be in flight, and a higher
+        floor would refuse them.
         """
         with self._guard:
             if space in self._shards and horizon > (previous := self._horizons.get(space, 0)):
@@ -80,7 +90,7 @@ class Seen:
                     shard.drop_oldest(bisect_left(shard.revisions, previous))
 
     def count(self) -> int:
-        """The number of entries."""
+        """Return the total number of entries in all shards."""
         with self._guard:
             return sum(len(shard.revisions) for shards in self._shards.values() for shard in shards.values())
 
@@ -99,7 +109,7 @@ class Shard:
         self.floor = 0
 
     def note(self, prefix: bytes, seen: int) -> None:
-        """Raise the revision of a prefix to `seen`."""
+        """Raise the revision recorded for a chunk id prefix to at least `seen`."""
         if (index := self._index(prefix)) is not None:
             if self.revisions[index] >= seen:
                 return
@@ -111,19 +121,19 @@ class Shard:
             self.drop_oldest(1)
 
     def of(self, prefix: bytes) -> int:
-        """An upper bound of all revisions that were noted for a prefix."""
+        """Return an upper bound on all revisions that were recorded for a chunk id prefix."""
         index = self._index(prefix)
         return self.floor if index is None else max(self.floor, self.revisions[index])
 
     def drop_oldest(self, count: int) -> None:
-        """Replace the first entries by the floor."""
+        """Drop the `count` entries with the lowest revisions, and raise `floor` to cover them."""
         if count:
             self.floor = max(self.floor, self.revisions[count - 1])
             self._remove(0, count)
 
     def _index(self, prefix: bytes) -> int | None:
         offset = self.prefixes.find(prefix)
-        while offset > 0 and offset % _PREFIX_BYTES:  # the match spans two entries
+        while offset > 0 and offset % _PREFIX_BYTES:  # skip a misaligned match, which spans two entries
             offset = self.prefixes.find(prefix, offset + 1)
         return None if offset < 0 else offset // _PREFIX_BYTES
 

@@ -2,13 +2,14 @@
 
 Rules:
 
-* A put writes a temporary file, then fdatasync, rename, fsync of the folder, and only then is acknowledged. Once packs
-  are enabled, a small chunk goes to a pack instead (`chunkd.store.packs`).
-* The files of `put_many` take each of these steps together, so they share the commits of the file system's journal.
-* A chunk's name is the hash of its bytes, verified block by block before it is stored.
-* An existing replica is durable and is read in full before it counts as the result of a put.
-* Between its rename and the fsync of its folder a chunk is neither listed (`have`, `page`) nor acknowledged.
-* Put, renew, delete and report of one chunk exclude each other; `delete` needs `seen < horizon`
+* A put writes a temporary file, then does fdatasync, rename and fsync of the folder, and only then is acknowledged.
+  Once packs are enabled, a small chunk goes to a pack instead (`chunkd.store.packs`).
+* The files of `put_many` go through each of these steps together, so they share the commits of the file system's
+  journal.
+* A chunk's name is the hash of its bytes, which are verified block by block before they are stored.
+* An existing replica is synced and read in full before it counts as the result of a put.
+* Between its rename and the fsync of its folder, a chunk is neither listed (`have`, `page`) nor acknowledged.
+* Put, renew, delete and report of one chunk exclude each other. `delete` requires `seen < horizon`
   (`chunkd.store.seen_revisions`).
 
 All methods block and are thread-safe.
@@ -61,10 +62,11 @@ OPENED_MAX = 4096
 
 MISSING_MAX = 1000
 MISSING_S = 3600.0
-"""Chunks that are listed as missing, and for how long; the steward also finds the others, later."""
+"""How long a chunk that a reader did not find is reported as missing. At most `MISSING_MAX` chunks are reported; the
+steward finds any others later."""
 
 COMPACT_FOR_PUT_S = 2.0
-"""A put that finds no room compacts packs for at most this time."""
+"""How long a put that finds too little free space may spend compacting packs."""
 
 LOAD_RETRY_S = 5.0
 
@@ -72,7 +74,8 @@ _log = get_logger("chunkd")
 
 
 class Store:
-    """The chunks of one disk. `wall` (seconds since 1970) is used only by the trash, and for the age of files."""
+    """Stores the chunks of one disk. `wall` returns seconds since 1970, and is used only for the trash and the age of
+    files."""
 
     def __init__(
         self,
@@ -87,8 +90,10 @@ class Store:
         health: Health | None = None,
         wall: Callable[[], float] = time.time,
     ) -> None:
-        """Open a prepared disk, empty its temporary folder and sync its file system. It must be `disk_id`, or a later
-        disk of `node`. A thread then lists the chunks, while the store already serves.
+        """Open a formatted disk, empty its temporary folder and sync its file system.
+
+        The disk must be `disk_id`, or a replacement disk of `node`. A thread then lists the chunks, while the store
+        already serves requests.
 
         Raises Refused (NoDisk, WrongDisk, BadFormat, DiskInUse), or OSError if the disk cannot be read.
         """
@@ -115,13 +120,18 @@ class Store:
         self._numbers = itertools.count()
         self._making = threading.Lock()  # held while folders are created
         self._is_mended = False
-        self._guard = threading.Lock()  # for the fields below; never held during disk access
-        self._hidden: set[Name] = set()  # not durable yet, or corrupt on a disk that takes no writes
-        self._missing: dict[Name, float] = {}  # when a reader did not find them
+        self._guard = threading.Lock()  # protects the fields below; never held during disk access
+        self._hidden: set[Name] = set()  # chunks not durable yet, or corrupt on a disk that accepts no writes
+        self._missing: dict[Name, float] = {}  # chunk -> time at which a reader failed to find it
         self._reserved_bytes = 0
         self._opened: OrderedDict[Name, None] = OrderedDict()
         self.disk_id = bytes.fromhex(layout.check(directory, cluster_id, disk_id, node))
-        self._lock = lock_folder(directory, busy=Refused("DiskInUse", f"another daemon uses {directory}"))
+        self._lock = lock_folder(
+            directory,
+            busy=Refused(
+                "DiskInUse", f"another daemon uses {directory}; each disk can be used by only one chunk daemon"
+            ),
+        )
         try:
             self._start(timings)
         except BaseException:
@@ -134,7 +144,7 @@ class Store:
             if self.health.state == "ok":
                 self._empty_temp()
                 self._disk.sync_filesystem(self._layout.root)
-        except OSError as error:  # what an earlier process wrote may not be durable, and would count as if it were
+        except OSError as error:  # without this sync, a previous process's writes could be mistaken for durable
             note = self.health.classify_error if error.errno == errno.EROFS else self.health.mark_failed
             note(error, "syncing the file system at startup")
         quarantined = map(layout.parse_flat, layout.names_in(self._disk, self._layout, self._layout.quarantine))
@@ -155,7 +165,8 @@ class Store:
                 raise
 
     def _mend(self) -> None:
-        """Create missing folders and copies of files, once. Raises Unavailable."""
+        """Recreate missing folders and missing copies of the format and capacity files, once per process. Raises
+        Unavailable."""
         if self._is_mended:
             return
         self.health.check_writable()
@@ -171,7 +182,7 @@ class Store:
         return self._is_mended
 
     def check_mount(self) -> None:
-        """Notice that the file system has stopped, has become read-only, or takes writes again."""
+        """Update the disk's health if its file system has shut down, has become read-only, or accepts writes again."""
         state, refusal = self.health.state, write_refusal(self._layout)
         if refusal is not None:
             if state == "ok" or (state == "read_only" and refusal.errno != errno.EROFS):
@@ -184,7 +195,7 @@ class Store:
                     self.health.classify_error(error, "resuming writes")
 
     def _resume(self) -> None:
-        if not self._reserved_bytes:  # otherwise a put still has a file there
+        if not self._reserved_bytes:  # skip while a running put still has a file in the temporary folder
             self._empty_temp()
         self.packs.folder.resume()
         self._try_mend()
@@ -206,7 +217,7 @@ class Store:
     def _load_steps(self) -> Generator[None]:
         yield from self.packs.load()
         yield from self._files.load()
-        for name in [*self._quarantined]:  # a power cut may have undone its removal after a repair
+        for name in [*self._quarantined]:  # a power failure may have brought back a quarantined file after its repair
             with self._locks.hold(name):
                 if self.have([name])[0]:
                     self._clear_fault(name)
@@ -223,7 +234,7 @@ class Store:
         self._loading.join(timeout_s)
 
     def close(self) -> None:
-        """Close the open pack, and unlock the disk. May be repeated."""
+        """Close the open pack, and unlock the disk. May be called more than once."""
         if self._lock >= 0:
             self._closing.set()
             self.wait_loaded()
@@ -236,7 +247,8 @@ class Store:
     # ---- put
 
     def begin(self, name: Name, length: int, hashes: bytes, seen: int) -> ChunkWriter | None:
-        """Start a put. None: a valid replica exists and is now acknowledged for `seen`.
+        """Start a put, and return the writer for the chunk's bytes. Return None if a valid replica already exists; that
+        replica is then acknowledged at revision `seen`.
 
         Raises Refused (ChunkMismatch), or Unavailable (DiskFull, DiskFailed, DiskReadOnly).
         """
@@ -262,12 +274,12 @@ class Store:
             raise
 
     def put(self, name: Name, data: memoryview, hashes: bytes, seen: int, cached: bool = True) -> None:
-        """Put a chunk whose bytes are in memory. Raises as `begin`, `FileWriter.write` and `finish`."""
+        """Store a chunk whose bytes are in memory. Raises the errors of `begin`, `FileWriter.write` and `finish`."""
         if (error := self.put_many([NewChunk(name, data, hashes, cached)], seen)[0]) is not None:
             raise error
 
     def put_many(self, chunks: Sequence[NewChunk], seen: int) -> list[TrilithError | None]:
-        """Put chunks with shared syncs. Returns for each chunk None, or the error of `put`."""
+        """Store several chunks with shared syncs. Return for each chunk None, or the error that `put` would raise."""
         errors: list[TrilithError | None] = [None] * len(chunks)
         packed: dict[int, Chunk] = {}
         written: dict[int, FileWriter] = {}
@@ -309,16 +321,18 @@ class Store:
                 self._clear_fault(name)
 
     def _has_verified(self, name: Name, seen: int) -> bool:
-        """Whether a small chunk has a valid replica. While the table loads, it may get a second record."""
+        """Return whether a small chunk already has a valid replica. While the pack table is loading, an existing record
+        is not found, so the chunk may get a second record."""
         verdict = self.packs.verify(name) if self.packs.is_loaded else "missing"
         if verdict == "missing" and self._files.may_have(name):
             return self._renew_verified(name, seen)
         return verdict == "good"
 
     def finish(self, writer: ChunkWriter, seen: int) -> None:
-        """Make a completely written chunk durable under its name and acknowledge it for `seen`.
+        """Make a completely written chunk durable under its final name, and acknowledge it at revision `seen`.
 
-        Raises Unavailable, Refused (ChunkMismatch). `discard` must follow, whether it returns or raises.
+        The caller must call `discard` afterwards, whether this returns or raises. Raises Unavailable and Refused
+        (ChunkMismatch).
         """
         if isinstance(writer, MemoryWriter):
             self.put(writer.name, memoryview(writer.data), writer.hashes, seen)
@@ -338,13 +352,14 @@ class Store:
                 self._note_opened(name)
 
     def discard(self, writer: ChunkWriter) -> None:
-        """End a put: a file that was not published is removed."""
+        """Clean up after a put: release its reserved space, and remove its temporary file unless it was published."""
         if isinstance(writer, FileWriter):
             writer.discard()
             self._release(writer.length)
 
     def _publish(self, writers: dict[Name, FileWriter]) -> None:
-        """Give synced files their names, durably. After an error, none of the new chunks is visible."""
+        """Rename synced temporary files to their final names, durably. After an error, none of the new chunks is
+        visible."""
         paths = {name: self._layout.chunk(name) for name in writers}
         existed: set[Name] = set()
         try:
@@ -359,10 +374,12 @@ class Store:
                 self._syncs.sync(folder)
         except OSError as error:
             for name, writer in writers.items():
-                if writer.open or name in existed:  # an earlier file and the new one are synced and have the same bytes
+                # Safe to show: the old and the new file are both synced and identical.
+                if writer.open or name in existed:
                     self._show(name)
                 else:
-                    with suppress(OSError), self._files.changing(name, exists=False):  # it stays hidden in any case
+                    # If the erase fails, the chunk still stays hidden.
+                    with suppress(OSError), self._files.changing(name, exists=False):
                         self.capacity.erase(paths[name])
             raise self.health.classify_error(error, f"publishing chunk {next(iter(writers))[1].hex()}") from error
         with self._guard:
@@ -373,7 +390,8 @@ class Store:
             self._hidden.discard(name)
 
     def _renew_verified(self, name: Name, seen: int) -> bool:
-        """Acknowledge an existing file if every byte is valid; a corrupt one goes to quarantine."""
+        """Verify an existing chunk file, and acknowledge it at revision `seen` if it is intact. Return False if it is
+        missing or corrupt; a corrupt file is quarantined."""
         path = self._layout.chunk(name)
         try:
             wrong = verify_replica(self._disk, path, name[1], sync=True, health=self.health)
@@ -396,7 +414,7 @@ class Store:
         with self._making:
             if space in self._spaces:
                 return
-            with self.health.classifying(f"creating the folders of space {space}"):
+            with self.health.classifying(f"creating the chunk directories of space {space}"):
                 layout.make_space(self._disk, self._layout, space)
             self._spaces.add(space)
 
@@ -429,7 +447,7 @@ class Store:
             raise self.health.classify_error(error, "reading free space") from error
         raise Unavailable(
             "DiskFull",
-            f"{length} bytes would leave less than limits.disk_reserve_bytes free",
+            f"the disk is full: writing {length} bytes would leave less than limits.disk_reserve_bytes free",
             limit={"disk_reserve_bytes": self._limits.disk_reserve_bytes},
         )
 
@@ -440,7 +458,8 @@ class Store:
     # ---- get
 
     def open_chunk(self, name: Name) -> OpenChunk:
-        """Open a replica for reading; a quarantined one if there is no other, since some of its blocks are valid.
+        """Open a replica for reading. If there is only a quarantined replica, open that, since some of its blocks are
+        valid.
 
         Raises Refused (NoSuchChunk), Corrupt (BadHeader, ReadFailed), or Unavailable (Loading, Overloaded).
         """
@@ -448,7 +467,7 @@ class Store:
         chunk = (
             (None if name in self._table.corrupt else open_packed(name))
             or self._open_file(name, self._layout.chunk(name))
-            or self.packs.open(name)  # waits for the table, and reads the quarantine
+            or self.packs.open(name)  # waits for the pack table, and also finds quarantined records
             or self._open_file(name, self._layout.quarantined(name))
         )
         if chunk is None:
@@ -461,7 +480,7 @@ class Store:
         except (FileNotFoundError, NotADirectoryError):
             return None
         except OSError as error:
-            if error.errno in OUT_OF_RESOURCES:  # not the fault of the replica
+            if error.errno in OUT_OF_RESOURCES:  # a lack of resources does not mean that the replica is corrupt
                 raise self.health.classify_error(error, f"opening chunk {name[1].hex()}") from error
             raise Corrupt("ReadFailed", f"chunk {name[1].hex()} cannot be opened: {error.strerror}") from error
         try:
@@ -474,13 +493,14 @@ class Store:
         return chunk
 
     def open_nowait(self, name: Name) -> OpenChunk | None:
-        """As `open_chunk` without blocking; None: use a thread."""
+        """Open a replica for reading if that is possible without blocking. Otherwise return None; the caller must then
+        run `open_chunk` in a thread."""
         return self._open_file_nowait(name) or self.packs.open_nowait(name)
 
     def _open_file_nowait(self, name: Name) -> FileChunk | None:
-        """The file of a recently opened chunk, without blocking.
+        """Open the file of a recently opened chunk without blocking. Return None for any other chunk.
 
-        The directory entry of such a chunk is in the kernel's cache; looking it up costs less than a thread switch.
+        The directory entry of such a chunk is in the kernel's cache, so looking it up costs less than a thread switch.
         """
         if name not in self._opened:
             return None
@@ -502,9 +522,10 @@ class Store:
                 self._opened.popitem(last=False)
 
     def have(self, names: Sequence[Name]) -> list[bool]:
-        """Which chunks exist durably. Their bytes are not read. Those that exist stop counting as missing.
+        """Return for each chunk whether it is stored durably, without reading its bytes. Chunks that are found are
+        removed from the list of missing chunks.
 
-        Raises Unavailable (Loading), OSError.
+        Raises Unavailable (Loading) and OSError.
         """
         was_loaded = self.packs.is_loaded
         there = set(compress(names, self.packs.have(names))) if was_loaded else set()
@@ -519,18 +540,20 @@ class Store:
         return found
 
     def page(self, space: int, after: bytes, limit: int) -> tuple[list[bytes], bool]:
-        """Up to `limit` chunk ids greater than `after`, in order, and whether more follow. Raises as `have`."""
+        """Return up to `limit` chunk ids greater than `after`, in order, and whether more follow. Raises Unavailable
+        (Loading) and OSError."""
         packed = self.packs.page(space, after, limit + 1)
         last_byte = packed[-1][0] if len(packed) > limit else 255
         found = list(dict.fromkeys(sorted(packed + self.file_page(space, after, limit + 1, last_byte))))
         return found[:limit], len(found) > limit
 
     def file_page(self, space: int, after: bytes, limit: int, last_byte: int = 255) -> list[bytes]:
-        """Up to `limit` ids of chunk files, greater than `after` and with a first byte of at most `last_byte`."""
+        """Return up to `limit` ids of chunk files that are greater than `after` and whose first byte is at most
+        `last_byte`."""
         return self._files.page(space, after, limit, last_byte, self._hidden) if space in self._spaces else []
 
     def files(self, names: Sequence[Name]) -> list[ReplicaFile | None]:
-        """Size and age of replicas; None for missing ones."""
+        """Return the size and age of each replica, or None for a missing replica."""
         return [self._file(name) for name in names]
 
     def _file(self, name: Name) -> ReplicaFile | None:
@@ -546,7 +569,8 @@ class Store:
     # ---- renew, delete, report
 
     def renew(self, names: Sequence[Name], seen: int) -> list[bool]:
-        """Acknowledge again, for `seen`, the chunks that exist with a valid header; False for the others."""
+        """Acknowledge existing chunks again at revision `seen`. Return for each chunk whether it exists with a valid
+        header."""
         self.health.check_writable()
         return [self._renew(name, seen) for name in names]
 
@@ -562,11 +586,11 @@ class Store:
             return True
 
     def delete(self, names: Sequence[Name], horizon: int) -> list[bool]:
-        """Move to the trash the chunks whose every acknowledgement had `seen < horizon`; erase them if the disk is
+        """Move each chunk whose acknowledgements all had `seen < horizon` to the trash, or erase it if the disk is
         nearly full.
 
-        True: the chunk is gone. False: it was put or renewed too recently. Raises Unavailable (RevisionUnknown,
-        DiskFailed, ...); chunks deleted before the error stay deleted.
+        Returns for each chunk True if it is gone, and False if it was put or renewed too recently. Raises Unavailable
+        (RevisionUnknown, DiskFailed, ...); chunks deleted before the error stay deleted.
         """
         self.health.check_writable()
         if names and self._is_kept():
@@ -580,23 +604,27 @@ class Store:
 
     def _delete(self, names: list[Name], *, erase: bool) -> None:
         packed = self.packs.delete(names, erase=erase)
-        self.health.check_writable()  # the logs of the packs may have failed
+        self.health.check_writable()  # writing the packs' logs may just have failed the disk
         for name in names:
             if name not in packed or self._files.may_have(name):
-                with self._files.changing(name, exists=False), suppress(FileNotFoundError):  # already gone
+                # The file may already be gone.
+                with self._files.changing(name, exists=False), suppress(FileNotFoundError):
                     self._trash.take(name, erase=erase)
             self._clear_fault(name)
 
     def undelete(self, names: Sequence[Name]) -> list[bool]:
-        """Store the deleted chunks again whose bytes are still here, and then answer as `have`. Raises as `put`."""
+        """Restore the deleted chunks whose bytes are still on the disk, and return for each chunk whether it exists.
+        Raises the same errors as `put`."""
         self.health.check_writable()
         lacking = set(names).difference(compress(names, self.have(names)))
         for chunk in find_deleted(self._disk, self._layout, lacking):
-            self.put(chunk.name, chunk.data, chunk.hashes, 0)  # no commit relies on this acknowledgement
+            # `seen` is 0 because no commit relies on this acknowledgement.
+            self.put(chunk.name, chunk.data, chunk.hashes, 0)
         return self.have(names)
 
     def is_file_suspect(self, name: Name) -> bool:
-        """Whether a chunk's file has a damaged header, or is shorter than its header says. Raises Unavailable."""
+        """Return whether a chunk's file has a damaged header, or is shorter than its header says. Raises
+        Unavailable."""
         try:
             if (chunk := self._open_file(name, self._layout.chunk(name), remember=False)) is None:
                 return False
@@ -606,8 +634,10 @@ class Store:
             return True
 
     def report(self, name: Name) -> Verdict:
-        """Verify a replica in full; a corrupt one goes to quarantine. Raises Unavailable if it cannot be moved
-        there, or the table is loading."""
+        """Verify an entire replica, quarantine it if it is corrupt, and return the verdict.
+
+        Raises Unavailable if the replica cannot be moved to the quarantine, or the pack table is still loading.
+        """
         with self._locks.hold(name):
             if (verdict := self.packs.verify(name, mend=True)) != "missing":
                 return verdict
@@ -616,9 +646,9 @@ class Store:
             except FileNotFoundError:
                 return "bad" if name in self._quarantined else "missing"
             except OSError as error:
-                if error.errno in OUT_OF_RESOURCES:  # not the fault of the replica
+                if error.errno in OUT_OF_RESOURCES:  # a lack of resources does not mean that the replica is corrupt
                     raise self.health.classify_error(error, f"reading chunk {name[1].hex()}") from error
-                wrong = "it cannot be opened"
+                wrong = "the chunk file cannot be opened"
             if wrong is None:
                 return "good"
             self._quarantine(name)
@@ -642,19 +672,20 @@ class Store:
             self._quarantined[name] = size
 
     def _clear_fault(self, name: Name) -> None:
-        """A replica was stored again or deleted: it is not missing, and a corrupt one is removed."""
+        """Remove a chunk from the missing list and erase its quarantined file, after the chunk was stored again or
+        deleted."""
         with self._guard:
             self._missing.pop(name, None)
             if self._quarantined.pop(name, None) is None:
                 return
-        with suppress(OSError):  # if it stays, the next start lists it again
+        with suppress(OSError):  # if the erase fails, the next start lists the file again
             self.capacity.erase(self._layout.quarantined(name))
 
-    # ---- upkeep
+    # ---- maintenance
 
     def empty_trash(self) -> int:
-        """Erase expired files from the trash, and others, oldest first, while the disk is nearly full; returns their
-        number. Raises Unavailable."""
+        """Erase the expired files in the trash, and return how many files were erased. While the disk is nearly full,
+        also erase unexpired files, oldest first. Raises Unavailable."""
         if self.health.state == "read_only":
             return 0
         with self.health.classifying("emptying the trash"):
@@ -663,27 +694,29 @@ class Store:
             return self._trash.empty_old() + self._trash.empty_until(lambda: not self.is_low())
 
     def upkeep(self) -> None:
-        """Notice changed packs, and save what shortens the next start. Raises OSError."""
+        """Detect changed packs, and save the pack table and the used bytes, which speed up the next start. Raises
+        OSError."""
         self.packs.upkeep(has_room=self._try_mend() and not self.is_low())
         self.capacity.save_used()
 
     def relist(self) -> bool:
-        """List one large folder of chunk files again. False: none is due."""
+        """Refresh the cached listing of one large folder of chunk files. Return False if no folder needs that."""
         return not self.is_loading and self._files.relist_one()
 
     def compact(self) -> bool:
-        """Do one step of compaction. False: none is due. Raises OSError."""
+        """Run one step of compaction. Return False if none is due. Raises OSError."""
         return not self._is_kept() and self.compaction.step(is_low=self.is_low())
 
     def _can_free_space(self) -> bool:
         return (not self._trash.is_empty() or self.compaction.is_due(is_low=True)) and not self._is_kept()
 
     def is_low(self) -> bool:
-        """Whether the disk is so full that it keeps no deleted chunks. Raises OSError."""
+        """Return whether free space is so low that deleted chunks are not kept in the trash. Raises OSError."""
         return self._limits.is_nearly_full(*self.capacity.space())
 
     def is_nearly_full(self) -> bool:
-        """Whether the disk needs its garbage deleted soon: space is low, and the trash is empty."""
+        """Return whether the disk needs its garbage deleted soon, because space is low and the trash is already
+        empty."""
         try:
             return self.health.state == "ok" and self.is_low() and not self._can_free_space()
         except OSError as error:
@@ -691,26 +724,28 @@ class Store:
             return False
 
     def note_missing(self, name: Name) -> None:
-        """A reader did not find a chunk here."""
+        """Record that a reader did not find a chunk on this disk."""
         with self._guard:
             if len(self._missing) < MISSING_MAX:
                 self._missing[name] = time.monotonic()
 
     def missing(self) -> list[Name]:
-        """Chunks that readers did not find here, until they are stored again, for an hour at most: a chunk may have
-        been deleted."""
+        """Return the chunks that readers did not find on this disk and that have not been stored again.
+
+        An entry expires after an hour, because the chunk may have been deleted on purpose.
+        """
         with self._guard:
             old = time.monotonic() - MISSING_S
             self._missing = {name: at for name, at in self._missing.items() if at > old}
             return sorted(self._missing)
 
     def spaces(self) -> list[int]:
-        """The spaces on the disk."""
+        """Return the numbers of the spaces (chunk namespaces) on the disk."""
         with self._guard:
             return sorted(self._spaces)
 
     def quarantined(self) -> list[Name]:
-        """Chunks in quarantine."""
+        """Return the names of the quarantined chunks, sorted."""
         with self._guard:
             return sorted(self._quarantined.keys() | self._table.corrupt.copy())
 
@@ -722,12 +757,12 @@ class Store:
 
     @property
     def count(self) -> int:
-        """Number of chunks in all spaces."""
+        """The number of chunks on the disk, in all spaces."""
         return len(self._files) + self._table.count
 
     def is_gone(self) -> bool:
-        """Whether the folder is no longer this disk: unmounted by force, emptied, hidden by another mount, or on a
-        file system that has shut down."""
+        """Return whether the disk has disappeared from its folder: it was unmounted by force, emptied or hidden by
+        another mount, or its file system has shut down."""
         if not self._format.have_changed():
             return False
         self._format.watch(twins(self._layout.format))
@@ -743,8 +778,11 @@ class Store:
         return is_gone
 
     def probe(self) -> None:
-        """Wait while the drive is frozen. Read from it unless that could wake it, and fail the disk if it is dead."""
-        with suppress(OSError):  # `check_mount` notices these
+        """Check that the drive responds, and mark the disk as failed if it is dead.
+
+        Blocks while the drive is frozen. Reads from the drive only if that cannot wake it from standby.
+        """
+        with suppress(OSError):  # `check_mount` detects and reports these errors
             probe_for_writes(self._layout.format)
         try:
             probe_by_reading(twins(self._layout.format) if self._is_solid else ())
@@ -757,8 +795,11 @@ class Store:
         return False
 
     def state(self) -> tuple[DiskState, str, int, int]:
-        """(state, reason, total bytes, free bytes). A disk is `full` once a whole chunk does not fit and its trash is
-        empty: then clients are refused before they send a body."""
+        """Return the disk's (state, reason, total bytes, free bytes).
+
+        A disk is `full` once a chunk of maximum size does not fit and its trash is empty. Clients are then refused
+        before they send a body.
+        """
         reserve = self._limits.disk_reserve_bytes
         try:
             total, free = self.capacity.space()
@@ -774,7 +815,8 @@ class Store:
 def _finish_together[T](
     finish: Callable[[list[T], int], None], by_index: dict[int, T], seen: int, errors: list[TrilithError | None]
 ) -> None:
-    """Make chunks durable that share their syncs, and so their error."""
+    """Call `finish` once for a group of chunks that share their syncs. If it fails, store the error in `errors` for
+    each of them."""
     try:
         if by_index:
             finish(list(by_index.values()), seen)
@@ -784,7 +826,8 @@ def _finish_together[T](
 
 
 def _verified(name: Name, data: memoryview, hashes: bytes) -> Chunk:
-    """Raises Refused (ChunkMismatch)."""
+    """Verify a chunk's bytes and hash list, and return it ready for a pack. Raises Refused (ChunkMismatch) if they do
+    not match its id."""
     check_header(name, len(data), hashes)
     check_blocks(name, data, hashes)
     return Chunk(name, data, hashes)

@@ -1,7 +1,7 @@
-"""The trash: deleted chunk files, erased after `trash_s`, or earlier when the disk is nearly full.
+"""The trash: deleted chunk files, which are erased after `trash_s`, or earlier when the disk is nearly full.
 
-Folders are named by the hour of deletion. The clock only decides how long garbage can still be restored by hand; the
-metadata's log decides what is garbage.
+Its folders are named by the hour of deletion. The clock only decides how long garbage can still be restored manually;
+the metadata's log decides what is garbage.
 """
 
 import errno
@@ -18,7 +18,7 @@ HOUR_S = 3600
 
 
 def is_expired(hour: int, trash_s: float, now: float) -> bool:
-    """Whether everything that was deleted in this hour has been in the trash for `trash_s`."""
+    """Return whether everything that was deleted in this hour has been in the trash for at least `trash_s`."""
     return (hour + 1) * HOUR_S + trash_s <= now
 
 
@@ -35,8 +35,10 @@ class Trash:
         self._wall = wall
 
     def take(self, name: Name, *, erase: bool = False) -> None:
-        """Move a chunk's file here; erase it if `erase` is set or the disk is too full to move it. Raises
-        FileNotFoundError."""
+        """Move a chunk's file to the trash, or erase it if `erase` is set or the disk is too full to move it.
+
+        Raises FileNotFoundError if the chunk has no file.
+        """
         source = self._layout.chunk(name)
         if self._trash_s > 0 and not erase:
             try:
@@ -50,24 +52,25 @@ class Trash:
         while True:
             folder = self._layout.trash / str(int(self._wall() // HOUR_S))
             if not self._disk.exists(folder):
-                with suppress(FileExistsError):  # another thread was first
+                with suppress(FileExistsError):  # another thread created the folder first
                     self._disk.make_new_directory(folder)
             try:
                 return self._capacity.rename(source, folder / flat(name))
             except FileNotFoundError:
                 if not self._disk.exists(source):
-                    raise  # else another thread has just emptied and removed the folder
+                    raise  # if the source exists, another thread just removed the folder, so retry
 
     def empty_old(self) -> int:
-        """Erase files deleted more than `trash_s` ago; returns their number."""
+        """Erase the files that were deleted more than `trash_s` ago, and return how many were erased."""
         return self._empty(lambda hour: is_expired(hour, self._trash_s, self._wall()))
 
     def is_empty(self) -> bool:
-        """Whether there is nothing to erase."""
+        """Return whether the trash is empty."""
         return not self._hours()
 
     def empty_until(self, enough: Callable[[], bool]) -> int:
-        """Erase hour by hour, oldest first, until there is enough space; returns the number of files."""
+        """Erase the trash hour by hour, oldest first, until `enough` returns True. Return how many files were
+        erased."""
         return self._empty(lambda _: not enough())
 
     def _empty(self, wanted: Callable[[int], bool]) -> int:
@@ -79,7 +82,8 @@ class Trash:
             try:
                 count += sweep(self._disk, folder, self._capacity.erase)
                 self._disk.remove_directory(folder)
-            except OSError as error:  # another thread empties it too, or adds files: the next call erases the rest
+            # Another thread may be emptying or filling the folder; the next call erases the rest.
+            except OSError as error:
                 if error.errno not in (errno.ENOENT, errno.ENOTEMPTY):
                     raise
         return count

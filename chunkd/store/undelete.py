@@ -1,6 +1,7 @@
-"""Finds the bytes of deleted chunks that a disk still has, and changes nothing.
+"""Finds the bytes of deleted chunks that are still on a disk, without changing anything.
 
-In a copy of a running cluster's folder, the metadata may be older than the deletions on its disks.
+This is needed for a copy of a running cluster's folder, where the metadata may be older than the deletions on the
+disks.
 """
 
 from collections.abc import Iterator, Set
@@ -18,11 +19,13 @@ from cluster.limits import CHUNK_BYTES, MIB
 
 LOGS_MAX = 2000
 LOG_BYTES_MAX = 256 * MIB
-"""One search reads the latest logs up to these limits (five million deletions, in a few seconds)."""
+"""One search reads at most this many bytes of the newest pack logs, and at most `LOGS_MAX` logs. That covers five
+million deletions in a few seconds."""
 
 
 def find_deleted(disk: Disk, layout: Layout, names: Set[Name]) -> Iterator[Chunk]:
-    """The valid ones of these chunks in the trash or in marked records, some perhaps twice. Raises OSError."""
+    """Yield each of the named chunks that is still intact in the trash or in a deleted pack record. A chunk may be
+    yielded twice. Raises OSError."""
     for hour in names_in(disk, layout, layout.trash):
         for name in names:
             with suppress(OSError), PackFile(disk, layout.trash / hour / flat(name)) as file:
@@ -30,7 +33,7 @@ def find_deleted(disk: Disk, layout: Layout, names: Set[Name]) -> Iterator[Chunk
                 if chunk_id == name[1]:
                     yield Chunk(name, data, hashes)
     for pack in _latest_logs(disk, layout):
-        with suppress(OSError):  # compacted meanwhile
+        with suppress(OSError):  # compaction may have removed the pack in the meantime
             for record in marked_records(pack, layout.pack(pack, ".log").read_bytes(), names):
                 with PackFile(disk, layout.pack(pack)) as file:
                     if content := valid_content(record, file.read(record.offset, record.size)):

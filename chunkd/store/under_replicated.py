@@ -1,6 +1,8 @@
-"""The chunks that writers have stored on too few disks, kept until the steward has dealt with them. Pure.
+"""Keeps the ids of the chunks that writers have stored on too few disks, until the steward has handled them. Does no
+I/O.
 
-They are in memory only. The steward counts all chunks when `dropped` has grown, as after a restart that lost some.
+The ids are only in memory. The steward runs a replica scan when `dropped` has grown, for example after a restart that
+lost some ids.
 """
 
 from collections.abc import Iterable
@@ -8,12 +10,15 @@ from itertools import islice
 
 SHORT_MAX = 10_000
 PAGE = 1000
-"""Chunk ids that are kept, and that are returned at once."""
+"""Maximum number of chunk ids returned in one page."""
 
 
 class ShortChunks:
-    """A bounded set of chunk ids, oldest first. `dropped` grows whenever one is lost, here or at a writer.
-    The steward's last count has made up for `counted` of these losses."""
+    """A bounded set of the ids of under-replicated chunks, oldest first.
+
+    `dropped` grows whenever an id is lost, here or at a writer. `counted` is the number of these losses that the
+    steward's last replica scan has covered.
+    """
 
     def __init__(self) -> None:
         self.dropped = self.counted = 0
@@ -27,7 +32,8 @@ class ShortChunks:
         return self.counted < self.dropped
 
     def add(self, ids: Iterable[bytes], *, dropped: bool) -> None:
-        """Keep what there is room for. `dropped`: the writer has lost some."""
+        """Add chunk ids up to the size limit, and count the rest as dropped. `dropped` means that the writer has lost
+        some ids too."""
         self.dropped += dropped
         for chunk_id in ids:
             if len(self._ids) < SHORT_MAX:
@@ -36,8 +42,8 @@ class ShortChunks:
                 self.dropped += 1
 
     def next_page(self, done: Iterable[bytes], counted: int = 0) -> tuple[tuple[bytes, ...], bool]:
-        """Forget those that are done; the oldest of the others, and whether more follow."""
-        if self.counted < counted <= self.dropped:  # a higher number is from before a restart
+        """Forget the ids in `done`. Return the oldest remaining ids, and whether more follow."""
+        if self.counted < counted <= self.dropped:  # a value above `dropped` dates from before a restart
             self.counted = counted
         for chunk_id in done:
             self._ids.pop(chunk_id, None)

@@ -15,8 +15,11 @@ type ChunkWriter = FileWriter | MemoryWriter
 
 
 class NewChunk(NamedTuple):
-    """A chunk in memory that is not verified yet. Its bytes are `data`, or whole blocks of `data` and then `tail`.
-    Unless it is `cached`, a file of its own may be written past the page cache."""
+    """A chunk in memory that has not been verified yet.
+
+    Its bytes are `data` followed by `tail`; if there is a `tail`, `data` consists of complete blocks. If `cached` is
+    false and the chunk is stored as a file, the write may bypass the page cache.
+    """
 
     name: Name
     data: memoryview
@@ -26,19 +29,20 @@ class NewChunk(NamedTuple):
 
 
 def check_header(name: Name, length: int, hashes: bytes) -> None:
-    """Raises Refused (ChunkMismatch) unless the length and the hash list belong to the chunk."""
+    """Check that the length and the hash list match the chunk's id. Raises Refused (ChunkMismatch) otherwise."""
     if (reason := invalid(name[1], length, hashes)) is not None:
         raise Refused("ChunkMismatch", reason)
 
 
 def check_blocks(name: Name, data: memoryview, hashes: bytes, first_block: int = 0) -> None:
-    """Raises Refused (ChunkMismatch) if a block does not match the hash list."""
+    """Check each block of `data` against the hash list. Raises Refused (ChunkMismatch) if a block does not match."""
     if (wrong := first_wrong(data, hashes, first_block)) is not None:
         raise Refused("ChunkMismatch", f"block {wrong} does not match the hash list of chunk {name[1].hex()}")
 
 
 class MemoryWriter:
-    """Collects a chunk for a pack, with the fields of `FileWriter`. `Store.finish` verifies the bytes."""
+    """Collects the bytes of a small chunk in memory, to be stored in a pack. It has the same fields as `FileWriter`.
+    `Store.finish` verifies the bytes."""
 
     def __init__(self, name: Name, length: int, hashes: bytes) -> None:
         self.name = name
@@ -53,10 +57,10 @@ class MemoryWriter:
 
 
 class FileWriter:
-    """The temporary file of one put. `Store.finish` or `discard` ends it; both may be called in any state."""
+    """Writes one put to a temporary file. End it with `Store.finish` or `discard`; both may be called in any state."""
 
     def __init__(self, disk: Disk, health: Health, path: Path, name: Name, length: int, hashes: bytes) -> None:
-        """Create the file. Raises Unavailable (DiskFull, DiskFailed, ...)."""
+        """Create the temporary file. Raises Unavailable (DiskFull, DiskFailed, ...) if that fails."""
         self._disk = disk
         self._health = health
         self.path = path
@@ -73,9 +77,9 @@ class FileWriter:
         self.open = True
 
     def write(self, data: memoryview) -> None:
-        """Write the next bytes: whole blocks, or the rest of the chunk.
+        """Verify and write the next bytes, which must be complete blocks or the rest of the chunk.
 
-        Raises Refused (ChunkMismatch) before a wrong block is written, or Unavailable.
+        Raises Refused (ChunkMismatch) before a corrupt block is written, or Unavailable.
         """
         first_block, rest = divmod(self._written, BLOCK_BYTES)
         end = self._written + len(data)
@@ -90,9 +94,10 @@ class FileWriter:
         self._written = end
 
     def write_whole(self, chunk: NewChunk) -> None:
-        """Write all bytes, and let the disk begin to store them. Raises as `write`."""
+        """Write the entire chunk, and start its writeback to the disk. Raises the same errors as `write`."""
         self.cached, data = chunk.cached, chunk.data
-        step = PIECE_BYTES if self.cached else len(data)  # each direct write waits for the disk
+        # Use one large direct write, since each one waits for the disk.
+        step = PIECE_BYTES if self.cached else len(data)
         for start in range(0, len(data), step):
             self.write(data[start : start + step])
         if chunk.tail:
@@ -104,11 +109,12 @@ class FileWriter:
             write_all(self._disk, self._fd, [encode_header(self.length, self._hashes), data], 0)
         else:
             write_all(self._disk, self._fd, data, DATA_OFFSET + self._written)
-        if self._written + len(data) < self.length:  # the disk works while the rest arrives
+        if self._written + len(data) < self.length:  # start the writeback while the rest of the chunk arrives
             self._disk.start_writeback(self._fd, DATA_OFFSET + self._written, len(data))
 
     def _write_direct(self, data: memoryview) -> bool:
-        """Write all whole blocks past the page cache. False if that is not possible: all must be written again."""
+        """Write the complete blocks of `data` with direct I/O, bypassing the page cache. Return False if direct I/O is
+        not supported; the caller must then write all of `data` again."""
         disk, fd, offset = self._disk, self._fd, DATA_OFFSET + self._written
         whole = len(data) - len(data) % BLOCK_BYTES
         if self._written == 0:
@@ -132,15 +138,16 @@ class FileWriter:
         try:
             self._disk.fdatasync(self._fd)
         except OSError as error:
-            raise self._health.classify_error(error, f"fdatasync of chunk {self.name[1].hex()}") from error
+            raise self._health.classify_error(error, f"syncing the file of chunk {self.name[1].hex()}") from error
         self._close()
 
     def moved(self) -> None:
-        """The file was renamed or is gone: nothing is left to discard."""
+        """Record that the temporary file was renamed or removed, so that `discard` has nothing to delete."""
         self.open = False
 
     def discard(self) -> None:
-        """Close and remove the file, unless it was `moved`. Never fails: the next start removes leftovers."""
+        """Close and remove the temporary file, unless it was renamed. Never raises, because the next start removes
+        leftovers."""
         self._close()
         if self.open:
             self.open = False

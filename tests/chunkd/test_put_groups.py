@@ -119,6 +119,6 @@ async def test_a_defect_fails_its_group_and_no_later_put(tmp_path, monkeypatch):
         store.packs.note_level(4)
         with monkeypatch.context() as patch:
             patch.setattr(store, "put_many", lambda *_: 1 / 0)
-            with pytest.raises(Unavailable, match="a group of puts has failed"):
+            with pytest.raises(Unavailable, match="writing a group of chunks failed"):
                 await put(client, 0)
         await put(client, 0)

@@ -74,7 +74,7 @@ async def test_a_response_with_too_few_bytes_is_an_error(tmp_path: Path, monkeyp
 
     monkeypatch.setattr(Transfers, "get_small", short)
     async with daemon(make_config(tmp_path)) as (client, _):
-        with pytest.raises(Unavailable, match="sent 3 bytes, not 4"):
+        with pytest.raises(Unavailable, match="sent 3 bytes, but 4 were expected"):
             await get(client, await put(client, b"data"), 0, 4)
 
 

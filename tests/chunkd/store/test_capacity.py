@@ -59,7 +59,7 @@ def test_files_in_quarantine_and_trash_count_until_they_are_erased(tmp_path: Pat
 def test_a_damaged_capacity_is_not_ignored(tmp_path: Path) -> None:
     open_disk(tmp_path).close()
     (tmp_path / "disk" / "capacity").write_bytes(b"\0")
-    with pytest.raises(Refused, match="no number of bytes"):
+    with pytest.raises(Refused, match="is corrupt and has no valid copy"):
         open_disk(tmp_path)
 
 

@@ -194,7 +194,7 @@ def test_a_delete_on_a_full_disk_erases_the_file(store: Store, disk: FailingDisk
 def test_a_replica_is_not_corrupt_because_too_many_files_are_open(store: Store, disk: FailingDisk) -> None:
     name = put(store, b"good")
     disk.fail("open_readonly", errno.EMFILE)
-    with pytest.raises(Unavailable, match="out of files"):
+    with pytest.raises(Unavailable, match="out of file descriptors"):
         store.report(name)
     with pytest.raises(Unavailable) as raised:
         store.open_chunk(name)
