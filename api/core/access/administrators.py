@@ -1,7 +1,7 @@
-"""Decides who may administer the cluster: the root key, and those whom a policy allows one of `CLUSTER_ACTIONS`.
+"""Decides who may administer the cluster: the root key, and callers whose policy allows one of the `CLUSTER_ACTIONS`.
 
-Only users and roles of the root key's account count, because every other account writes its own policies. The policies
-are read again for each request, and the call's reads and commits confirm the decision
+Only users and roles of the root key's account qualify, because every other account writes its own policies. The
+policies are read again for each request, and the call's reads and commits confirm the decision
 (`api.core.access.authorization_state`). The root key needs no query, so it works without a quorum.
 """
 
@@ -14,14 +14,15 @@ from metaraft.protocol.client import AccessMetadata
 
 
 class Administrators:
-    """Decides by the rules in force."""
+    """Authorizes administrative actions by the caller's current policies."""
 
     def __init__(self, meta: AccessMetadata, keyring: Keyring) -> None:
         self._meta = meta
         self._keyring = keyring
 
     async def require(self, action: str, call: Call, context: Context) -> None:
-        """Mark the call as an operator's. An empty action is the root key's alone.
+        """Check that the caller may perform an administrative action, and mark the call as an operator's. An empty
+        action is reserved for the root key.
 
         Raises Refused (Unauthorized, AccessDenied, InvalidCredentials), Unavailable.
         """
@@ -49,7 +50,7 @@ class Administrators:
         call.administers = True
 
     def actions(self, principal: Principal, context: Context) -> list[str]:
-        """The actions that a principal's policies allow."""
+        """Return the administrative actions that a principal's policies allow."""
         return sorted(action for action in CLUSTER_ACTIONS if self._decide(principal, action, context).allowed)
 
     def _decide(self, principal: Principal, action: str, context: Context) -> Decision:

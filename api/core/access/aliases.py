@@ -1,6 +1,7 @@
-"""What authorization must know about aliases, the read-only buckets that show a bucket's snapshots and history.
+"""Authorization support for aliases, which are read-only buckets that show a bucket's snapshots and history.
 
-A request to an alias is decided as the same request to its bucket, by today's rules. It needs `READ_SNAPSHOTS` too.
+A request to an alias is authorized like the same request to its bucket, by the current rules. It additionally needs
+`READ_SNAPSHOTS`.
 """
 
 from api.core.access.call import Call
@@ -11,21 +12,25 @@ from metaraft.protocol.client import Metadata
 from metaraft.protocol.queries.buckets import GetBucket
 
 _CACHE_MAX = 1024
-"""Aliases whose buckets are cached."""
+"""The maximum number of aliases whose bucket names are cached."""
 
 _READING = ("s3:Get", "s3:List", READ_SNAPSHOTS)
 
 
 class Aliases:
-    """Finds the buckets of aliases. An alias never names another bucket, so the cache is never wrong. It may be out of
-    date, but each query checks that the alias still exists."""
+    """Resolves snapshot aliases to their buckets, with a cache.
+
+    An alias never refers to a different bucket, so the cache is never wrong. A cached alias may have been deleted, but
+    each query checks that the alias still exists.
+    """
 
     def __init__(self, meta: Metadata) -> None:
         self._meta = meta
         self._names: dict[str, str] = {}
 
     async def bucket_of(self, name: str, call: Call) -> str:
-        """The name of an alias's bucket; any other name itself. Raises Refused (NoSuchBucket), Unavailable."""
+        """Return the name of the bucket behind an alias, or the name itself if it is not an alias. Raises Refused
+        (NoSuchBucket), Unavailable."""
         if name in self._names or parse_alias(name) is None:
             return self._names.get(name, name)
         bucket = (await call.read(self._meta, GetBucket(name))).bucket
@@ -36,9 +41,10 @@ class Aliases:
 
 
 def refuse_change(action: str, alias: str, call: Call) -> None:
-    """Raises Refused (AccessDenied) unless the action only reads."""
+    """Check that an action on an alias only reads. Raises Refused (AccessDenied) otherwise."""
     if not action.startswith(_READING):
-        call.notes.refuse("an alias is read-only")
+        call.notes.refuse("a snapshot alias is read-only")
         raise Refused(
-            "AccessDenied", f"{alias!r} shows a bucket as it was and is read-only, so {action} is not possible"
+            "AccessDenied",
+            f"{alias!r} is a read-only view of an earlier state of a bucket, so {action} is not possible",
         )

@@ -1,16 +1,17 @@
-"""What a call was authorized for. Each of its reads and commits finds out whether that is still true.
+"""Tracks what a call was authorized for, so that each of its reads and commits can verify that the authorization still
+holds.
 
-A decision is made by rules that this process has cached, together with the access revision that they were read at
-(`metaraft.protocol.iam`). The decision notes the subjects of these rules: the key, the user, the bucket and so on.
-`metaraft.protocol.iam.changes` shows why it holds until one of them changes.
+A decision uses access rules that this process has cached, together with the access revision at which they were read
+(`metaraft.protocol.iam`). The decision records the subjects of these rules: the access key, the user, the bucket and so
+on. `metaraft.protocol.iam.changes` explains why the decision holds until one of these subjects changes.
 
-Each response to a read says which subjects have changed. If one of the call's is among them, the call is authorized
-again, by new rules, before anything is returned. A commit carries the revision and the subjects of the decision, and
-has no effect if one of them has changed. So each request is decided by rules that were in force after it arrived, and
-usually needs no query for them.
+Each response to a read lists the subjects that have changed. If they include one of the call's subjects, the call is
+authorized again with the new rules before anything is returned. A commit carries the revision and the subjects of the
+decision, and has no effect if one of the subjects has changed. So each request is decided by rules that were in force
+after it arrived, and usually needs no query for them.
 
-The same holds for the owner, ACL and tags of an object that a decision depended on: a read that finds other ones
-authorizes the call again, by what it has found, and a commit has no effect.
+The same applies to the owner, ACL and tags of an object that a decision depended on. If a read finds different values,
+the call is authorized again with those values. If a commit finds different values, it has no effect.
 """
 
 from collections.abc import Awaitable, Callable
@@ -24,29 +25,33 @@ from metaraft.protocol.iam.changes import AccessChanges, Subject
 from metaraft.protocol.model import Version
 
 _OUTDATED = -1
-"""In place of a revision: the next read or commit decides all again."""
+"""A placeholder access revision that makes the next read or commit repeat all authorization decisions."""
 
 
 class Rules(Protocol):
-    """The rules in force, as far as this process knows."""
+    """A source of information about changes of the access rules, such as the metadata client."""
 
     @property
     def access_changes(self) -> AccessChanges:
-        """The highest access revision that a read returned, and the changes that led to it."""
+        """The highest access revision that a read has returned, and the changes that led to that revision."""
 
 
 type Recheck[C] = Callable[[C], Awaitable[int]]
-"""Decides once more about a call. Returns an access revision since which the rules that it read are unchanged, or
-raises Refused.
+"""A function that repeats an authorization decision for a call. It returns an access revision since which the rules
+that it read are unchanged, or raises Refused.
 
-It gets the call and does not keep it: a commit after a long upload has a later deadline, and a cycle of references in
-each request costs pauses of 20 ms for the garbage collector (measured)."""
+The function receives the call as an argument instead of keeping a reference, for two reasons. A commit after a long
+upload has a later deadline. And a reference cycle in each request causes garbage collector pauses of 20 ms (measured).
+"""
 
 
 class Authority[C](msgspec.Struct):
-    """The decisions about one call. They hold unless one of their `subjects` has changed after `revision`. Whoever
-    reads rules for a decision adds their subjects. `confirmed`: a read or commit has shown that the decisions held
-    after the call began."""
+    """The authorization decisions of one call. They hold unless one of their `subjects` has changed after the access
+    revision `revision`.
+
+    Code that reads rules for a decision must add their subjects. `confirmed` is true once a read or commit has shown
+    that the decisions held after the call began.
+    """
 
     revision: int = 0
     confirmed: bool = False
@@ -58,48 +63,53 @@ class Authority[C](msgspec.Struct):
 
     @property
     def objects(self) -> Objects:
-        """The objects that decisions depend on, for a commit."""
+        """The objects that the decisions depend on, with their access attributes, for a commit to verify."""
         return tuple([(name, access_of(self._versions[name])) for name in self._decisive])
 
     async def depend_on(self, name: ObjectName, read: Callable[[], Awaitable[Version | None]]) -> Version | None:
-        """A version for a decision, as the call has last read it; by `read`, if it has not."""
+        """Record that a decision depends on an object, and return the version that the call last read. If the call has
+        not read the object, call `read`."""
         if name not in self._versions:
             self._versions[name] = await read()
         self._decisive[name] = None
         return self._versions[name]
 
     def found(self, name: ObjectName) -> Version | None:
-        """A version as the call has last read it, if it has."""
+        """Return the version of an object that the call last read, or None if the call has not read it."""
         return self._versions.get(name)
 
     def note_found(self, name: ObjectName, version: Version) -> None:
-        """A read has found this version. `Call.confirm` must follow."""
+        """Record the version that a read has returned. The caller must call `Call.confirm` afterwards."""
         if self._decisive and name in self._decisive and access_of(version) != access_of(self._versions[name]):
             self.revision = _OUTDATED
         self._versions[name] = version
 
     def forget_objects(self) -> None:
-        """Let additional decisions read their objects again."""
+        """Forget the recorded object versions, so that later decisions read their objects again."""
         self._versions.clear()
         self._decisive.clear()
 
     def add(self, rules: Rules, recheck: Recheck[C], revision: int) -> None:
-        """Note a decision. All are repeated if the rules of an earlier one have changed."""
+        """Record a decision, and the function that repeats it. If the rules behind any decision change, all decisions
+        are repeated."""
         self.revision = _oldest(self.revision, revision) if self._rechecks else revision
         self._rules = rules
         self._rechecks.append(recheck)
 
     def is_unchanged(self, rules: Rules, since: int) -> bool:
-        """Whether none of the subjects has changed after an access revision, as far as this process knows. Rules that
-        were read since then were all in force at one moment."""
+        """Return whether no subject has changed after the access revision `since`, as far as this process knows.
+
+        If so, all rules that were read since that revision were in force at the same moment.
+        """
         return rules.access_changes.leave_valid(self.subjects, since)
 
     def is_outdated(self) -> bool:
-        """Whether the rules of a decision have changed, as far as this process knows."""
+        """Return whether the rules behind any decision have changed, as far as this process knows."""
         return self._rules is not None and not self._rules.access_changes.leave_valid(self.subjects, self.revision)
 
     async def renew(self, call: C) -> None:
-        """Authorize the call again, by the rules in force. Raises Refused, Unavailable."""
+        """Authorize the call again with the current rules. Raises Refused if it is not allowed any more, and
+        Unavailable."""
         while self._rules is not None:
             self.revision = reduce(_oldest, [await recheck(call) for recheck in self._rechecks])
             if self.is_unchanged(self._rules, self.revision):
@@ -107,5 +117,9 @@ class Authority[C](msgspec.Struct):
 
 
 def _oldest(one: int, other: int) -> int:
-    """The revision for two decisions. A commit with the revision 0 of level 1 would not be checked."""
+    """Return the older of the access revisions of two decisions.
+
+    If only one revision is 0 (feature level 1), return `_OUTDATED`, because a commit with revision 0 would not be
+    checked.
+    """
     return one if one == other else min(one, other) or _OUTDATED

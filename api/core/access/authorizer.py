@@ -1,14 +1,14 @@
-"""Authorizes each request before its handler runs, by policies, ACLs and the owner of the bucket.
+"""Authorizes each request before its handler runs, using policies, ACLs and the owner of the bucket.
 
-The rules of identities and buckets are cached with the access revision that they were read at;
-`api.core.access.authorization_state` makes sure that they are in force. A refusal is always based on rules that were
+The rules of identities and buckets are cached with the access revision at which they were read;
+`api.core.access.authorization_state` verifies that they are still in force. A denial is always based on rules that were
 read after the request arrived.
 
-As in S3, every caller gets NoSuchBucket for a missing bucket. A caller gets NoSuchKey for a missing object only if a
-listing that it may request would show that key (S3: 'GetObject', 'Permissions'), and then also without the right to
-read the object.
+As in S3, every caller gets NoSuchBucket for a missing bucket. A caller gets NoSuchKey for a missing object only if the
+caller may request a listing that would show that key (S3: 'GetObject', 'Permissions'). In that case, the caller does
+not need the permission to read the object.
 
-The name of a bucket may be an alias: see `api.core.access.aliases`.
+The name of a bucket may be a snapshot alias: see `api.core.access.aliases`.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -58,10 +58,11 @@ from metaraft.protocol.queries.objects import GetObject
 from metaraft.protocol.queries.uploads import GetUpload
 
 _CACHE_MAX = 1024
-"""Buckets whose rules are cached."""
+"""The maximum number of buckets whose access rules are cached."""
 
 _DECISIONS_PER_TURN = 32
-"""Other requests run after this many decisions about a listing, because a large policy makes each slow."""
+"""How many entries of a listing are authorized before yielding to other requests. A large policy makes each decision
+slow."""
 
 _EXISTING_TAG = "s3:existingobjecttag/"
 _COPY_SOURCE = "s3:x-amz-copy-source"
@@ -70,13 +71,14 @@ _BUCKET_TAGS = ("aws:resourcetag/", "s3:buckettag/")
 _DENIALS = ("AccessDenied", "Unauthorized")
 
 _UNLIMITED = ("rest:GET limits", "rest:PUT limits")
-"""A bucket's limits can be read and changed while its clients use them up."""
+"""The operations that are exempt from a bucket's rate limits, so that the limits can be read and changed while clients
+exhaust them."""
 
 DECIDING_SETTINGS = (*ACCESS_SETTINGS, BUCKET_TAGS)
-"""The settings of a bucket that a decision may depend on."""
+"""The bucket settings that an authorization decision may depend on."""
 
 MISSING = ("NoSuchKey", "NoSuchVersion")
-"""The codes for an object that does not exist."""
+"""The error codes for an object or version that does not exist."""
 
 
 @record
@@ -89,7 +91,7 @@ class _Known:
 
 
 class Authorizer:
-    """Decides by the rules in force."""
+    """Authorizes requests by the current policies and ACLs."""
 
     def __init__(
         self,
@@ -99,8 +101,12 @@ class Authorizer:
         region_of: Callable[[Bucket | None], str] | None = None,
         key_arn: Callable[[str], str] = str,
     ) -> None:
-        """`may_exist`: whether a bucket can have that name; others are not looked up. `region_of`: the region of a
-        bucket, or of requests to none, for policies. `key_arn`: the ARN for a client's key id."""
+        """Create an authorizer.
+
+        `may_exist` returns whether a bucket can have a name; other names are not looked up. `region_of` returns the
+        region that policies see for a bucket, or for a request without a bucket. `key_arn` returns the ARN for a KMS
+        key id that a client has sent.
+        """
         self.administrators = Administrators(meta, keyring)
         self._key_arn = key_arn
         self._region_of = region_of
@@ -123,8 +129,11 @@ class Authorizer:
         upload: bytes | None = None,
         is_folder: bool = False,
     ) -> None:
-        """Raises Refused (Unauthorized, AccessDenied, InvalidCredentials, NoSuchBucket, MISSING) if the caller may not
-        do it; Unavailable. Only an allowed request counts against the rate limits of its bucket."""
+        """Check that the caller may perform an action, and record the decision in the call.
+
+        Only an allowed request counts against the rate limits of its bucket. Raises Refused (Unauthorized,
+        AccessDenied, InvalidCredentials, NoSuchBucket, or a code in `MISSING`), and Unavailable.
+        """
         check = Check(action, bucket, key, context, version, new, upload, is_folder=is_folder)
         call.context = context
         decide_for = partial(self._require, check)
@@ -134,15 +143,19 @@ class Authorizer:
                 ticket.limit(("bucket", row.name), row.rates)
 
     async def allows(self, action: str, name: ObjectName, call: Call, context: Context) -> bool:
-        """As `require`, for a right that the request can do without. The logs do not show a refusal."""
+        """Return whether the caller has an optional permission, which the request can proceed without. A denial is not
+        logged."""
         check = Check(action, name.bucket, name.key, context, name.which)
 
         async def decide_again(call: Call) -> int:
             try:
                 return await self._require(check, call)
             except Refused as error:
-                if error.code in _DENIALS and not call.authority.confirmed:  # the right only came from a cache
-                    raise Unavailable("AccessChanged", f"the right {action} has just been revoked; try again") from None
+                # The permission was granted only from stale cached rules.
+                if error.code in _DENIALS and not call.authority.confirmed:
+                    raise Unavailable(
+                        "AccessChanged", f"the permission {action} has just been revoked; try again"
+                    ) from None
                 raise
 
         try:
@@ -155,8 +168,10 @@ class Authorizer:
         return True
 
     async def allows_folder(self, action: str, bucket: str, prefix: str, call: Call, context: Context) -> bool:
-        """Whether it is certain that the caller may do an action on every key below a prefix. The rules are as new as
-        the call's last read, and later reads do not repeat the decision."""
+        """Return whether the caller is certainly allowed to perform an action on every key under a prefix.
+
+        The rules are as recent as the call's last read, and later reads do not repeat the decision.
+        """
         check = await self._resolved(Check(action, bucket, prefix, context, is_folder=True), call)
         caller, known = await self._rules_now(check.bucket, call)
         if known.rules.needs_object(action) and not caller.superuser:  # another account may own some of the objects
@@ -164,7 +179,8 @@ class Authorizer:
         return (await self._by_rules(caller, check, call, known)).allowed
 
     async def allows_each(self, bucket: str, listed: Sequence[tuple[Check, Version]], call: Call) -> list[bool]:
-        """Decide checks on versions of one bucket, by the tags and ACLs that the call's last read has returned."""
+        """Return whether each check on a listed version of one bucket is allowed, using the tags and ACLs from the
+        call's last read."""
         name = await self._aliases.bucket_of(bucket, call)
         caller, known = await self._rules_now(name, call)
         aside, verdicts = replace(call, authority=Authority()), []
@@ -180,8 +196,11 @@ class Authorizer:
     async def allows_in_each(
         self, listed: BucketsFound, asked: Sequence[tuple[str, str]], call: Call, context: Context
     ) -> list[list[bool]]:
-        """For each bucket, whether the caller may do each action on its key. The call's last reads have returned the
-        buckets with their `DECIDING_SETTINGS`, so that no bucket costs a query."""
+        """Return, for each listed bucket, whether the caller may perform each (action, key) pair in `asked`.
+
+        The call's last reads must have returned the buckets with their `DECIDING_SETTINGS`, so that no bucket needs
+        another query.
+        """
         caller = (await self._principal(call, fresh=False)).caller
         aside, verdicts = replace(call, authority=Authority(), bucket_tags={}), []
         policies = [attached.policy for attached in caller.identity_policies]
@@ -211,7 +230,8 @@ class Authorizer:
         return verdicts
 
     async def _rules_now(self, bucket: str, call: Call) -> tuple[Caller, _Known]:
-        """The caller and the rules of a bucket that the call was admitted to, as they were in force at one moment."""
+        """Return the caller and the rules of a bucket, as they were in force at the same moment. The call must already
+        be authorized for the bucket."""
         while True:
             revision = self._meta.access_revision
             principal, known = await self._principal(call, fresh=False), await self._bucket(bucket, call, fresh=False)
@@ -220,7 +240,8 @@ class Authorizer:
                 return principal.caller, known
 
     async def require_read(self, name: ObjectName, call: Call, context: Context) -> None:
-        """Raises as `require` unless the caller may read the object, whether that exists or not."""
+        """Check that the caller may read an object, whether or not it exists. Raises the errors of `require`
+        otherwise."""
         action = "s3:GetObject" if name.which is None else "s3:GetObjectVersion"
         try:
             await self.require(action, name.bucket, name.key, call, context, name.which)
@@ -228,7 +249,8 @@ class Authorizer:
             raise denied(call.principal, "do GetObject") if error.code in MISSING else error from None
 
     async def hide_missing(self, error: Refused, bucket: str, key: str, call: Call, context: Context) -> None:
-        """Raises as `require` if the error says that an object is missing, and the caller may not list its key."""
+        """If `error` reports a missing object, check that the caller may list its key. Otherwise raise an access error,
+        which hides that the object is missing."""
         if error.code == "NoSuchVersion":
             with suppress(Refused):
                 await self._require(Check("s3:ListBucketVersions", bucket, "", context, listed=key), call)
@@ -237,8 +259,12 @@ class Authorizer:
             await self._require(Check("s3:ListBucket", bucket, "", context, listed=key), call)
 
     async def require_any(self, actions: tuple[str, ...], bucket: str, call: Call) -> None:
-        """Raises Refused as `require` if the caller may do none of the actions on any object of the bucket, or (without
-        a bucket) on anything. For requests whose body says more: it is not read then. `require` must follow."""
+        """Check that the caller may perform at least one of the actions on some object of the bucket, or on anything if
+        `bucket` is empty.
+
+        Use it for requests whose body lists the resources, so that the body of a hopeless request is not read. A call
+        to `require` must follow. Raises Refused like `require`.
+        """
         if bucket.endswith(SUFFIX) and await self._aliases.bucket_of(bucket, call) != bucket:
             refuse_change(actions[0], bucket, call)
         fresh = False
@@ -256,7 +282,8 @@ class Authorizer:
     async def require_tags(
         self, source: ObjectName, target: ObjectName, call: Call, context: Context, tags: Mapping[str, str]
     ) -> None:
-        """Raises as `require` unless the caller may copy these tags from one object to another."""
+        """Check that the caller may copy these tags from one object to another. Raises the errors of `require`
+        otherwise."""
         if tags:
             reading = "s3:GetObjectTagging" if source.which is None else "s3:GetObjectVersionTagging"
             await self.require(reading, source.bucket, source.key, call, context, source.which)
@@ -266,23 +293,28 @@ class Authorizer:
 
     @property
     def has_rules(self) -> bool:
-        """Whether access rules are in force; they are not at feature level 1."""
+        """Whether the cluster enforces access rules, which it does from feature level 2 on."""
         return self._meta.access_revision != 0
 
     @property
     def revision(self) -> int:
-        """The newest access revision that this process knows."""
+        """The newest access revision that this process has seen."""
         return self._meta.access_revision
 
     def has_same_rules(self, bucket: str, since: int) -> bool:
-        """Whether it is certain that the rules of a bucket have not changed from an access revision to `revision`."""
+        """Return whether the rules of a bucket have certainly not changed between the access revision `since` and the
+        newest known revision."""
         return self._meta.access_changes.leave_valid((bucket_subject(bucket),), since)
 
     async def check(self, bucket: str, call: Call, accept: Callable[[Rules], object]) -> Rules:
-        """The rules of a bucket, unless `accept` refuses them by an error. It is called again if they change before the
-        call's next read or commit. Raises Refused (NoSuchBucket), Unavailable."""
+        """Validate the rules of a bucket with `accept`, which refuses by raising an error, and return the rules.
+
+        `accept` is called again if the rules change before the call's next read or commit. Raises Refused
+        (NoSuchBucket), Unavailable.
+        """
         if bucket.endswith(SUFFIX):
-            await call.read(self._meta, GetBucket(bucket))  # the cache does not show that an alias still exists
+            # Checks that the alias still exists, which the cache cannot show.
+            await call.read(self._meta, GetBucket(bucket))
             bucket = await self._aliases.bucket_of(bucket, call)
 
         async def accept_again(call: Call) -> int:
@@ -299,7 +331,7 @@ class Authorizer:
             try:
                 accept(known.rules)
             except TrilithError:
-                pass  # the rules may be out of date: a refusal needs those that are read now
+                pass  # the cached rules may be stale, so read them again before refusing
             else:
                 return known
         known = await self._read_and_keep(bucket, call)
@@ -312,7 +344,8 @@ class Authorizer:
         return known
 
     async def _require(self, check: Check, call: Call) -> int:
-        """Returns the access revision of the rules, or raises Refused."""
+        """Authorize one check, and return the access revision of the rules that allowed it. Raises Refused if the check
+        is denied."""
         if check.bucket.endswith(SUFFIX):
             check = await self._resolved(check, call)
         fresh, arn = False, check.arn
@@ -326,26 +359,31 @@ class Authorizer:
                 missing = await self._missing(check, call) if fresh and decision.by == "nothing" else None
             except Refused as error:
                 if error.code == "NoSuchBucket" and call.principal.kind == "root":
-                    return revision  # there is nothing to protect, and the operation itself reports it
+                    return revision  # a missing bucket needs no protection, and the operation itself reports the error
                 raise
             if not call.authority.is_unchanged(self._meta, revision):
-                continue  # the rules may be of different revisions
+                continue  # the rules changed during the decision and may be inconsistent, so decide again
             if decision.allowed or fresh:
                 call.notes.decide(check.action, arn, decision, allowed=decision.allowed)
             if decision.allowed:
                 return revision
             if fresh:
-                past = f"; an alias also needs {READ_SNAPSHOTS}, which is the right `past`" if check.alias else ""
+                past = (
+                    f"; reading a snapshot alias also needs {READ_SNAPSHOTS}, which the permission `past` grants"
+                    if check.alias
+                    else ""
+                )
                 raise missing or denied(call.principal, f"do {check.action.removeprefix('s3:')}", past)
             fresh = True
 
     async def _resolved(self, check: Check, call: Call) -> Check:
-        """The check with the bucket itself in place of an alias. Raises Refused (NoSuchBucket), Unavailable."""
+        """Return the check with a snapshot alias replaced by its bucket. Raises Refused (NoSuchBucket), Unavailable."""
         name = await self._aliases.bucket_of(check.bucket, call)
         return check if name == check.bucket else replace(check, bucket=name, alias=check.bucket)
 
     async def _missing(self, check: Check, call: Call) -> Refused | None:
-        """The error for a read that nothing allows, if the object is missing and the caller could list it."""
+        """Return NoSuchKey or NoSuchVersion for a read that no rule allows, if the object is missing and the caller may
+        list its key. Otherwise return None."""
         if check.action not in READS:
             return None
         action = "s3:ListBucket" if check.version is None else "s3:ListBucketVersions"
@@ -356,11 +394,14 @@ class Authorizer:
         if found is not None and (check.version is not None or not isinstance(found.body, DeleteMarker)):
             return None
         code = "NoSuchKey" if check.version is None else "NoSuchVersion"
-        return Refused(code, f"there is no such object as {check.key[:200]!r}", detail={"key": check.key})
+        return Refused(code, f"there is no object {check.key[:200]!r}", detail={"key": check.key})
 
     async def explain(self, caller: Caller, check: Check, call: Call, policy: Policy | None = None) -> Decision:
-        """What decides a request of some caller, by the rules as they are now, or with this policy of the bucket. The
-        call itself is the operator's. Raises Refused (NoSuchBucket), Unavailable."""
+        """Return the decision that a request by `caller` would get under the current rules, or with `policy` as the
+        bucket's policy.
+
+        `call` belongs to the operator who asks. Raises Refused (NoSuchBucket), Unavailable.
+        """
         check = await self._resolved(check, call)
         if check.alias:
             refuse_change(check.action, check.alias, call)
@@ -419,7 +460,8 @@ class Authorizer:
     async def _facts_for(
         self, keys: frozenset[str], check: Check, row: Bucket | None, call: Call
     ) -> dict[str, str | tuple[str, ...]]:
-        """The result of `_facts`, and the values of the condition keys in `keys` that need a lookup."""
+        """Return the values of the request's condition keys (`_facts`), plus the values of any `keys` that need a
+        lookup."""
         facts = self._facts(check, row)
         if row is not None and any(key.startswith(_BUCKET_TAGS) for key in keys):
             tags = await self._bucket_tags(row.name, call)
@@ -437,8 +479,11 @@ class Authorizer:
     async def _by_preserved_object(
         self, caller: Caller, check: Check, call: Call, known: _Known, facts: Facts, *, needs_tags: bool
     ) -> Decision:
-        """Decides about an object in an alias. Nobody can revoke its ACL, so only grants to the bucket's owner count.
-        A Deny also applies by the last tags of that version."""
+        """Decide a request for an object in a snapshot alias.
+
+        Nobody can revoke the ACL of a preserved version, so only its grants to the bucket's owner count. A Deny also
+        applies if it matches the latest tags of that version.
+        """
         name = ObjectName(check.alias, check.key, check.version)
         version = call.authority.found(name) or await self._read_version(name, call)
         if version is None:
@@ -457,7 +502,8 @@ class Authorizer:
         return by_tags(version.tags)
 
     async def _last_tags(self, check: Check, version: Version, call: Call) -> Mapping[str, str]:
-        """The tags that a version in an alias has in its bucket, or had when it was renamed, replaced or deleted."""
+        """Return the latest tags of a version in a snapshot alias: its current tags, or its tags when it was renamed,
+        replaced or deleted."""
         which = Which(None if version.null else version.revision)
         now = await self._read_version(ObjectName(check.bucket, check.key, which), call)
         if now is not None and now.revision == version.revision:
@@ -467,10 +513,10 @@ class Authorizer:
         return version.tags if last is None else last
 
     def _facts(self, check: Check, bucket: Bucket | None) -> dict[str, str | tuple[str, ...]]:
-        """The condition keys that come from the request, its object version and its bucket.
+        """Return the condition keys that come from the request, its object version and its bucket.
 
-        Only the keys of the action count. Otherwise a client could meet the condition of an Allow by a parameter or
-        header that has no effect, such as `prefix` with a read of an object.
+        Only the keys that belong to the action are included. Otherwise a client could satisfy the condition of an Allow
+        with a parameter or header that has no effect, such as `prefix` on a read of an object.
         """
         facts = {key: value for key, value in check.context.facts().items() if is_key_of(check.action, key)}
         if self._region_of is not None:
@@ -480,8 +526,10 @@ class Authorizer:
         return facts
 
     def writer(self, account: str, rules: Rules) -> str:
-        """The account (canonical id) that counts as the writer of an object. The superuser acts as the owner of the
-        bucket, and so does a caller without a key, whom nobody could identify later."""
+        """Return the canonical id of the account that counts as the writer of an object.
+
+        The superuser acts as the owner of the bucket. So does an anonymous caller, whom nobody could identify later.
+        """
         return rules.owner if account in ("", self._keyring.root) else account
 
     def _owner_of_new(self, account: str, rules: Rules) -> str:
@@ -499,7 +547,8 @@ class Authorizer:
         return await self._read_and_keep(name, call) if fresh or known is None else known
 
     def _cached(self, name: str, call: Call) -> _Known | None:
-        """The cached rules of a bucket, unless they have changed. The call rests on the name, found or not."""
+        """Return the cached rules of a bucket, or None if they are missing or stale. In both cases, record that the
+        call depends on this bucket's rules."""
         subject = bucket_subject(name)
         call.authority.subjects.add(subject)
         known = self._buckets.get(name)
@@ -519,7 +568,8 @@ class Authorizer:
         return known
 
     async def _read_bucket(self, name: str, call: Call) -> _Known:
-        """Members at level 1 may not know access rules, and have none."""
+        """Read a bucket and its access rules. At feature level 1 there are no rules, and the members may not support
+        the query for them."""
         if not self._may_exist(name):
             raise Refused("NoSuchBucket", f"there is no bucket {name[:80]!r}")
         if not self._meta.access_revision:
@@ -530,7 +580,8 @@ class Authorizer:
         return _Known(found.bucket, bucket_rules(found), found.access_revision)
 
     async def _bucket_tags(self, name: str, call: Call) -> Mapping[str, str]:
-        """The tags of a bucket. A change of them leaves the access revision as it is, so each call reads them once."""
+        """Return the tags of a bucket. Changing them does not raise the access revision, so each call reads them once
+        instead of using a cache."""
         if name not in call.bucket_tags:
             call.bucket_tags[name] = tags_in((await call.read(self._meta, GetBucketSetting(name, BUCKET_TAGS))).value)
         return call.bucket_tags[name]
@@ -543,29 +594,32 @@ class Authorizer:
             return None
 
     async def _read_upload(self, query: GetUpload, call: Call) -> Upload | None:
-        """An upload, for its initiator and its encryption, which never change."""
+        """Read an upload, or return None if it is missing. Decisions only use its initiator and its encryption, which
+        never change."""
         try:
             return (await self._meta.read(query, deadline=call.deadline, trace_id=call.trace_id)).upload
         except Refused:
             return None
 
     def owner_of(self, version: Version, bucket: Bucket) -> str:
-        """Canonical id of the account that owns an object, if the bucket's owner does not own all."""
+        """Return the canonical id of the account that owns an object, assuming that the bucket does not enforce
+        BucketOwnerEnforced."""
         return bucket.owner if version.owner in ("", self._keyring.root) else version.owner
 
 
 def _acl_of_new(caller: Caller, rules: Rules) -> Acl:
-    """The grants that a writer has on the object that it creates.
+    """Return the grants that a writer has on the object that it creates.
 
     In S3 an anonymous writer owns its object, and so may choose the object's ACL. Here the bucket's owner owns that
-    object, and the writer keeps that one right if the bucket's ACL lets everybody write.
+    object, and the writer keeps only the permission to set the ACL, if the bucket's ACL lets everybody write.
     """
     is_open = any(grant.grantee == ALL_USERS and grant.permission in ("WRITE", "FULL_CONTROL") for grant in rules.acl)
     return (Grant(ALL_USERS, "WRITE_ACP"),) if is_open and caller.kind == "anonymous" else ()
 
 
 def _may_cover(statements: list[Statement], arn: str) -> bool:
-    """Most of a user's decisions about all buckets end here, before their facts are put together."""
+    """Return whether any statement could match this ARN. This quick test settles most of a user's decisions about all
+    buckets before their condition keys are built."""
     for statement in statements:  # noqa: SIM110 - a generator would cost more than the check
         if statement.may_cover(arn):
             return True
@@ -573,7 +627,7 @@ def _may_cover(statements: list[Statement], arn: str) -> bool:
 
 
 def _may_some(actions: tuple[str, ...], caller: Caller, rules: Rules | None) -> bool:
-    """Whether the caller may do one of the actions on something, whatever the resource and the conditions are."""
+    """Return whether the caller may perform one of the actions on some resource, ignoring resources and conditions."""
 
     def allows(policy: Policy) -> bool:
         return any(policy.allowing(action) for action in actions)

@@ -1,13 +1,14 @@
-"""Authenticates requests of the native dialect: `Authorization: Bearer ACCESS:SECRET` or HTTP Basic (RFC 6750, 7617).
-The command sends a signature instead (`api.runtime.http.signatures`). Its request is reduced to the parts that the
-signature covers. A process accepts each signature once, so a recorded request cannot be sent to it again. Other
-processes do not learn of the signature, because that would take a commit for each request.
+"""Authenticates requests to the REST API, with `Authorization: Bearer ACCESS:SECRET` or HTTP Basic (RFC 6750, 7617).
+
+The `trilith` command sends a signature instead (`api.runtime.http.signatures`). Its request is reduced to the parts
+that the signature covers. A process accepts each signature once, so a recorded request cannot be replayed to that
+process. Other processes are not informed of the signature, because that would cost a commit for each request.
 
 The response does not reveal whether the access key or the secret is wrong, and secrets are compared in constant time. A
-wrong key is refused even where none is needed, and never treated as an anonymous request.
+wrong key is refused even where no key is needed, and is never treated as an anonymous request.
 
 The temporary credentials of a role also need their token in a header. Other temporary credentials are refused, because
-those of the root key must not administer the cluster.
+temporary credentials of the root key must not administer the cluster.
 """
 
 import base64
@@ -37,20 +38,21 @@ from cluster.errors import Refused
 SESSION_HEADER = "x-amz-security-token"
 
 CHALLENGES = ('Basic realm="trilith", charset="UTF-8"', CHALLENGE, 'Bearer realm="trilith"')
-"""WWW-Authenticate of each 401 (RFC 9110 11.6.1). Each is a header of its own, because Java's client reads only the
-first scheme of a value."""
+"""The WWW-Authenticate values of every 401 response (RFC 9110 11.6.1). Each is sent as a separate header, because
+Java's client reads only the first scheme of a value."""
 
 SKEW_S_MAX = 15 * 60
 """How long a signature is valid before and after its time, as in S3."""
 
 USED_SIGNATURES_MAX = 10_000
-"""How many signatures a port remembers. Reads and other requests each have this limit (3 MiB together)."""
+"""How many used signatures a port remembers to detect replays. Reads and other requests each have this limit (3 MiB
+together)."""
 
 _UNSIGNED = ("authorization", "host", "user-agent")
 
 
 class Authenticator:
-    """Authenticates by the keys of a keyring."""
+    """Authenticates REST requests with the access keys of a keyring."""
 
     def __init__(self, keyring: Keyring) -> None:
         self._keyring = keyring
@@ -59,17 +61,22 @@ class Authenticator:
     async def authenticate(
         self, authorization: str | None, *, deadline: float, trace_id: str, notes: Notes | None = None
     ) -> Principal:
-        """The principal of an Authorization header. Raises Refused (InvalidCredentials), Unavailable, Corrupt.
+        """Verify an Authorization header, and return its principal. Raises Refused (InvalidCredentials), Unavailable,
+        Corrupt.
 
-        `notes` get the access key if it exists: an unknown one may be a secret in the wrong place.
+        The access key is only recorded in `notes` if it exists, because an unknown key may be a secret that was pasted
+        into the wrong field.
         """
         if authorization is None:
             return ANONYMOUS
         return (await self._key(*_given_key(authorization), deadline, trace_id, notes)).principal
 
     async def sender(self, request: Request) -> tuple[Principal, Request, RequestKey | None]:
-        """Authenticate a request, and wait for its place. Returns the principal, the request to handle, and the key of
-        the body if that was encrypted. Raises as `authenticate`, and Refused (RequestTimeTooSkewed, InvalidHeader)."""
+        """Authenticate a request, and wait until admission control lets it run.
+
+        Returns the principal, the request to handle, and the key of the body if the body is encrypted. Raises Refused
+        (RequestTimeTooSkewed, InvalidHeader), and the errors of `authenticate`.
+        """
         authorization = request.headers.get("authorization")
         if authorization is not None and authorization.startswith(SCHEME):
             return await self._signer(authorization, request)
@@ -120,12 +127,17 @@ class Authenticator:
         if not matches(known.secret):
             raise _refused()
         if known.principal.session is None or not known.principal.session.has_own_rights:
-            raise Refused("InvalidCredentials", "this API accepts temporary credentials only of a role or of a sign-in")
+            raise Refused(
+                "InvalidCredentials",
+                "this API accepts temporary credentials only if they belong to a role, "
+                "or to a sign-in with LDAP or OpenID Connect",
+            )
         return known
 
 
 def pair(authorization: str) -> str:
-    """`ACCESS:SECRET` of an Authorization header. Raises Refused (InvalidCredentials)."""
+    """Extract `ACCESS:SECRET` from a Bearer or Basic Authorization header. Raises Refused (InvalidCredentials) if the
+    header is malformed."""
     scheme, _, token = authorization.strip().partition(" ")
     token = token.strip()
     match scheme.lower():
@@ -136,7 +148,8 @@ def pair(authorization: str) -> str:
                 text = base64.b64decode(token, validate=True).decode()
             except (binascii.Error, ValueError):
                 raise _refused() from None
-            if base64.b64encode(text.encode()).decode() != token:  # the decoder ignores the unused bits at the end
+            # Require canonical base64, because the decoder ignores unused trailing bits.
+            if base64.b64encode(text.encode()).decode() != token:
                 raise _refused()
             return text
         case _:
@@ -146,7 +159,8 @@ def pair(authorization: str) -> str:
 
 
 def _given_key(authorization: str) -> tuple[str, Callable[[str], bool]]:
-    """The access key in an Authorization header, and a function that compares a secret with the header's secret."""
+    """Return the access key in an Authorization header, and a function that compares a secret with the header's
+    secret."""
     access_key, _, given = pair(authorization).partition(":")
     return access_key, lambda secret: hmac.compare_digest(given.encode(), secret.encode())
 
@@ -156,16 +170,22 @@ def _refused() -> Refused:
 
 
 def require_recent(claim: Claim) -> None:
-    """Raises Refused (RequestTimeTooSkewed)."""
+    """Check that a signature's time is close to the server's clock. Raises Refused (RequestTimeTooSkewed) otherwise."""
     now = int(time.time())
     if (skew_s := abs(now - claim.signed_at)) > SKEW_S_MAX:
-        message = f"the time of the signature is {skew_s} s from the server's clock; at most {SKEW_S_MAX} s are allowed"
+        message = (
+            f"the time of the signature differs from the server's clock by {skew_s} s; "
+            f"at most {SKEW_S_MAX} s are allowed"
+        )
         raise Refused("RequestTimeTooSkewed", message, detail={"server_time": str(now)})
 
 
 def _use_once(claim: Claim, used: OrderedDict[int, None]) -> None:
-    """Raises Refused (RequestTimeTooSkewed) if the nonce was used. The command of each release answers that error with
-    a new signature, so it gets past a proxy that has repeated its request."""
+    """Record a signature's nonce as used. Raises Refused (RequestTimeTooSkewed) if the nonce was used before.
+
+    Every release of the `trilith` command retries after that error with a new signature, so it recovers if a proxy has
+    repeated its request.
+    """
     if (nonce := int(claim.nonce, 16)) in used:
         message = "this signature has been used already; each request needs a new one"
         raise Refused("RequestTimeTooSkewed", message, detail={"server_time": str(int(time.time()))})
@@ -175,26 +195,29 @@ def _use_once(claim: Claim, used: OrderedDict[int, None]) -> None:
 
 
 def as_signed(request: Request, claim: Claim, key: RequestKey) -> Request:
-    """The request decrypted, and without anything that was added on its way. Raises Refused (InvalidHeader)."""
+    """Return the request reduced to its signed parts, with its secret headers and its body decrypted. Raises Refused
+    (InvalidHeader) if a secret header is not encrypted."""
     headers = {name: request.headers[name] for name in (*claim.names, *_UNSIGNED) if name in request.headers}
     for name, value in headers.items():
         if name.endswith(SECRET_SUFFIX):
             try:
                 headers[name] = key.decrypt(bytes.fromhex(value)).decode()
             except ValueError:
-                raise Refused("InvalidHeader", f"{name} of a signed request must be encrypted") from None
+                raise Refused("InvalidHeader", f"the header {name} of a signed request must be encrypted") from None
     match claim.content:
         case "none":
             return replace(request, headers=headers, body=NO_BODY, length=0)
         case "plain":
             return replace(request, headers=headers)
         case "encrypted":
-            length = max(0, (request.length or 0) - TAG_BYTES) or None  # with 0, a handler might not read the tag
+            # None instead of 0, because a handler might skip an empty body and not verify its tag.
+            length = max(0, (request.length or 0) - TAG_BYTES) or None
             return replace(request, headers=headers, body=_Decrypted(request.body, key), length=length)
 
 
 class _Decrypted:
-    """The plain bytes of an encrypted body. Raises Refused (BadDigest) in place of the last byte of a changed body."""
+    """Decrypts an encrypted request body as it is read. If the body was modified, raises Refused (BadDigest) instead of
+    returning the last byte."""
 
     def __init__(self, body: RequestBody, key: RequestKey) -> None:
         self._pieces = aiter(body)
@@ -210,7 +233,7 @@ class _Decrypted:
             try:
                 plain = self._decryption.end() if piece is None else self._decryption.feed(piece)
             except ValueError:
-                raise Refused("BadDigest", "the body was changed on its way to the server") from None
+                raise Refused("BadDigest", "the request body was modified on its way to the server") from None
             self._is_whole = piece is None
             if plain:
                 return plain

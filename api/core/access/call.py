@@ -1,4 +1,4 @@
-"""The context of one operation: principal, deadline, idempotency key, and the buckets that it was authorised for."""
+"""The context of one operation: principal, deadline, idempotency key, and the buckets that it was authorized for."""
 
 from collections.abc import Mapping
 
@@ -18,7 +18,8 @@ from metaraft.protocol.originals import Original
 from metaraft.protocol.replication import VersionOrigin
 
 STEPS_S_MAX = 45.0
-"""How long the steps of one request may take together (S3 clients wait a minute for a response)."""
+"""The maximum total time by which the reads and commits of one request may extend its deadline. S3 clients wait a
+minute for a response."""
 
 _KEY_CONTEXT = "trilith 2026 idempotency key v1"
 
@@ -27,26 +28,30 @@ _INVOCATION_ID_CHARS_MAX = 255
 
 
 def invocation_id(headers: Mapping[str, str]) -> str | None:
-    """The ID that AWS's SDKs give a call. Retries have the same, and so get the result of the first attempt."""
+    """Return the invocation id that the AWS SDKs send with a call, or None. Retries have the same id, so they get the
+    result of the first attempt."""
     value = headers.get("amz-sdk-invocation-id")
     return value if value and len(value) <= _INVOCATION_ID_CHARS_MAX else None
 
 
 def replaced(bucket: str) -> Unavailable:
-    """The error for a request that was prepared for a previous bucket of this name."""
-    return Unavailable("BucketReplaced", f"the bucket {bucket!r} has just been created again; try again")
+    """Return the error for a request that was prepared for a previous bucket with the same name."""
+    return Unavailable("BucketReplaced", f"the bucket {bucket!r} has just been deleted and recreated; try again")
 
 
 class Call(msgspec.Struct):
-    """The context of one operation. `deadline` is by trio's clock; `idempotency` is the client's key, if it sent one.
+    """The context of one operation.
 
-    `trace_id` goes with every message to other processes. `admitted` has the ids of the buckets that the call was
-    authorised for, by name: if a name belongs to another bucket by then, reads and commands are refused as for a
-    missing bucket. `owners` has the accounts that own what the call writes, by bucket. `authority` has the decisions
-    themselves, and `notes` what the logs say of them.
+    `deadline` is on trio's clock. `idempotency` is the client's idempotency key, if it sent one. `trace_id` accompanies
+    every message to other processes.
 
-    The deadline bounds the wait for one read or commit, and not their number. So each answered one postpones it by the
-    time that it took, by `STEPS_S_MAX` in total.
+    `admitted` maps the name of each bucket that the call was authorized for to its id. If a name later belongs to a
+    different bucket, reads and commands are refused as if the bucket were missing. `owners` maps each bucket to the
+    account that owns what the call writes there. `authority` holds the authorization decisions, and `notes` holds the
+    fields for the logs.
+
+    The deadline limits the wait for one read or commit, not their number. So each completed read or commit extends the
+    deadline by the time that it took, up to `STEPS_S_MAX` in total.
     """
 
     principal: Principal
@@ -55,37 +60,37 @@ class Call(msgspec.Struct):
     idempotency: str | None = None
     admitted: dict[str, int] = {}
     rows: dict[str, Bucket] = {}
-    """The admitted buckets themselves."""
+    """The rows of the buckets that the call was authorized for, by name."""
     seen: set[int] = set()
-    """The ids of the admitted buckets that a read or commit has confirmed. The others only came from a cache."""
+    """The ids of the authorized buckets that a read or commit has confirmed. The other ids only came from a cache."""
     written: dict[str, Bucket] = {}
-    """The rows that its writes were prepared for, by name."""
+    """The bucket rows that the call's writes were prepared for, by bucket name."""
     owners: dict[str, str] = {}
     acl_owner: str = ""
-    """The owner of the new object if the request gives it an ACL. It takes the place of `owners`."""
+    """The owner of the new object if the request specifies an ACL for it. It overrides `owners`."""
     authority: "Authority[Call]" = msgspec.field(default_factory=Authority)
     notes: Notes = msgspec.field(default_factory=Notes)
     postponed_s: float = 0.0
     bucket_tags: dict[str, Mapping[str, str]] = {}
-    """The tags of buckets that its decisions have read."""
+    """The bucket tags that the call's authorization decisions have read, by bucket name."""
     context: Context = msgspec.field(default_factory=Context)
-    """What its last decision knew of the request, for the decisions about named keys."""
+    """The request context of the call's last authorization decision. Decisions about named keys reuse it."""
     guest_in: set[str] = set()
-    """The admitted buckets that belong to another account than the principal's. Empty for root."""
+    """The names of the authorized buckets that belong to a different account than the principal. Empty for root."""
     recorded_client: str | None = None
-    """The client's address, if an admitted bucket has its change feed on."""
+    """The client's address, if one of the call's buckets has its change feed enabled."""
     post: bool = False
     """Whether the request is an upload by a browser form."""
     copy: bool = False
     """Whether the request is a copy that stores its bytes again."""
     replica: VersionOrigin | None = None
-    """The origin of the version that it writes, if the request comes from the replication of another cluster."""
+    """The origin of the version that the call writes, if the request comes from another cluster's replication."""
     original: Original | None = None
-    """What the version that it writes keeps of a version in another store."""
+    """The attributes that the written version keeps from its original in another store, if the request is an import."""
     is_quiet: bool = False
-    """Whether its changes send no notifications."""
+    """Whether event notifications are suppressed for the call's changes."""
     administers: bool = False
-    """Whether `api.core.access.administrators` has allowed the call."""
+    """Whether the call was authorized as an administrative action by `api.core.access.administrators`."""
     is_conditional: bool = False
     """Whether the permissions of an anonymous call depend on its address, its headers or the time."""
 
@@ -94,7 +99,7 @@ class Call(msgspec.Struct):
 
     @property
     def is_operator(self) -> bool:
-        """Whether the caller is root, or was allowed this call as an administrator."""
+        """Whether the caller is root, or was authorized for this call as an administrator."""
         return self.administers or self.principal.kind == "root"
 
     async def read[A](self, meta: Metadata, query: Query[A]) -> A:
@@ -109,22 +114,28 @@ class Call(msgspec.Struct):
         return found
 
     def note_answered(self, began: float) -> None:
-        """Postpone the deadline after the metadata has answered a read or commit that was sent at `began`."""
+        """Extend the deadline by the time that a read or commit took. `began` is the time at which it was sent."""
         seconds = min(trio.current_time() - began, STEPS_S_MAX - self.postponed_s)
         self.deadline += seconds
         self.postponed_s += seconds
 
     async def confirm(self) -> None:
-        """Call this after a read: authorize the call again if the rules have changed. The call then stays with its
-        buckets. Raises Refused, Unavailable."""
+        """Confirm the call's authorization after a read, and authorize it again if the rules have changed.
+
+        From then on, the call is tied to its current buckets. Raises Refused if the call is not allowed any more, and
+        Unavailable.
+        """
         if self.authority.is_outdated():
             await self.authority.renew(self)
         self.authority.confirmed = True
         self.seen.update(self.admitted.values())
 
     def decide_for(self, principal: Principal) -> None:
-        """Note the caller with its rules in force. Raises Unavailable if its key has passed to another user or account,
-        because the request may have been prepared for the previous one."""
+        """Replace the call's principal with an up-to-date principal, and record the rules that it depends on.
+
+        Raises Unavailable (AccessChanged) if the access key has passed to another user or account, because the request
+        may have been prepared for the previous user.
+        """
         self.authority.subjects.update(principal.subjects)
         if principal is not (former := self.principal):
             self.principal = principal
@@ -133,11 +144,11 @@ class Call(msgspec.Struct):
                 raise Unavailable("AccessChanged", "the user of this access key has just been changed; try again")
 
     def admit(self, bucket: Bucket, client: str = "") -> None:
-        """Record the id of the bucket that the call is authorised for.
+        """Record the id of a bucket that the call is authorized for.
 
         The name may have belonged to a deleted bucket. Raises Refused (NoSuchBucket) if a read or commit of this call
         has confirmed the deleted bucket. Raises Unavailable (BucketReplaced) if the call has prepared a write for the
-        deleted bucket's encryption or object lock, and this bucket differs in that.
+        deleted bucket's encryption or object lock, and the new bucket's settings differ.
         """
         if self.admitted or self.written:
             self._leave_former(bucket)
@@ -160,27 +171,30 @@ class Call(msgspec.Struct):
             self.guest_in.discard(bucket.name)
 
     def check(self, bucket: Bucket) -> None:
-        """Raises Refused (NoSuchBucket) if the name belongs to another bucket than the one authorised."""
+        """Check that a bucket is the same bucket that the call was authorized for. Raises Refused (NoSuchBucket) if it
+        was recreated."""
         if self.admitted.get(bucket.name, bucket.bucket_id) != bucket.bucket_id:
-            raise Refused("NoSuchBucket", f"the bucket {bucket.name!r} was deleted and created again meanwhile")
+            raise Refused("NoSuchBucket", f"the bucket {bucket.name!r} was deleted and recreated during the request")
 
     def origin(self) -> Origin | None:
-        """What a change feed records of the call; None if no feed records it."""
+        """Return what a change feed records about the call's sender, or None if no feed records it."""
         if self.recorded_client is None and not self.is_quiet:
             return None
         name = self.principal.display_name or self.principal.kind
         return Origin(name, self.recorded_client or "", self.trace_id, self.post, self.copy, self.is_quiet)
 
     def owner_in(self, bucket: str) -> str:
-        """Canonical id of the account that owns an object written by this call."""
+        """Return the canonical id of the account that owns an object that this call writes to the bucket."""
         return self.acl_owner or self.owners.get(bucket, self.principal.name)
 
     def commit_key(self, operation: str, bucket: str, key: str, content: object) -> bytes | None:
-        """The idempotency key of the command, None if the client sent none (each request is then a new attempt).
+        """Derive the idempotency key for a command. Returns None if the client sent no key; each request is then a new
+        attempt.
 
-        It covers the principal, the operation, its names and `content`, all else that defines the request: a client
-        key that is used for another request does not return the wrong result. A commit that was unavailable is retried
-        under the same key, so that a retry of the request finds its result.
+        The key covers the principal, the operation, the bucket, the object key and `content`, which is everything else
+        that defines the request. So a client key that is reused for a different request does not return the wrong
+        result. A commit that was unavailable is retried under the same key, so that a retry of the request finds its
+        result.
         """
         if self.idempotency is None:
             return None

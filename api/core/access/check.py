@@ -1,4 +1,4 @@
-"""The question that `api.core.access.authorizer` decides."""
+"""Defines `Check`, one authorization question for `api.core.access.authorizer`."""
 
 import msgspec
 
@@ -8,7 +8,7 @@ from metaraft.protocol.model import Which
 
 
 class Check(msgspec.Struct, frozen=True):
-    """Asks whether the caller may do an action on an object, a bucket or the account.
+    """An authorization question: may the caller perform an action on an object, a bucket or the account?
 
     For a bucket, `key` is empty. For the account, `bucket` is empty too.
     """
@@ -18,25 +18,26 @@ class Check(msgspec.Struct, frozen=True):
     key: str
     context: Context
     version: Which | None = None
-    """The version of the object that the request names."""
+    """The version of the object that the request specifies, if any."""
     new: bool = False
-    """The request creates the object, or (without a key) the bucket."""
+    """Whether the request creates the object, or the bucket if `key` is empty."""
     upload: bytes | None = None
-    """The id of the multipart upload that the request names."""
+    """The id of the multipart upload that the request specifies, if any."""
     listed: str = ""
-    """For an action that lists: any listing that shows this key will do, whatever the request itself asks for."""
+    """An object key, for a listing action. If set, the check passes if the caller may request any listing that shows
+    this key, regardless of the request's own parameters."""
     alias: str = ""
-    """The alias of `bucket` that the request names, if any."""
+    """The snapshot alias of `bucket` that the request uses, if any."""
     is_folder: bool = False
-    """The action must be allowed on all keys that begin with `key`."""
+    """Whether the action must be allowed on all keys that begin with `key`."""
 
     @property
     def on_bucket(self) -> bool:
-        """Whether the rules of a bucket matter."""
+        """Whether the decision depends on the access rules of an existing bucket."""
         return bool(self.bucket) and self.action != "s3:CreateBucket" and bool(self.key or not self.new)
 
     @property
     def arn(self) -> str:
-        """The resource."""
+        """The ARN of the bucket or object that the action applies to."""
         name = self.bucket or "*"
         return f"arn:aws:s3:::{name}/{self.key}" if ACTIONS[self.action] == "object" else f"arn:aws:s3:::{name}"

@@ -1,4 +1,4 @@
-"""The condition keys of server-side encryption. Pure."""
+"""Builds the policy condition keys for server-side encryption. Does no I/O."""
 
 from collections.abc import Callable
 from contextlib import suppress
@@ -16,9 +16,11 @@ ENCRYPTION_KEYS = frozenset({_SSE, _KEY_ID, _CUSTOMER})
 
 
 def upload_facts(facts: _Facts, encryption: Encryption | None) -> _Facts:
-    """The facts of a request that continues an upload, with the encryption of that upload.
+    """Return the condition keys of a request that continues a multipart upload, with the encryption keys taken from the
+    upload.
 
-    Only the request that creates an upload names its mode. A policy that requires a mode must allow the other requests.
+    Only the request that creates an upload specifies its encryption mode. A policy that requires a mode must still
+    allow the upload's other requests.
     """
     facts = {key: value for key, value in facts.items() if key not in ENCRYPTION_KEYS}
     if encryption is None:
@@ -27,7 +29,7 @@ def upload_facts(facts: _Facts, encryption: Encryption | None) -> _Facts:
 
 
 def choice_facts(choice: Choice | None) -> _Facts:
-    """The facts of a request that asks for this encryption."""
+    """Return the condition keys of a request that asks for this encryption."""
     if choice is None or choice.mode is None:
         return {}
     if choice.mode == "customer":
@@ -36,7 +38,8 @@ def choice_facts(choice: Choice | None) -> _Facts:
 
 
 def with_key_arn(facts: _Facts, arn_of: Callable[[str], str]) -> _Facts:
-    """The facts with the ARN of the named key, however the request spells its id."""
+    """Return the condition keys with the KMS key id replaced by the key's ARN, regardless of how the request spelled
+    the id."""
     if isinstance(key_id := facts.get(_KEY_ID), str):
         with suppress(Refused):  # the handler refuses an invalid id
             return facts | {_KEY_ID: arn_of(key_id)}

@@ -1,7 +1,9 @@
-"""External users: people whom the LDAP directory or an issuer vouches for, and who get policies without a role. Pure.
+"""External users: people who are authenticated by the LDAP directory or an OpenID Connect issuer, and who get policies
+without a role. Does no I/O.
 
-They belong to root's account. An IAM user or group **stands in** for such a person or a group of the directory, once
-it needs policies or access keys. The name of a stand-in is derived from the DN or the subject, and is the only link.
+They belong to root's account. Once such a person or a directory group needs policies or access keys, an IAM user or
+group represents it, which is called its **stand-in**. The name of a stand-in is derived from the DN or the subject, and
+is the only link between the two.
 """
 
 import re
@@ -17,7 +19,7 @@ from cluster.ldap import comparable
 from metaraft.protocol.iam.model import PATH_CHARACTERS_MAX
 
 LEVEL = 5
-"""The feature level of stand-ins, and of policies from an issuer."""
+"""The feature level that is needed for the IAM stand-ins of external users, and for policies from an issuer's token."""
 
 LDAP_PATH = "/ldap/"
 
@@ -25,12 +27,15 @@ _KEPT_CLAIMS = """
     aud birthdate client_id email family_name gender given_name groups iss jti middle_name name nickname phone_number
     picture preferred_username profile scope sub upn website
 """
-"""The claims that policies see as `jwt:CLAIM`."""
+"""The token claims that policies can use as the condition keys `jwt:CLAIM`."""
 
 
 class LdapUser(msgspec.Struct, frozen=True, array_like=True):
-    """A user of the LDAP directory at sign-in. `login` is what the user typed, and `name` what the directory has.
-    `policies` are from `ldap.policies`, and `stand_ins` are the names of the stand-ins of the user's groups."""
+    """A user of the LDAP directory, as of sign-in.
+
+    `login` is the name that the user typed, and `name` is the name in the directory. `policies` come from
+    `ldap.policies`. `stand_ins` are the names of the IAM groups that represent the user's LDAP groups.
+    """
 
     login: str
     dn: str
@@ -40,7 +45,8 @@ class LdapUser(msgspec.Struct, frozen=True, array_like=True):
 
 
 class WebUser(msgspec.Struct, frozen=True, array_like=True):
-    """The user of an issuer at sign-in. `policies` are from the token. `dropped` names claims that were too large."""
+    """A user of an OpenID Connect issuer, as of sign-in. `policies` come from the token. `dropped` lists the claims
+    that were too large to keep."""
 
     issuer: str
     audience: str
@@ -55,25 +61,30 @@ type ExternalUser = LdapUser | WebUser
 
 
 def web_user(claims: Iterable[Claim], policies: Iterable[str]) -> WebUser:
-    """The user with these verified claims. An empty claim is left out, because it would match as a prefix of all."""
+    """Build a user from the verified claims of a token. Empty claims are left out, because an empty prefix in a policy
+    would match every key."""
     kept = {name: value for name, value in claims if value and name in _KEPT_CLAIMS.split()}
     name = str(kept.get("email") or kept.get("preferred_username") or kept["sub"])[:128]
     return WebUser(str(kept["iss"]), str(kept["aud"]), str(kept["sub"]), name, tuple(policies), tuple(kept.items()))
 
 
 def encode_user(user: ExternalUser) -> str:
-    """The field `external` of an access key. Part of the storage format."""
+    """Encode an external user for the field `external` of an access key. The encoding is part of the storage format."""
     return f"{'ldap' if isinstance(user, LdapUser) else 'oidc'} {msgspec.json.encode(user).decode()}"
 
 
 def decode_user(stored: str) -> ExternalUser:
-    """The inverse of `encode_user`. Raises ValueError."""
+    """Decode the result of `encode_user`. Raises ValueError if it is malformed."""
     kind, _, text = stored.partition(" ")
     return msgspec.json.decode(text, type=LdapUser) if kind == "ldap" else msgspec.json.decode(text, type=WebUser)
 
 
 def stand_in_name(of: ExternalUser | str) -> str:
-    """The name of the stand-in of a user, or of a DN in any spelling. Part of the storage format."""
+    """Return the name of the IAM user or group that represents an external user or a DN. All spellings of a DN get the
+    same name.
+
+    The name is part of the storage format.
+    """
     parts: tuple[str, ...]
     if isinstance(of, WebUser):
         kind, parts, label = "oidc", (of.issuer, of.audience, of.subject), of.subject
@@ -85,23 +96,24 @@ def stand_in_name(of: ExternalUser | str) -> str:
 
 
 def is_stand_in(name: str) -> bool:
-    """Whether a name has the form of `stand_in_name`."""
+    """Return whether a name has the form that `stand_in_name` generates for external users and groups."""
     return bool(re.fullmatch("(ldap|oidc)-[a-z0-9]{0,16}-[0-9a-f]{20}", name.lower()))
 
 
 def stands_for(name: str, stored: str) -> bool:
-    """Whether a text is an encoded user whose stand-in has this name."""
+    """Return whether `stored` encodes an external user whom the IAM user `name` represents."""
     with suppress(ValueError, RecursionError):
         return stand_in_name(decode_user(stored)) == name
     return False
 
 
 def stand_in_path(of: ExternalUser | str) -> str:
-    """The path of a stand-in, which shows people the DN or the name."""
+    """Return the IAM path of the user or group that represents an external identity. The path shows the DN or the name
+    to people."""
     start, shown = ("/oidc/", of.name) if isinstance(of, WebUser) else (LDAP_PATH, of if isinstance(of, str) else of.dn)
     return (start + quote(shown, safe="=,@+()"))[: PATH_CHARACTERS_MAX - 1] + "/"
 
 
 def shown_in(path: str) -> str:
-    """The DN or the name in the path of a stand-in."""
+    """Extract the DN or the user name from a path that `stand_in_path` generated."""
     return unquote(path[1:-1].partition("/")[2])

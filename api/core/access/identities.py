@@ -1,4 +1,4 @@
-"""What the metadata has about identities and buckets, as the values that decisions are made by."""
+"""Converts the identities and bucket settings in the metadata into the values that authorization decisions use."""
 
 from collections.abc import Mapping
 from dataclasses import replace
@@ -33,18 +33,20 @@ from metaraft.protocol.queries.buckets import BucketAccessFound
 
 DEFAULT_BLOCK = PublicAccessBlock()
 NO_BLOCK = PublicAccessBlock(block_acls=False, ignore_acls=False)
-"""That of a bucket whose owner has deleted it."""
+"""The public access block of a bucket whose owner has deleted the block."""
 
 REMOVED = b"\xc0"
-"""The value (nil) of an ownership setting or public access block that was removed: not the same as one never set."""
+"""The stored value (msgpack nil) of an ownership setting or public access block that was removed. This differs from a
+setting that was never set."""
 
 BUCKET_TAGS = "tagging"
-"""The name of the setting with the tags of a bucket."""
+"""The name of the bucket setting that stores the bucket's tags."""
 
 _PRINCIPAL_TAG = "aws:principaltag"
 
 _SEPARATOR = "\0"
-"""Precedes each incarnation after the document of a stored policy. JSON cannot contain it."""
+"""The separator between a stored policy's document and each of the principal incarnations that follow it. JSON cannot
+contain this character."""
 
 encode_setting = msgspec.msgpack.Encoder().encode
 _decode_acl = msgspec.msgpack.Decoder(Acl.__value__).decode
@@ -55,7 +57,8 @@ _decode_block = msgspec.msgpack.Decoder(PublicAccessBlock).decode
 
 @lru_cache(maxsize=1024)
 def compiled(stored: str, kind: Kind, bucket: str = "") -> Policy:
-    """A stored policy. Raises Corrupt if it is not valid: it was when it was stored."""
+    """Compile a stored policy, with a cache. Raises Corrupt if the policy is invalid, because it was valid when it was
+    stored."""
     document, *incarnations = stored.split(_SEPARATOR)
     try:
         policy = parse(document, kind, bucket)
@@ -65,12 +68,13 @@ def compiled(stored: str, kind: Kind, bucket: str = "") -> Policy:
 
 
 def stored_policy(document: str, incarnations: tuple[str, ...]) -> str:
-    """A bucket or trust policy as it is stored: one value, so that document and incarnations change together."""
+    """Encode a bucket or trust policy for storage. The document and the incarnations of its principals form one value,
+    so that they change together."""
     return _SEPARATOR.join((document, *incarnations))
 
 
 def document_of(stored: str) -> str:
-    """The document of a stored bucket or trust policy."""
+    """Extract the JSON document from a stored bucket or trust policy."""
     return stored.partition(_SEPARATOR)[0]
 
 
@@ -78,27 +82,29 @@ def document_of(stored: str) -> str:
 
 
 def incarnation_of(entity: User | Role) -> str:
-    """What distinguishes a user or role from others of the same name. It covers the time of creation, because the
-    operator can give the id of a removed user to a new one."""
+    """Return an id that distinguishes a user or role from others that had or will have the same name.
+
+    It includes the creation time, because the operator can give the id of a removed user to a new user.
+    """
     unique_id = entity.canonical_id if isinstance(entity, User) else entity.role_id
     text = f"{unique_id} {entity.created_ms}"
     return blake3(text.encode(), derive_key_context="trilith 2026 incarnation v1").hexdigest(8)
 
 
 def user_arn(user: User) -> str:
-    """The ARN by which policies name a user."""
+    """Return the ARN with which policies refer to a user."""
     resource = f"user{user.path}{user.name}" if user.account else "root"
     return f"arn:aws:iam::{account_id(user.owner)}:{resource}"
 
 
 def principal_of(key: AccessKey, user: User, caller: Caller | None = None) -> Principal:
-    """The principal of a key. `caller` None: the user is an account of its own, without policies."""
+    """Build the principal of an access key. If `caller` is None, the user is a separate account without policies."""
     shown = user.display_name or user.name
     return Principal(user.owner, "user", shown, key.access_key, identity=caller, sender=user.name, rates=user.rates)
 
 
 def identity_of(found: IdentityFound) -> Principal:
-    """The principal of a key with all policies that apply to it."""
+    """Build the principal of an access key, with all policies that apply to it."""
     key, user = found.key, found.user
     number = account_id(user.owner)
     facts = {"aws:username": user.name, "aws:userid": user.canonical_id, **tag_keys(_PRINCIPAL_TAG, user.tags)}
@@ -117,8 +123,11 @@ def identity_of(found: IdentityFound) -> Principal:
 
 
 def user_session(parent: Principal, session: Session) -> Principal:
-    """The principal of temporary credentials that a user or an account has got for itself, or (with a `name`) for a
-    federated user. Such a user has no permissions but those that the session's policies name."""
+    """Build the principal of temporary credentials that a user or an account has requested.
+
+    If the session has a `name`, it belongs to a federated user, who only has the permissions that the session's
+    policies allow.
+    """
     own = parent.caller
     facts = {**own.facts, **session_facts(session)}
     policies = tuple(compiled(document, "identity") for document in session.policies)
@@ -139,7 +148,7 @@ def user_session(parent: Principal, session: Session) -> Principal:
 
 
 def role_session(found: RoleIdentityFound, session: Session) -> Principal:
-    """The principal of an assumed role."""
+    """Build the principal of an assumed role."""
     role = found.role
     number = account_id(role.account)
     facts = {"aws:userid": f"{role.role_id}:{session.name}", **tag_keys(_PRINCIPAL_TAG, role.tags)}
@@ -161,7 +170,7 @@ def role_session(found: RoleIdentityFound, session: Session) -> Principal:
 
 
 def session_facts(session: Session) -> dict[str, str | tuple[str, ...]]:
-    """The condition keys of temporary credentials. A session tag overrides a tag of the role or user."""
+    """Return the condition keys of temporary credentials. A session tag overrides a tag of the role or user."""
     facts = claim_keys(session.provider.partition(":oidc-provider/")[2], session.claims)
     facts |= tag_keys(_PRINCIPAL_TAG, dict(session.tags))
     facts |= {"aws:tokenissuetime": iso_second(session.issued_s * 1000), "aws:multifactorauthpresent": "false"}
@@ -181,7 +190,7 @@ def _attached(policy: AppliedPolicy) -> Attached:
 
 
 def bucket_rules(found: BucketAccessFound) -> Bucket:
-    """The access rules of a bucket. One without settings has the defaults."""
+    """Build the access rules of a bucket from its settings. Missing settings get their defaults."""
     row, settings = found.bucket, found.settings
     policy = settings.get(BUCKET_POLICY)
     return Bucket(
@@ -195,19 +204,22 @@ def bucket_rules(found: BucketAccessFound) -> Bucket:
 
 
 def tags_in(setting: bytes | None) -> Mapping[str, str]:
-    """The tags of a bucket, from the value of BUCKET_TAGS."""
+    """Decode the tags of a bucket from the value of the setting `BUCKET_TAGS`."""
     return {} if setting is None else _decode_tags(setting)
 
 
 def acl_of(settings: Mapping[str, bytes], owner: str) -> Acl:
-    """The ACL of a bucket: by default private."""
+    """Decode the ACL of a bucket from its settings. The default is a private ACL."""
     stored = settings.get(BUCKET_ACL)
     return canned_acl("private", owner) if stored is None else _decode_acl(stored)
 
 
 def ownership_of(settings: Mapping[str, bytes]) -> Ownership:
-    """Who owns the objects in a bucket: by default its owner; the writer if the setting was removed (S3: 'Controlling
-    ownership of objects')."""
+    """Decode the object ownership of a bucket from its settings.
+
+    By default the bucket's owner owns all objects. If the setting was removed, the writer owns each object (S3:
+    'Controlling ownership of objects').
+    """
     stored = settings.get(BUCKET_OWNERSHIP)
     if stored == REMOVED:
         return "ObjectWriter"
@@ -215,7 +227,7 @@ def ownership_of(settings: Mapping[str, bytes]) -> Ownership:
 
 
 def block_of(settings: Mapping[str, bytes]) -> PublicAccessBlock:
-    """The public access block of a bucket."""
+    """Decode the public access block of a bucket from its settings."""
     stored = settings.get(BUCKET_PUBLIC_ACCESS_BLOCK)
     if stored == REMOVED:
         return NO_BLOCK

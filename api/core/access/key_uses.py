@@ -1,5 +1,8 @@
-"""Reports when access keys were last used (IAM: GetAccessKeyLastUsed): all of this process in one command, at most once
-a minute. Those of the last minute are lost when the process ends."""
+"""Reports when access keys were last used (IAM: GetAccessKeyLastUsed).
+
+Each process reports all its uses in one command, at most once a minute. The uses of the last minute are lost when the
+process exits.
+"""
 
 import time
 from collections.abc import Callable
@@ -16,7 +19,8 @@ from metaraft.protocol.iam.model import KeyUse
 
 REPORT_S = 60.0
 KEYS_MAX = 1000
-"""Keys in one report, the most that the metadata accepts; others wait for the next one."""
+"""The maximum number of access keys in one report, which is the limit of the command. Other keys wait for the next
+report."""
 
 _WAITING_MAX = 10 * KEYS_MAX
 _REGION_CHARACTERS_MAX = 64
@@ -25,17 +29,17 @@ _log = get_logger("access")
 
 
 class KeyUses:
-    """The uses of access keys that were not reported yet."""
+    """Collects the uses of access keys that have not been reported yet."""
 
     def __init__(self, meta: AccessMetadata, commit_s: float, now: Callable[[], float] = time.time) -> None:
-        """`commit_s`: the time for a report; `now`: the wall clock."""
+        """`commit_s` is the timeout for committing a report, and `now` is the wall clock."""
         self._meta = meta
         self._commit_s = commit_s
         self._now = now
         self._uses: dict[str, KeyUse] = {}
 
     def note(self, access_key: str, service: str, region: str) -> None:
-        """Note that a key was used now. Ignored while too many wait."""
+        """Record that an access key was just used. The use is dropped if too many keys are waiting to be reported."""
         if access_key in self._uses or len(self._uses) < _WAITING_MAX:
             used_ms = int(self._now() * 1000)
             self._uses[access_key] = KeyUse(used_ms, service, region[:_REGION_CHARACTERS_MAX])
@@ -44,8 +48,9 @@ class KeyUses:
         return Worker("key_uses", self.report, REPORT_S, log=partial(_log.info, "key_uses_not_reported"))
 
     async def report(self) -> float:
-        """Report what was noted, as the step of a worker. After an error it waits for the next step."""
-        if not self._uses or not self._meta.access_revision:  # members at level 1 do not store it
+        """Commit the recorded uses, and return the delay until the next report. After an error, the uses are kept for
+        the next report."""
+        if not self._uses or not self._meta.access_revision:  # members at feature level 1 do not store key uses
             return REPORT_S
         batch = dict(islice(self._uses.items(), KEYS_MAX))
         await self._meta.commit(ReportKeyUse(batch), deadline=trio.current_time() + self._commit_s)

@@ -1,9 +1,9 @@
-"""Finds access keys: root's from its file, users' in the replicated metadata.
+"""Looks up access keys: root's key in its file, and users' keys in the replicated metadata.
 
-A key that was found is cached with the access revision that it was read at. It authenticates requests until this
-process learns of a change. Whether it still exists, and what it may do, is decided by the rules in force
+A key that was found is cached with the access revision at which it was read. The cached key authenticates requests
+until this process receives a change. The current rules decide whether the key still exists and what it may do
 (`api.core.access.authorizer`). While the metadata has no access revision (feature level 1), a removed key works for up
-to `CACHE_S`. Misses are not cached: a new key works at once. Secrets appear in no repr, log or error.
+to `CACHE_S`. Misses are not cached, so a new key works immediately. Secrets never appear in a repr, a log or an error.
 """
 
 import time
@@ -26,10 +26,10 @@ from metaraft.protocol.iam.queries import GetIdentity, GetRoleIdentity
 from metaraft.protocol.queries.users import GetAccessKey
 
 CACHE_S = 5.0
-"""How long a removed key may still work at level 1, and how long an external user is cached."""
+"""How long a removed key may still work at feature level 1, and how long an external user is cached."""
 
 CACHE_MAX = 1024
-"""Cached keys; the oldest is evicted first."""
+"""The maximum number of cached access keys. The oldest key is evicted first."""
 
 
 _log = get_logger("access")
@@ -37,8 +37,11 @@ _log = get_logger("access")
 
 @dataclass(frozen=True, slots=True)
 class KnownKey:
-    """The principal of a key, and its secret. `revision`: the access revision that it was read at, 0 if there is none;
-    then it is known until `until`. `expires_at`: when the key ends, in Unix seconds."""
+    """A cached access key, with its principal and its secret.
+
+    `revision` is the access revision at which the key was read. If it is 0, the cache entry is valid until `until`
+    instead. `expires_at` is the key's expiry in Unix seconds.
+    """
 
     principal: Principal
     secret: str = field(repr=False)
@@ -48,11 +51,12 @@ class KnownKey:
 
 
 type OpenExternal = Callable[[ExternalUser, Session | None, str, float], Awaitable[Principal]]
-"""Finds the principal of an external user's session, or of a key with this policy, before a deadline."""
+"""A function that resolves an external user to a principal before a deadline, for a session or for an access key with
+the given policy."""
 
 
 class Keyring:
-    """Finds keys by name and verifies their secrets."""
+    """Looks up access keys and verifies their secrets."""
 
     def __init__(
         self,
@@ -64,7 +68,8 @@ class Keyring:
         uses: KeyUses | None = None,
         external: OpenExternal | None = None,
     ) -> None:
-        """`clock` is monotonic, `now` the wall clock. `uses` gets the uses of keys."""
+        """`clock` is the monotonic clock, and `now` is the wall clock. Each use of an access key is recorded in
+        `uses`."""
         self._uses = uses
         self._external = external
         self._meta = meta
@@ -80,17 +85,18 @@ class Keyring:
         self._sessions: dict[Session, KnownKey] = {}
         self._generation = 0
         self.undecryptable = ""
-        """The last access key whose secret the cluster key did not decrypt."""
+        """The most recent access key whose secret could not be decrypted with the cluster key."""
 
     async def find(self, access_key: str, *, deadline: float, trace_id: str = "") -> KnownKey | None:
-        """The key of that name, or None. Raises Unavailable, Corrupt (BadSeal)."""
+        """Look up an access key, or return None if it does not exist. Raises Unavailable, Corrupt (BadSeal)."""
         if (known := self._cached_key(access_key)) is not None:
             return known
         async with look_up_place():
             return await self._query(access_key, deadline, trace_id)
 
     def is_cached(self, access_key: str) -> bool:
-        """Whether the key is known to exist, as it is after `match`. Makes no query, whose time would reveal that."""
+        """Return whether an access key is in the cache, as it is after `match` if it exists. Sends no query, because
+        its duration would reveal whether the key exists."""
         return self._cached_key(access_key) is not None
 
     async def match(
@@ -103,11 +109,12 @@ class Keyring:
         service: str = "s3",
         region: str = "",
     ) -> KnownKey | None:
-        """The key of that name if its secret `matches`, else None. It is then noted as used for a service and region.
+        """Look up an access key, and return it if `matches` accepts its secret; otherwise return None. A match is
+        recorded as a use of the key.
 
-        Each None costs a query and a comparison at least, so neither the response nor its time distinguishes an unknown
-        key from a wrong secret; and a key that was recreated with another secret works at once. `matches` compares in
-        constant time; it may be called twice. Raises Unavailable, Corrupt (BadSeal).
+        Every failure costs at least a query and a comparison, so neither the response nor its timing distinguishes an
+        unknown key from a wrong secret. This also makes a key that was recreated with another secret work immediately.
+        `matches` must compare in constant time, and may be called twice. Raises Unavailable, Corrupt (BadSeal).
         """
         found: KnownKey | None
         current = self._current_key(access_key)
@@ -115,7 +122,8 @@ class Keyring:
             if matches(found.secret):
                 break
         else:
-            # A user whose cached key is outdated does not wait behind the unknown keys from the same address.
+            # A user whose cached key is merely outdated gets a separate lookup queue, and does not wait behind lookups
+            # of unknown keys from the same address.
             old = None if current else self._cache.get(access_key)
             async with look_up_place(f"user {old.principal.sender}" if old and matches(old.secret) else ""):
                 found = await self._query(access_key, deadline, trace_id)
@@ -128,8 +136,12 @@ class Keyring:
     async def in_force(
         self, principal: Principal, *, deadline: float, trace_id: str = "", fresh: bool = False
     ) -> Principal:
-        """The principal with the policies of the newest access revision that is known; `fresh`: as they are now. Raises
-        Refused (InvalidCredentials) if its key is gone, inactive or expired; Unavailable, Corrupt."""
+        """Return the principal with its policies as of the newest known access revision. With `fresh`, read the
+        policies from the metadata.
+
+        Raises Refused (InvalidCredentials) if its access key is removed, inactive or expired; also Unavailable and
+        Corrupt.
+        """
         if principal.session is not None:
             check_expiry(principal.session, self._now())
             return (await self._session(principal.session, deadline, trace_id, fresh=fresh)).principal
@@ -143,20 +155,25 @@ class Keyring:
         return known.principal
 
     async def open_session(self, access_key: str, token: str, *, deadline: float, trace_id: str = "") -> KnownKey:
-        """Temporary credentials, whose secret the caller has yet to verify.
+        """Decrypt a session token, and return its temporary credentials. The caller must still verify the secret.
 
-        Raises Refused: InvalidToken, ExpiredToken; InvalidCredentials if their user, access key or role is gone.
-        Unavailable, Corrupt.
+        Raises Refused (InvalidToken, ExpiredToken; InvalidCredentials if the session's user, access key or role is
+        gone), Unavailable and Corrupt.
         """
         return await self._session(open_session(self._sealer, access_key, token, self._now()), deadline, trace_id)
 
     def mark(self, principal: Principal) -> tuple[str, bytes]:
-        """The access key of a principal without a session, and the mark of its secret, for a session of it."""
+        """Return the access key of a principal and a fingerprint of its secret, to be stored in a new session. The
+        principal must not itself be a session."""
         return principal.access_key or self.root_key, self._sealer.mark(principal.secret)
 
     async def key_behind(self, principal: Principal, *, deadline: float, trace_id: str = "") -> KnownKey | None:
-        """The access key that a principal ends with: its own, or the one that its temporary credentials were made with.
-        None if there is none, as for a web identity. Raises Refused (InvalidCredentials), Unavailable, Corrupt."""
+        """Return the access key that a principal depends on: its own key, or the key that created its temporary
+        credentials.
+
+        Returns None if there is no such key, as for a web identity. Raises Refused (InvalidCredentials), Unavailable,
+        Corrupt.
+        """
         session = principal.session
         if principal.kind == "anonymous" or (session is not None and not session.parent):
             return None
@@ -185,8 +202,11 @@ class Keyring:
         return known
 
     async def _role_session(self, session: Session, deadline: float, trace_id: str) -> KnownKey:
-        """The role is read first: that shows whether the cached parent is current, and the result has the older of the
-        two revisions."""
+        """Load the principal of a session with an assumed role.
+
+        The role is read first, because that read shows whether the cached parent key is current. The result has the
+        older of the two revisions.
+        """
         try:
             found = await self._meta.read(GetRoleIdentity(session.role_id), deadline=deadline, trace_id=trace_id)
         except Refused as error:
@@ -202,7 +222,8 @@ class Keyring:
     async def marked(
         self, access_key: str, mark: bytes, deadline: float, trace_id: str, *, fresh: bool = False
     ) -> KnownKey:
-        """A key with the secret that has this mark. Raises Refused (InvalidCredentials)."""
+        """Look up an access key whose secret has the fingerprint `mark`. Raises Refused (InvalidCredentials) if the key
+        is gone or its secret has changed."""
         if access_key == self.root_key or not fresh:
             for known in self._variants(self._current_key(access_key)):
                 if self._sealer.has_mark(known.secret, mark):
@@ -213,10 +234,16 @@ class Keyring:
         return found
 
     def replace_root(self, key: Credentials, also: Iterable[str] = ()) -> bool:
-        """Use another secret for root's key, and accept `also` others; False if nothing changes. Raises Refused
-        (BadKeys) for another access key."""
+        """Replace the secret of the root key, and additionally accept the secrets in `also`. Return False if nothing
+        changes.
+
+        Raises Refused (BadKeys) if the access key differs from the current root key.
+        """
         if key.access_key != self.root_key:
-            message = f"the root key is {self.root_key!r}, not {key.access_key!r}: only its secret can change"
+            message = (
+                f"the root access key is {self.root_key!r} and cannot be changed to {key.access_key!r}; "
+                "only its secret can change"
+            )
             raise Refused("BadKeys", message)
         secrets_now = dict.fromkeys((key.secret_key, *also))
         if [known.secret for known in self._roots] == [*secrets_now]:
@@ -229,22 +256,26 @@ class Keyring:
         """Clear the cache after a key was removed, so that it stops working in this process."""
         self._cache.clear()
         self._sessions.clear()
-        self._generation += 1  # the response of a query in progress may be older
+        self._generation += 1  # keeps a query that is still in progress from caching its stale result
 
     def _cached_until(self, parent: KnownKey) -> float:
-        """When a session of this key is read again. No access revision shows a change in the directory."""
+        """Return the time until which a session of this access key may be cached.
+
+        For an external user the time is short, because changes in the directory do not raise the access revision.
+        """
         return min(parent.expires_at, self._now() + CACHE_S) if parent.principal.external else parent.expires_at
 
     def _is_current(self, known: KnownKey) -> bool:
-        """Whether nothing that the key was read from has changed, as far as this process knows."""
+        """Return whether the access key and its policies are unchanged since they were read, as far as this process
+        knows."""
         return self._meta.access_changes.leave_valid(known.principal.subjects, known.revision)
 
     def _variants(self, known: KnownKey | None) -> tuple[KnownKey, ...]:
-        """A key with each secret that it has: root's may have several."""
+        """Return one entry for each valid secret of an access key. Only the root key can have several secrets."""
         return () if known is None else self._roots if known is self._roots[0] else (known,)
 
     def _current_key(self, access_key: str) -> KnownKey | None:
-        """The cached key, unless it is known to have changed."""
+        """Return the cached access key, or None if it is not cached or is known to have changed."""
         known = self._cached_key(access_key)
         return known if known is None or access_key == self.root_key or self._is_current(known) else None
 
@@ -284,7 +315,10 @@ class Keyring:
         return known
 
     async def _read(self, access_key: str, deadline: float, trace_id: str) -> tuple[AccessKey, Principal, int]:
-        """The key, its principal, and the access revision of the response. Members at level 1 may not know policies."""
+        """Read an access key, and return it with its principal and the access revision of the response.
+
+        Members at feature level 1 may not support policies, so they get an older query.
+        """
         if not self._meta.access_revision:
             old = await self._meta.read(GetAccessKey(access_key), deadline=deadline, trace_id=trace_id)
             if not self._meta.access_revision:

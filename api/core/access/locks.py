@@ -1,4 +1,4 @@
-"""The permissions and condition keys of object lock, for both dialects.
+"""The permissions and condition keys of object lock, for both the S3 API and the REST API.
 
 Source: S3 User Guide, 'Object Lock considerations' and 'Required permissions for Amazon S3 API operations'.
 """
@@ -12,7 +12,8 @@ from metaraft.protocol.locks import DAY_MS, Lock
 
 
 def lock_facts(lock: Lock | None, now: float) -> Facts:
-    """The condition keys of the lock that a request asks for. `now` is in Unix seconds; a begun day counts whole."""
+    """Return the condition keys for the object lock that a request asks for. `now` is in Unix seconds; the remaining
+    days are rounded up."""
     facts: dict[str, str | tuple[str, ...]] = {}
     if lock is not None and lock.retention is not None:
         until_ms = lock.retention.until_ms
@@ -25,9 +26,10 @@ def lock_facts(lock: Lock | None, now: float) -> Facts:
 
 
 async def may_bypass(authorizer: Authorizer, name: ObjectName, call: Call, context: Context) -> bool:
-    """Whether a caller who asks for it may bypass the mode GOVERNANCE. The audit log names the bypass.
+    """Return whether the caller may bypass a retention in GOVERNANCE mode, and record an allowed bypass for the audit
+    log.
 
-    A caller without the right is not refused here, because some clients ask for a bypass with every delete.
+    A caller without the permission is not refused here, because some clients request a bypass with every delete.
     """
     allowed = await authorizer.allows("s3:BypassGovernanceRetention", name, call, context)
     if allowed:
@@ -38,7 +40,7 @@ async def may_bypass(authorizer: Authorizer, name: ObjectName, call: Call, conte
 async def visible_lock(
     authorizer: Authorizer, name: ObjectName, lock: Lock | None, call: Call, context: Context
 ) -> Lock | None:
-    """The parts of a version's lock that the caller may read."""
+    """Return the parts of a version's object lock (retention and legal hold) that the caller may read."""
     if lock is None:
         return None
     retention = lock.retention is not None and await authorizer.allows("s3:GetObjectRetention", name, call, context)
@@ -47,6 +49,6 @@ async def visible_lock(
 
 
 async def sees_whole_lock(authorizer: Authorizer, name: ObjectName, call: Call, context: Context) -> bool:
-    """Whether `visible_lock` would leave out nothing, whichever lock the version has."""
+    """Return whether the caller may read both the retention and the legal hold of a version."""
     retention = await authorizer.allows("s3:GetObjectRetention", name, call, context)
     return retention and await authorizer.allows("s3:GetObjectLegalHold", name, call, context)

@@ -1,7 +1,8 @@
-"""Accepts a policy that is to be stored, or put into a session token, only if all API processes can read it.
+"""Validates a new policy, and accepts it for storage or for a session token only if all API processes can read it.
 
-Until the feature level is raised, some of them may be of an older release. Those would refuse every request of a user,
-or to a bucket, whose policy they cannot compile. Until then, a policy of MinIO is stored as its translation.
+Until the feature level is raised, some API processes may run an older release. They would refuse every request of a
+user, or to a bucket, whose policy they cannot compile. So below the required level, a MinIO policy is stored as its
+translation to IAM.
 """
 
 from api.core.access.policies.condition_keys import CALL
@@ -13,14 +14,15 @@ from metaraft.protocol.iam.model import DIALECT_LEVEL
 
 
 async def parse_new(meta: AccessMetadata, document: bytes | str, kind: Kind, bucket: str = "") -> Policy:
-    """As `parse`. Raises Refused (MalformedPolicy, LevelTooLow), Unavailable."""
+    """Parse a new policy, and check that the cluster's feature level supports it. Raises Refused (MalformedPolicy,
+    LevelTooLow), Unavailable."""
     policy = parse(document, kind, bucket)
     if policy.translation:
         try:
-            await meta.require_level(DIALECT_LEVEL, "This policy of MinIO")
+            await meta.require_level(DIALECT_LEVEL, "This MinIO policy")
         except Refused:
             if any(CALL in one.keys and not one.allows and len(one.actions) == 1 for one in policy.statements):
-                raise  # older processes would ignore this Deny of a part of an action
+                raise  # older releases would ignore a Deny that covers only some requests of an action
             return await parse_new(meta, policy.translation, kind, bucket)
         return policy
     try:

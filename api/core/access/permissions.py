@@ -1,17 +1,17 @@
-"""Permissions on buckets in a few words, and the identity policy that grants them. Pure.
+"""Simple permissions on buckets, such as `read` and `write`, and the identity policy that grants them. Does no I/O.
 
-A place is a bucket, or the keys of one that begin with a prefix: `photos`, `photos/2026/`. The permissions:
+A permission applies to a bucket, or to the keys with a prefix in a bucket: `photos`, `photos/2026/`. The permissions:
 
-| right | allows |
+| permission | allows |
 |---|---|
-| read | to read objects, their versions and tags |
-| write | to store objects, also in parts, and to set tags |
-| delete | to delete objects; with versioning, previous versions stay |
-| list | to list keys, versions and uploads |
-| past | to do in snapshots and the history what `read` and `list` allow |
-| snapshot | to take snapshots of a whole bucket, but not to remove them |
-| import | to give new versions of a whole bucket their ids and dates, and to write without notifications |
-| all | all of S3, also to delete versions and, for a whole bucket, to change its settings and to delete it |
+| read | reading objects, their versions and tags |
+| write | storing objects, also in parts, and setting tags |
+| delete | deleting objects; with versioning, previous versions remain |
+| list | listing keys, versions and uploads |
+| past | using `read` and `list` in snapshots and the history |
+| snapshot | taking snapshots of an entire bucket, but not removing them |
+| import | setting the ids and dates of new versions in an entire bucket, and writing without notifications |
+| all | all of S3, including deleting versions and, for an entire bucket, changing its settings and deleting it |
 """
 
 import re
@@ -36,7 +36,8 @@ _ON_OBJECTS: dict[Right, tuple[str, ...]] = {
     "all": ("s3:*",),
 }
 _LOCATION = "s3:GetBucketLocation"
-"""Some clients ask for it before anything else, so each right includes it."""
+"""The action that every permission includes, because some clients request the bucket's location before anything
+else."""
 _LISTING = ("s3:ListBucket", "s3:ListBucketVersions", "s3:ListBucketMultipartUploads")
 
 _ARN = "arn:aws:s3:::"
@@ -44,17 +45,18 @@ _SPECIAL = re.compile(r"[*?$]")
 _ESCAPED = re.compile(r"\$\{([*?$])\}")
 
 POLICY_NAME = "rights"
-"""The inline policy that has the permissions of a user or a group."""
+"""The name of the inline policy that stores the simple permissions of a user or a group."""
 
 DISABLED, DISABLED_GROUP = "DisabledUser", "DisabledGroup"
-"""The names of the inline policy of a disabled user and of a disabled group."""
+"""The names of the inline policies that mark a user and a group as disabled."""
 DISABLING_POLICY = '{"Version":"2012-10-17","Statement":[{"Effect":"Deny","Action":"*","Resource":"*"}]}'
 
 
 class Grant(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The same permissions on each of several places."""
+    """A set of permissions that applies to each of several buckets or prefixes."""
 
     places: tuple[str, ...] = msgspec.field(name="buckets")
+    """The buckets or prefixes that the permissions apply to, each as `BUCKET` or `BUCKET/PREFIX`."""
     rights: tuple[Right, ...]
 
     def __str__(self) -> str:
@@ -62,7 +64,7 @@ class Grant(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Rights(msgspec.Struct, frozen=True):
-    """The grants of one policy. No two of them have the same permissions."""
+    """The simple permissions that one policy grants. No two of its grants have the same set of permissions."""
 
     grants: tuple[Grant, ...]
 
@@ -71,35 +73,42 @@ class Rights(msgspec.Struct, frozen=True):
 
     @property
     def places(self) -> tuple[str, ...]:
-        """The places of all grants, each once."""
+        """The buckets and prefixes of all grants, without duplicates."""
         return tuple(dict.fromkeys(place for grant in self.grants for place in grant.places))
 
     @property
     def buckets(self) -> tuple[str, ...]:
-        """The names of the buckets, each once."""
+        """The names of the buckets of all grants, without duplicates."""
         return tuple(dict.fromkeys(place.partition("/")[0] for place in self.places))
 
 
 def rights_of(*grants: Grant) -> Rights:
-    """Permissions without repetitions. Raises Refused (InvalidArgument) if something is missing."""
+    """Validate grants, and merge them into a set of permissions without duplicates. Raises Refused (InvalidArgument) if
+    a grant is incomplete or invalid."""
     if not grants or not all(grant.places and grant.rights for grant in grants):
         raise Refused(
-            "InvalidArgument", "rights need buckets, and any of read, write, delete, list, past, snapshot, import, all"
+            "InvalidArgument",
+            "specify at least one bucket and at least one of the permissions read, write, delete, list, past, "
+            "snapshot, import, all",
         )
     if any(set(grant.rights) <= {"past", "snapshot", "import"} for grant in grants):
-        raise Refused("InvalidArgument", "past, snapshot and import extend the other rights; give one of them too")
+        raise Refused(
+            "InvalidArgument",
+            "past, snapshot and import only extend the other permissions; also give read, write, delete, list or all",
+        )
     for right in ("snapshot", "import"):
         if any(right in grant.rights and place.partition("/")[2] for grant in grants for place in grant.places):
-            raise Refused("InvalidArgument", f"the right {right} is for whole buckets, not for a prefix")
+            raise Refused("InvalidArgument", f"the permission {right} applies only to entire buckets, not to a prefix")
     places: dict[tuple[Right, ...], dict[str, None]] = {}
     for grant in grants:
-        named = (place[:-1] if place.find("/") == len(place) - 1 else place for place in grant.places)  # `photos/`
+        # `photos/` means the same as `photos`.
+        named = (place[:-1] if place.find("/") == len(place) - 1 else place for place in grant.places)
         places.setdefault(tuple(dict.fromkeys(grant.rights)), {}).update(dict.fromkeys(named))
     return Rights(tuple(Grant(tuple(named), rights) for rights, named in places.items()))
 
 
 def policy_of(granted: Rights) -> str:
-    """The identity policy that grants the permissions, and nothing else."""
+    """Return the identity policy that grants exactly these permissions."""
     statements = [statement for grant in granted.grants for statement in _statements(grant)]
     return msgspec.json.encode({"Version": "2012-10-17", "Statement": statements}).decode()
 
@@ -108,7 +117,7 @@ def _statements(grant: Grant) -> list[dict[str, Any]]:
     rights, everything = grant.rights, "all" in grant.rights
     keys = [_escape(place if "/" in place else f"{place}/") + "*" for place in grant.places]
     on_objects = dict.fromkeys(action for right in rights for action in _ON_OBJECTS[right])
-    # `rights_in` finds places and permissions in the statements that have a Sid.
+    # `rights_in` recovers the buckets, prefixes and permissions from the statements that have a Sid.
     statements = [_allow(on_objects, keys) | {"Sid": "".join(map(str.title, rights))}]
     listing = _LISTING if everything or "list" in rights else ()
     whole = [place for place in grant.places if "/" not in place]
@@ -132,7 +141,7 @@ def _statements(grant: Grant) -> list[dict[str, Any]]:
 
 
 def rights_in(document: str) -> Rights | None:
-    """The permissions that a policy grants, if `policy_of` made it; else None."""
+    """Return the simple permissions that a policy grants, or None if `policy_of` did not generate the policy."""
     try:
         found = rights_of(*(_grant_in(each) for each in msgspec.json.decode(document)["Statement"] if "Sid" in each))
     except (*UNDECODABLE, LookupError, TypeError, AttributeError, Refused):
@@ -151,5 +160,5 @@ def _allow(actions: Iterable[str], resources: Iterable[str]) -> dict[str, Any]:
 
 
 def _escape(text: str) -> str:
-    """Text in a pattern that matches only itself."""
+    """Escape the wildcards and variables in a text, so that as a policy pattern it matches only itself."""
     return _SPECIAL.sub(r"${\g<0>}", text)

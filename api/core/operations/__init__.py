@@ -1,1 +1,1 @@
-"""The operations on buckets, objects and uploads, which the S3 dialect and the REST API both call."""
+"""The operations on buckets, objects and uploads, which the S3 API and the REST API both call."""

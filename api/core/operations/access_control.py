@@ -1,4 +1,7 @@
-"""Builds the access control of a process, so that the steward decides as an API process does."""
+"""Builds the keyring, the key service and the authorizer of a process.
+
+The steward and the API processes share this function, so that they make the same authorization decisions.
+"""
 
 from collections.abc import Callable
 

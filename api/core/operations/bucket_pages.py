@@ -18,8 +18,10 @@ type Read = Callable[[Query[Any]], Awaitable[Any]]
 
 
 async def read_buckets(read: Read, query: ListBuckets) -> BucketsFound:
-    """Read one page of buckets, with the usage and the settings that the query asks for. A bucket that is deleted
-    meanwhile may be left out. Raises the errors of `read`."""
+    """Read one page of buckets, with the usage and the settings that the query requests.
+
+    A bucket that is deleted during the read may be left out. Errors of `read` propagate.
+    """
     page = cast(BucketsFound, await read(query))
     if not page.buckets or page.usages or page.settings or not (query.with_usage or query.settings):
         return page
@@ -34,7 +36,7 @@ async def read_buckets(read: Read, query: ListBuckets) -> BucketsFound:
 
 
 async def read_all_buckets(read: Read, query: ListBuckets) -> BucketsFound:
-    """As `read_buckets`, but also read all following pages, and return them joined into one."""
+    """Read all pages of a bucket listing with `read_buckets`, and return them joined into one page."""
     whole = page = await read_buckets(read, query)
     while page.more:
         page = await read_buckets(read, replace(query, after=page.next_after or page.buckets[-1].name))
@@ -45,5 +47,5 @@ async def read_all_buckets(read: Read, query: ListBuckets) -> BucketsFound:
 
 
 def usage_by_name(page: BucketsFound) -> dict[str, Usage]:
-    """The usage of each bucket in a page, by the bucket's name. The query of the page must have set `with_usage`."""
+    """Return the usage of each bucket in a page, by bucket name. The query for the page must have set `with_usage`."""
     return {bucket.name: usage for bucket, usage in zip(page.buckets, page.usages, strict=True)}

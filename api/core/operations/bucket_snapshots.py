@@ -1,4 +1,5 @@
-"""Takes and removes the snapshots of a bucket, sets its history and its schedules, and finds points in time."""
+"""Creates and removes the snapshots of a bucket, configures its history and snapshot schedules, and resolves labels and
+timestamps to points in time."""
 
 import time
 from collections.abc import Callable
@@ -20,28 +21,34 @@ _LABELS_NAMED = 3
 
 
 class Snapshots:
-    """Operations on the snapshots and history of a bucket. Each raises Refused (NoSuchBucket, LevelTooLow), and as its
-    command."""
+    """Operations on the snapshots and the history of a bucket.
+
+    Every method raises Refused if the bucket does not exist (NoSuchBucket) or the feature level is too low
+    (LevelTooLow), and passes on the errors of the command that it commits.
+    """
 
     def __init__(self, meta: Metadata, clock: Callable[[], float]) -> None:
         self._meta = meta
         self._clock = clock
 
     async def find(self, bucket: str, call: Call) -> SnapshotsFound:
-        """The snapshots and history of a bucket."""
+        """Return the snapshots of a bucket and the state of its history."""
         return await read(self._meta, GetSnapshots(bucket), call)
 
     async def take(self, bucket: str, label: str, call: Call) -> Snapshot:
-        """Take a snapshot."""
+        """Create a snapshot of the bucket with this label, and return it."""
         key = call.commit_key("AddSnapshot", bucket, "", label)
         return (await commit(self._meta, AddSnapshot(bucket, label), call, key)).snapshot
 
     async def change(self, command: RemoveSnapshot | SetHistory | SetSchedules, call: Call) -> None:
-        """Change what a bucket keeps."""
+        """Commit a command that removes a snapshot, or sets the history or the snapshot schedules of a bucket."""
         await commit(self._meta, command, call, call.commit_key("ChangePast", command.bucket, "", command))
 
     async def erase(self, bucket: str, key: str, call: Call) -> Erased:
-        """Erase a key from snapshots and history, or as many of its versions as the time of one request allows."""
+        """Erase the versions of a key from the bucket's snapshots and history.
+
+        Stops early if the request runs out of time; the result then has `more` set.
+        """
         until, versions = listing_until(self._clock(), call), 0
         while True:
             done = await commit(self._meta, EraseKey(bucket, key), call)
@@ -50,14 +57,16 @@ class Snapshots:
                 return Erased(versions, done.more)
 
     async def point(self, bucket: str, text: str, call: Call) -> Point:
-        """The point that a label or a time names. Raises as `locate`."""
+        """Return the point in the bucket's past for a snapshot label or a timestamp. See `locate` for the errors."""
         return (await self.locate(bucket, text, call))[1]
 
     async def locate(self, bucket: str, text: str, call: Call) -> tuple[Bucket, Point, int]:
-        """The bucket, the point that a label or a time in ISO 8601 names, and the time of that point.
+        """Resolve a snapshot label or an ISO 8601 timestamp. Return the bucket, the point in its past, and the time of
+        that point.
 
-        A label is resolved to its revision, so the point never names a later snapshot with the same label. Raises
-        Refused (NoSuchSnapshot, InvalidTime, OutsideHistory).
+        A label is resolved to its revision, so the point never refers to a later snapshot with the same label. Raises
+        Refused if the label is unknown (NoSuchSnapshot), the timestamp is invalid (InvalidTime), or the history does
+        not cover it (OutsideHistory).
         """
         found = await self.find(bucket, call)
         snapshots = [listed.snapshot for listed in found.snapshots]
@@ -68,9 +77,12 @@ class Snapshots:
         if oldest_ms is None or time_ms < oldest_ms:
             reason = "keeps no history" if oldest_ms is None else f"has a history that begins at {iso_time(oldest_ms)}"
             earlier = [one for one in snapshots if one.created_ms <= time_ms]
-            other = f"; the last snapshot before it is {earlier[-1].label!r}" if earlier else ""
-            raise Refused("OutsideHistory", f"the bucket {bucket!r} {reason}, so it lacks {iso_time(time_ms)}{other}")
-        await commit(self._meta, Touch(), call)  # a time can be read once the log has an entry after it
+            other = f"; the last snapshot before that time is {earlier[-1].label!r}" if earlier else ""
+            raise Refused(
+                "OutsideHistory",
+                f"the bucket {bucket!r} {reason}, so its state at {iso_time(time_ms)} is not available{other}",
+            )
+        await commit(self._meta, Touch(), call)  # a point in time is only readable once the log has a later entry
         return found.past.bucket, Point(time_ms=time_ms), time_ms
 
 
@@ -79,16 +91,19 @@ def _labeled(bucket: str, snapshots: list[Snapshot], label: str) -> Snapshot:
         if snapshot.label == label:
             return snapshot
     newest = ", ".join(repr(one.label) for one in reversed(snapshots[-_LABELS_NAMED:]))
-    others = f"its newest: {newest}" if newest else "it has none"
+    others = f"its newest snapshots are {newest}" if newest else "it has no snapshots"
     raise Refused("NoSuchSnapshot", f"the bucket {bucket!r} has no snapshot {label[:100]!r}; {others}")
 
 
 def _past_time(text: str) -> int:
-    """A time with a zone that has passed. Raises Refused (InvalidTime)."""
+    """Parse a timestamp and return it in Unix milliseconds.
+
+    Raises Refused (InvalidTime) if it is malformed, lacks a time zone, or is in the future.
+    """
     time_ms, now_ms = parse_iso_ms(text), int(time.time() * 1000)
     if time_ms is None or time_ms < 0 or not any(sign in text.partition(":")[2] for sign in "Z+-"):
-        example = "a time in ISO 8601 with a zone, such as 2026-12-26T14:30:00Z"
-        raise Refused("InvalidTime", f"{text[:100]!r} is neither a label nor {example}")
+        example = "an ISO 8601 time with a time zone, such as 2026-12-26T14:30:00Z"
+        raise Refused("InvalidTime", f"{text[:100]!r} is neither a snapshot label nor {example}")
     if time_ms > now_ms:
         raise Refused("InvalidTime", f"{text[:100]} is in the future; the cluster's time is {iso_time(now_ms)}")
     return time_ms

@@ -1,4 +1,4 @@
-"""Buckets: create, find, list, configure, delete."""
+"""Operations that create, find, list, configure and delete buckets."""
 
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import suppress
@@ -55,28 +55,33 @@ from metaraft.protocol.queries.objects import ListVersions
 from metaraft.protocol.queries.uploads import ListUploads
 
 CACHE_S = 0.5
-"""Maximum age of a cached row, from the start of its read. Only writes use the cache, because their commit
-checks the bucket again. But when it refuses a plain write, the content has reached the disks or the log. So
-`set_encryption` waits for this long. So do `set_scheme` and `set_compression`, because a commit accepts any chunks."""
+"""The maximum age of a cached bucket row, measured from the start of its read.
+
+Only writes use the cache, because their commit checks the bucket again. But by the time a commit refuses an unencrypted
+write, the plaintext has already reached the disks or the log. So `set_encryption` waits this long for the caches to
+expire. `set_scheme` and `set_compression` wait too, because a commit accepts chunks of any scheme and compression.
+"""
 
 EARLY_SHARE = 0.2
-"""In this last share of `CACHE_S` one write reads the row again, so that the others need not wait for it."""
+"""The final fraction of `CACHE_S` in which one write refreshes the cached row, so that other writes need not wait for a
+read."""
 
 _CACHE_MAX = 1024
 
 KEY_ID_CHARS_MAX = 2048
-"""AWS KMS API reference, `KeyId`."""
+"""The maximum length of a KMS key id (AWS KMS API reference, `KeyId`)."""
 
 ABORTS_S = 30.0
-"""How long one request may abort uploads. Clients wait a minute, and their retry continues the work."""
+"""How long one DeleteBucket request may spend on aborting multipart uploads. Clients wait for a minute, and their retry
+continues the work."""
 _ABORTS_AT_ONCE = 16
 
 _LISTING_ATTEMPTS = 10
-"""How often a listing of buckets that takes several queries may begin."""
+"""How many times a bucket listing that needs several queries is attempted while buckets keep changing."""
 
 
 class Buckets:
-    """Operations on buckets. Their rows are cached for writes; reads always query the metadata."""
+    """Operations on buckets. Writes use a cache of bucket rows; reads always query the metadata."""
 
     def __init__(
         self,
@@ -88,8 +93,11 @@ class Buckets:
         *,
         compress: bool = False,
     ) -> None:
-        """New buckets get the coding `coded` or else the `scheme`, and are encrypted with the named `key` if any.
-        With `compress` they compress their plain objects."""
+        """Set the defaults for new buckets.
+
+        New buckets use the erasure coding `coded` if it is set, and otherwise `scheme`. They are encrypted with the
+        named key `key`, if given. With `compress`, they compress their unencrypted objects.
+        """
         self._meta = meta
         self._scheme = scheme
         self._coded = coded
@@ -111,11 +119,13 @@ class Buckets:
         settings: dict[str, bytes] | None = None,
         lock: BucketLock | None = None,
     ) -> Bucket:
-        """Create a bucket. `scheme` None: the default of the cluster; `region`: the one that the client named, if any;
-        `settings` and `lock`: those that it starts with.
+        """Create a bucket and return it.
 
-        Raises Refused (InvalidBucketName, BucketAlreadyExists; LevelTooLow for a coding, a region, settings or a lock;
-        InvalidArgument for a default coding that the disks cannot carry).
+        A `scheme` of None selects the cluster's default. `region` is the region that the client specified, if any.
+        `settings` and `lock` are the bucket's initial settings and object lock.
+
+        Raises Refused: InvalidBucketName; BucketAlreadyExists; LevelTooLow if erasure coding, a region, settings or a
+        lock need a higher feature level; InvalidArgument if the disks cannot support the default erasure coding.
         """
         check_bucket(name)
         compression = await self.first_compression()
@@ -131,20 +141,25 @@ class Buckets:
         if scheme is None and self._coded:
             try:
                 return await create(await self.coding(self._coded, call))
-            except Refused as error:  # with `auto`, a cluster that is too small or too old gets replicas
+            # With `auto`, use replicas if the cluster is too small or its feature level too low.
+            except Refused as error:
                 if self._coded != "auto" or error.code not in ("InvalidArgument", "LevelTooLow"):
                     raise
         return await create(scheme or self._scheme)
 
     async def first_coding(self, call: Call) -> str:
-        """The coding of a new bucket, like `4+2`. Empty if a new bucket keeps replicas."""
+        """Return the erasure coding that a new bucket would get, such as `4+2`, or an empty string if it would use
+        replicas."""
         with suppress_refused("InvalidArgument"):
             scheme = await self.coding(self._coded, call)
             return f"{scheme.k}+{scheme.m}"
         return ""
 
     async def first_compression(self) -> Compression | None:
-        """The compression of a new bucket. A cluster whose level is too low for it still creates buckets."""
+        """Return the compression setting for a new bucket.
+
+        Returns None if the feature level is too low for compression, so that such a cluster can still create buckets.
+        """
         if self._first_compression is not None:
             with suppress_refused("LevelTooLow"):
                 await self._meta.require_level(COMPRESSION_LEVEL, "compression")
@@ -152,7 +167,8 @@ class Buckets:
         return None
 
     async def check_new(self, name: str, scheme: Scheme | None, call: Call) -> None:
-        """Raises as `create` for a bucket's name and scheme, and creates nothing."""
+        """Check that a bucket with this name and scheme could be created, without creating it. Raises the same errors
+        as `create`."""
         check_bucket(name)
         if scheme is None and self._coded not in ("", "auto"):
             scheme = await self.coding(self._coded, call)
@@ -160,38 +176,52 @@ class Buckets:
             await self._meta.require_level(3, "erasure coding")
         with suppress_refused("NoSuchBucket"):
             await self.find(name, call)
-            raise Refused("BucketAlreadyExists", f"there is a bucket {name!r} already; use `trilith bucket set`")
+            raise Refused(
+                "BucketAlreadyExists", f"the bucket {name!r} already exists; use `trilith bucket set` to change it"
+            )
 
     async def scheme(self, copies: int | None, coded: str | None, call: Call) -> Scheme | None:
-        """The scheme with this number of copies or this coding, if one is given. Raises Refused (InvalidArgument) if
-        no write could succeed with it: a write needs most of the replicas at once."""
+        """Return the storage scheme for a number of copies or an erasure coding, or None if neither is given.
+
+        Raises Refused (InvalidArgument) if no write could succeed with the scheme, because a write must store a
+        majority of the replicas.
+        """
         if copies is None:
             return None if coded is None else await self.coding(coded, call)
         if coded is not None:
-            raise Refused("InvalidArgument", "a bucket has either copies or a coding")
+            raise Refused(
+                "InvalidArgument", "specify either a number of copies or erasure coding for a bucket, not both"
+            )
         disks = await self.disks(call)
         copies_max = min(COPIES_MAX, max(1, 2 * disks - 1))
         if not 1 <= copies <= copies_max:
-            message = f"copies is {copies}; with {plural(disks, 'disk')} it can be 1 to {copies_max}"
+            message = f"copies is {copies}, but with {plural(disks, 'disk')} it must be 1 to {copies_max}"
             raise Refused("InvalidArgument", message, limit={"copies_max": copies_max})
         return Replicated(copies)
 
     async def coding(self, text: str, call: Call) -> Coded:
-        """The scheme that `4+2` or `auto` names. Raises Refused (InvalidArgument), which names the schemes that the
-        disks can carry."""
+        """Parse an erasure coding such as `4+2` or `auto`, and return its scheme.
+
+        Raises Refused (InvalidArgument) if the text is malformed or the disks cannot support the scheme. The message
+        lists the schemes that the disks can support.
+        """
         if (match := CODING.fullmatch(text)) is None:
-            raise Refused("InvalidArgument", f"coded is {text[:20]!r}; it must be like 4+2, or auto")
+            raise Refused(
+                "InvalidArgument", f"the erasure coding {text[:20]!r} is not valid; write it like 4+2, or use auto"
+            )
         disks = (await read(self._meta, GetSpace(), call)).space.disks
         scheme = automatic(disks) if text == "auto" else Coded(int(match[1]), int(match[2]))
         if reason := not_carried(scheme, disks):
             raise Refused("InvalidArgument", reason)
-        assert scheme is not None, "disks that carry a scheme carry an automatic one"
+        assert scheme is not None, "if the disks support any erasure coding, `auto` finds a scheme"
         return scheme
 
     async def delete(self, name: str, call: Call, *, with_uploads: bool = False) -> None:
-        """Delete an empty bucket. Multipart uploads in progress make it non-empty, unless `with_uploads` aborts them.
+        """Delete an empty bucket. Multipart uploads in progress make it non-empty, unless `with_uploads` is set, which
+        aborts them.
 
-        Raises Refused (NoSuchBucket, BucketNotEmpty: nothing is aborted then), Unavailable (TooManyUploads).
+        Raises Refused (NoSuchBucket, BucketNotEmpty) without aborting any upload, and Unavailable (TooManyUploads) if
+        one request cannot abort all uploads.
         """
         _check_may_exist(name)
         self._cache.pop(name, None)
@@ -201,19 +231,21 @@ class Buckets:
         await commit(self._meta, DeleteBucket(name=name), call, call.commit_key("DeleteBucket", name, "", None))
 
     async def find(self, name: str, call: Call) -> BucketFound:
-        """The bucket and its usage. Raises Refused (NoSuchBucket), and as `read`."""
+        """Return the bucket and its usage. Raises Refused (NoSuchBucket), and the errors of `read`."""
         _check_may_exist(name)
         return await read(self._meta, GetBucket(name=name), call)
 
     async def now(self, name: str, call: Call) -> BucketFound:
-        """The bucket that has the name now, whichever the call was authorized for. Raises Refused (NoSuchBucket)."""
+        """Return the bucket that currently has this name, even if the call was authorized for an earlier bucket of that
+        name. Raises Refused (NoSuchBucket)."""
         _check_may_exist(name)
         return await self._meta.read(GetBucket(name=name), deadline=call.deadline, trace_id=call.trace_id)
 
     async def list(
         self, after: str, limit: int, call: Call, *, prefix: str = "", owner: str | None = None
     ) -> BucketsFound:
-        """At most `limit` buckets after `after`, by name; only those of `owner`, unless it is None."""
+        """List up to `limit` buckets whose names sort after `after`. If `owner` is not None, list only that owner's
+        buckets."""
         return await read(self._meta, ListBuckets(after=after, limit=limit, prefix=prefix, owner=owner), call)
 
     async def page(
@@ -227,13 +259,16 @@ class Buckets:
         shows: Callable[[BucketsFound], Awaitable[Iterable[bool]]] | None,
         settings: tuple[str, ...] = (),
     ) -> tuple[tuple[Bucket, ...], str | None]:
-        """As `list`, by as many queries as it takes, and only the buckets that `shows` accepts of each page, which has
-        these `settings`. Also returns where the next page begins, which is no hidden bucket's name.
+        """Return up to `limit` visible buckets, and the position at which the next page begins. Sends as many queries
+        as necessary.
+
+        `shows` receives each queried page, including the requested `settings`, and decides which of its buckets are
+        visible. The returned position never reveals the name of a hidden bucket.
 
         Raises Unavailable (SlowDown) if buckets keep changing between the queries.
         """
         for _ in range(_LISTING_ATTEMPTS):
-            revision, pages = self._meta.access_revision, []  # it rises when a bucket is created or deleted
+            revision, pages = self._meta.access_revision, []  # the revision rises when a bucket is created or deleted
             count, after = 0, cast("str | None", start)
             while after is not None and (shows or count < limit):
                 most = LIST_LIMIT_MAX if shows else min(LIST_LIMIT_MAX, limit - count)
@@ -247,7 +282,9 @@ class Buckets:
                     for one in (compress(page.buckets, await shows(page)) if shows else page.buckets)
                 ]
                 return tuple(found[:limit]), found[limit - 1].name if len(found) > limit else after
-        raise Unavailable("SlowDown", "buckets or access rules have changed during each attempt to list the buckets")
+        raise Unavailable(
+            "SlowDown", "buckets or access rules changed during every attempt to list the buckets; try again"
+        )
 
     async def set_versioning(self, name: str, versioning: Literal["enabled", "suspended"], call: Call) -> None:
         """Enable or suspend versioning. Raises Refused (NoSuchBucket, InvalidBucketState)."""
@@ -256,9 +293,10 @@ class Buckets:
         await commit(self._meta, command, call, call.commit_key("SetVersioning", name, "", versioning))
 
     async def set_scheme(self, name: str, scheme: Scheme, call: Call) -> None:
-        """Change the replicas or the coding of each chunk: at once for new objects, in the background for the others.
+        """Change the number of replicas or the erasure coding of a bucket.
 
-        Raises Refused (NoSuchBucket, InvalidScheme, InvalidBucketState, LevelTooLow).
+        New objects use the scheme immediately, and existing objects are converted in the background. Raises Refused
+        (NoSuchBucket, InvalidScheme, InvalidBucketState, LevelTooLow).
         """
         _check_may_exist(name)
         command = SetScheme(bucket=name, scheme=scheme)
@@ -267,7 +305,8 @@ class Buckets:
         await trio.sleep(CACHE_S)
 
     async def set_compression(self, name: str, compression: Compression, call: Call) -> None:
-        """Replace the compression. It applies to every write that begins after this returns.
+        """Replace the compression setting of a bucket. The setting applies to every write that begins after this method
+        returns.
 
         Raises Refused (NoSuchBucket, LevelTooLow).
         """
@@ -277,7 +316,8 @@ class Buckets:
         await trio.sleep(CACHE_S)
 
     async def set_caching(self, command: SetCaching, call: Call) -> None:
-        """Change what caches may keep. Raises Refused (NoSuchBucket, InvalidArgument, LevelTooLow)."""
+        """Change the settings that control how HTTP caches and edges may cache the bucket's objects. Raises Refused
+        (NoSuchBucket, InvalidArgument, LevelTooLow)."""
         _check_may_exist(command.bucket)
         check_cache_control(command.cache_control or "")
         await commit(self._meta, command, call, call.commit_key("SetCaching", command.bucket, "", command))
@@ -291,59 +331,65 @@ class Buckets:
         await commit(self._meta, SetBucketLock(name, lock), call, call.commit_key("SetBucketLock", name, "", lock))
 
     async def set_encryption(self, name: str, encryption: BucketEncryption | None, call: Call) -> None:
-        """Replace or remove the encryption of new objects. It applies to every write that begins after this returns.
+        """Replace or remove the default encryption of a bucket. The change applies to every write that begins after
+        this method returns.
 
-        As in S3, the key need not exist yet. Raises Refused (NoSuchBucket, NoSuchNamedKey for an invalid id,
-        LevelTooLow).
+        As in S3, the key need not exist yet. Raises Refused (NoSuchBucket, LevelTooLow; NoSuchNamedKey for an invalid
+        key id).
         """
         _check_may_exist(name)
         if encryption is not None:
             if len(encryption.key) > KEY_ID_CHARS_MAX:
-                raise Refused("InvalidArgument", f"the id of a key has at most {KEY_ID_CHARS_MAX} characters")
+                raise Refused("InvalidArgument", f"a KMS key id must have at most {KEY_ID_CHARS_MAX} characters")
             key_name(encryption.key)
-        if encryption is not None or (await self.find(name, call)).bucket.encryption is not None:  # also below level 3
+        # Skip a removal that changes nothing, so that it succeeds below feature level 3.
+        if encryption is not None or (await self.find(name, call)).bucket.encryption is not None:
             commit_key = call.commit_key("SetBucketEncryption", name, "", encryption)
             await commit(self._meta, SetBucketEncryption(name, encryption), call, commit_key)
-        await trio.sleep(CACHE_S)  # also without a commit: an earlier attempt may just have made it
+        await trio.sleep(CACHE_S)  # wait even without a commit, because an earlier attempt may have just committed
 
     async def require_key(self, key_id: str, call: Call) -> None:
-        """Raises Refused (NoSuchNamedKey) unless writes could find this key."""
+        """Check that the named key exists or is the default key. Raises Refused (NoSuchNamedKey) otherwise."""
         name = key_name(key_id)
         if name != DEFAULT_KEY and (await read(self._meta, GetNamedKey(name), call)).key is None:
             raise no_such_key(name)
 
     async def has_lock(self, name: str, call: Call) -> bool:
-        """Whether a bucket has object lock. It never loses that, so only a cached row without it is read again."""
+        """Return whether a bucket has object lock enabled.
+
+        Object lock can never be disabled, so the cached row is only read again if it shows no lock.
+        """
         if (await self.for_writing(name, call)).lock is not None:
             return True
         self.forget(name)
         return (await self.for_writing(name, call)).lock is not None
 
     async def require_lock(self, name: str, call: Call) -> None:
-        """Raises Refused (NoSuchBucket, NoObjectLock) unless a bucket has object lock."""
+        """Check that a bucket has object lock enabled. Raises Refused (NoSuchBucket, NoObjectLock) otherwise."""
         if not await self.has_lock(name, call):
             raise Refused("NoObjectLock", f"the bucket {name!r} does not have object lock enabled")
 
     async def level(self, call: Call) -> int:
-        """The feature level of the cluster, or 0 from the members of releases up to level 3."""
+        """Return the cluster's feature level. Members of releases up to level 3 do not report it, and the result is
+        then 0."""
         return (await read(self._meta, GetSpace(), call)).space.level
 
     async def disks(self, call: Call) -> int:
-        """The number of disks that new chunks can be stored on."""
+        """Return the number of disks that can accept new chunks."""
         found = await read(self._meta, GetSpace(), call)
         return sum(disk.state == "active" and disk.weight > 0 for disk in found.space.disks)
 
     async def has_class(self, name: str, call: Call) -> bool:
-        """Whether the cluster defines a storage class."""
+        """Return whether the cluster defines a storage class with this name."""
         return name in (await read(self._meta, GetSpace(), call)).space.classes
 
     async def setting(self, name: str, setting: str, call: Call) -> BucketSettingFound:
-        """A bucket with one of its settings, as the bytes that were set. Raises Refused (NoSuchBucket)."""
+        """Return a bucket together with the raw bytes of one of its settings. Raises Refused (NoSuchBucket)."""
         _check_may_exist(name)
         return await read(self._meta, GetBucketSetting(bucket=name, name=setting), call)
 
     async def set_setting(self, name: str, setting: str, value: bytes | None, call: Call) -> None:
-        """Set a setting, or remove it (None).
+        """Store a bucket setting, or remove it if `value` is None.
 
         `api.core.operations.settings` defines the format. Raises Refused (NoSuchBucket, BadSetting).
         """
@@ -354,22 +400,25 @@ class Buckets:
     async def replace_setting(
         self, name: str, setting: str, before: bytes | None, after: bytes | None, call: Call, change: object
     ) -> None:
-        """As `set_setting`, if the setting still has the value `before`. `change` identifies the request among retries.
+        """Change a bucket setting from `before` to `after` with compare-and-swap. `change` identifies the request
+        across its retries.
 
-        Also raises Refused (LevelTooLow), Unavailable (SettingChanged).
+        Raises Unavailable (SettingChanged) if the value is not `before`, Refused (LevelTooLow), and the errors of
+        `set_setting`.
         """
         command = SetBucketSetting(bucket=name, name=setting, value=after, replaces=before or b"")
         await commit(self._meta, command, call, call.commit_key("ReplaceBucketSetting", name, "", (setting, change)))
 
     async def access(self, name: str, call: Call) -> BucketAccessFound:
-        """A bucket's policy, ACL and other access settings. Raises Refused (NoSuchBucket)."""
+        """Return a bucket's policy, ACL and other access settings. Raises Refused (NoSuchBucket)."""
         _check_may_exist(name)
         return await read(self._meta, GetBucketAccess(name), call)
 
     async def for_writing(self, name: str, call: Call, asked: Choice | None = None) -> Bucket:
-        """A bucket's row, perhaps from the cache, but not if that row refuses the encryption that is `asked` for.
+        """Return a bucket's row for preparing a write, from the cache if possible.
 
-        Use it only to prepare a commit, which finds out whether the bucket was replaced (`Call.admit`).
+        The row is read again if the cached row would refuse the encryption `asked`. Use the result only to prepare a
+        commit, because the commit detects whether the bucket was replaced (`Call.admit`).
         """
         cached, began = self._cache.get(name), self._clock()
         valid_at = began if name in self._being_read else began + EARLY_SHARE * CACHE_S
@@ -387,13 +436,13 @@ class Buckets:
         return bucket
 
     def keep(self, bucket: Bucket, began: float) -> None:
-        """Cache a row from a read that was sent at `began`."""
+        """Cache a bucket row. `began` is the time at which the read of the row was sent."""
         if len(self._cache) >= _CACHE_MAX:
             self._cache.clear()
         self._cache[bucket.name] = (began + CACHE_S, bucket)
 
     def forget(self, name: str) -> None:
-        """Remove a row that may be out of date from the cache."""
+        """Remove a bucket's row from the cache, because it may be stale."""
         self._cache.pop(name, None)
 
     def forget_all(self) -> None:
@@ -402,12 +451,14 @@ class Buckets:
 
 
 class _Deletion:
-    """Deletes a bucket and its multipart uploads in progress. As in S3, only versions and delete markers prevent that.
+    """Deletes a bucket together with its multipart uploads in progress. As in S3, only versions and delete markers
+    prevent the deletion.
 
-    Normally one command deletes both; if that command is refused, the uploads stay. In two cases the uploads are
-    aborted first, with one command each. Either the bucket has more uploads than one command may abort, and the refusal
-    shows that it has no versions. Or the cluster is at level 1 and lacks the combined command, and this class checks
-    for versions itself.
+    Normally one command deletes the bucket and the uploads; if that command is refused, the uploads remain. In two
+    cases the uploads are aborted first, with one command each:
+
+    * The bucket has more uploads than one command may abort. That refusal also shows that the bucket has no versions.
+    * The cluster is at feature level 1 and lacks the combined command. This class then checks for versions itself.
     """
 
     def __init__(self, meta: Metadata, clock: Callable[[], float], name: str, call: Call) -> None:
@@ -419,7 +470,11 @@ class _Deletion:
         self._until = clock() + ABORTS_S
 
     async def run(self) -> None:
-        """Raises Refused (NoSuchBucket, BucketNotEmpty), Unavailable (TooManyUploads: another request continues)."""
+        """Delete the bucket and abort its uploads.
+
+        Raises Refused (NoSuchBucket, BucketNotEmpty), and Unavailable (TooManyUploads) if time runs out; a retry then
+        continues the work.
+        """
         key = self._call.commit_key("DeleteBucket", self._name, "", None)
         command = DeleteBucket(name=self._name, with_uploads=True)
         while True:
@@ -438,7 +493,7 @@ class _Deletion:
                 return
 
     def _step(self) -> Call:
-        """The call with a new deadline, for one command or query."""
+        """Return a copy of the call with a new deadline, for one command or query."""
         return replace(self._call, deadline=self._clock() + self._step_s)
 
     async def _abort_all_unless_kept(self) -> None:
@@ -453,9 +508,12 @@ class _Deletion:
                     pass
 
     async def _abort_some(self) -> bool:
-        """Abort the first uploads; False if there are none. Raises Unavailable after ABORTS_S."""
+        """Abort one page of uploads. Return False if there were no uploads. Raises Unavailable once `ABORTS_S` have
+        passed."""
         if self._clock() >= self._until:
-            message = f"not all uploads of {self._name!r} could be aborted in {ABORTS_S:g} s; try again"
+            message = (
+                f"could not abort all multipart uploads of the bucket {self._name!r} within {ABORTS_S:g} s; try again"
+            )
             raise Unavailable("TooManyUploads", message)
         found = await read(self._meta, ListUploads(bucket=self._name, limit=LIST_LIMIT_MAX), self._step())
         uploads, errors = iter(found.uploads), list[TrilithError]()
@@ -472,12 +530,13 @@ class _Deletion:
             try:
                 await commit(self._meta, command, self._step())
             except TrilithError as error:
-                if error.code != "NoSuchUpload":  # completed or aborted by another request
+                # NoSuchUpload means that another request completed or aborted the upload.
+                if error.code != "NoSuchUpload":
                     errors.append(error)
                     return
 
 
 def _check_may_exist(name: str) -> None:
-    """Raises Refused (NoSuchBucket) for a name that no bucket can have, without a query to the metadata."""
+    """Check, without a query, that a bucket could have this name. Raises Refused (NoSuchBucket) otherwise."""
     if not may_exist(name):
         raise Refused("NoSuchBucket", f"there is no bucket {name[:80]!r}")

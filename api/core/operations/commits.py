@@ -1,4 +1,4 @@
-"""Reads and commits on behalf of one call, and retries of a commit that references already stored chunks."""
+"""Runs metadata reads and commits on behalf of a call, and retries commits that reference already stored chunks."""
 
 from collections.abc import Callable
 
@@ -27,7 +27,7 @@ async def read[A](meta: Metadata, query: Query[A], call: Call) -> A:
     try:
         found = await call.read(meta, query)
     except Refused as error:
-        await call.confirm()  # only an authorized caller may learn that something is missing
+        await call.confirm()  # only an authorized caller may find out that something is missing
         _hide_owners_usage(error, call)
         raise
     if isinstance(query, GetObject) and isinstance(found, ObjectFound):
@@ -39,9 +39,10 @@ async def read[A](meta: Metadata, query: Query[A], call: Call) -> A:
 
 
 async def commit[R](meta: Metadata, command: Command[R], call: Call, key: bytes | None = None) -> R:
-    """Commit at most once under `key`, if the caller is still authorized and the call's buckets were not replaced.
+    """Commit a command at most once under the idempotency key `key`, and return its result.
 
-    Raises the errors of the metadata client.
+    The commit only takes effect if the caller is still authorized and the call's buckets were not replaced. Raises the
+    errors of the metadata client.
     """
     while (done := await maybe_commit(meta, command, call, key, call.authority.objects)) is None:
         rows, owners = dict(call.rows), dict(call.owners)
@@ -51,15 +52,18 @@ async def commit[R](meta: Metadata, command: Command[R], call: Call, key: bytes 
             if call.rows[name].owner != old.owner:
                 raise replaced(name)
         if call.owners != owners and not call.authority.confirmed:
-            raise Unavailable("AccessChanged", "the ownership of the bucket's objects has just been changed; try again")
+            raise Unavailable("AccessChanged", "the object ownership setting of the bucket has just changed; try again")
     return done
 
 
 async def maybe_commit[R](
     meta: Metadata, command: Command[R], call: Call, key: bytes | None, objects: Objects = ()
 ) -> R | None:
-    """One attempt of `commit`. Returns None if the call must be authorized again, because its rules or one of the
-    `objects` have changed; this process then knows of the change."""
+    """Make one attempt to commit a command, and return its result.
+
+    Returns None if the call must be authorized again, because its access rules or one of the `objects` have changed. In
+    that case, this process has already fetched the change.
+    """
     authority, began = call.authority, trio.current_time()
     try:
         done = await meta.commit(
@@ -79,7 +83,8 @@ async def maybe_commit[R](
     except Unavailable as error:
         if error.code != "AccessChanged":
             raise
-        await meta.read(GetSpace(), deadline=call.deadline, trace_id=call.trace_id)  # returns the changes
+        # The response carries the changes of the access rules.
+        await meta.read(GetSpace(), deadline=call.deadline, trace_id=call.trace_id)
         return None
     call.note_answered(began)
     authority.confirmed = True
@@ -88,13 +93,14 @@ async def maybe_commit[R](
 
 
 def _hide_owners_usage(error: Refused, call: Call) -> None:
-    """Raises QuotaExceeded without figures if they would tell another account about the owner's other buckets."""
+    """Replace a QuotaExceeded error with one that has no figures, if the figures would reveal the owner's total usage
+    to another account."""
     if error.code == "QuotaExceeded" and call.guest_in and error.message.startswith(OWNERS_QUOTA):
-        raise Refused(error.code, f"{OWNERS_QUOTA} has no room for this request") from None
+        raise Refused(error.code, f"{OWNERS_QUOTA} would be exceeded by this request") from None
 
 
 class Commits:
-    """Commits that follow a transfer or a read in the same request. They get a deadline of their own."""
+    """Runs commits that follow a data transfer or a read in the same request. Each such commit gets a new deadline."""
 
     def __init__(self, meta: Metadata, clock: Callable[[], float], commit_s: float) -> None:
         self._meta = meta
@@ -102,20 +108,21 @@ class Commits:
         self._commit_s = commit_s
 
     def renew(self, call: Call) -> None:
-        """Leave the call at least `commit_s`, however long the transfer of the body has taken."""
+        """Extend the call's deadline to at least `commit_s` from now, however long the transfer of the body has
+        taken."""
         call.deadline = max(call.deadline, self._clock() + self._commit_s)
 
     def renewed(self, call: Call) -> Call:
-        """A copy of the call, renewed for one of several steps."""
+        """Return a copy of the call with an extended deadline, for one step of a request that has several steps."""
         self.renew(step := replace(call))
         return step
 
     def is_over(self, call: Call) -> bool:
-        """Whether no time is left for another attempt."""
+        """Return whether the call's deadline has passed, so that no time is left for another attempt."""
         return self._clock() >= call.deadline
 
     async def commit[R](self, command: Command[R], call: Call, key: bytes | None) -> R:
-        """Commit at most once under `key`. Raises the errors of the metadata client."""
+        """Commit a command at most once under the idempotency key `key`. Raises the errors of the metadata client."""
         try:
             return await commit(self._meta, command, call, key)
         except Refused as error:
@@ -124,16 +131,19 @@ class Commits:
             raise with_header(error) from None
 
     async def maybe_commit[R](self, command: Command[R], call: Call, key: bytes | None) -> R | None:
-        """As `maybe_commit`, for a command that checks by itself the objects that decisions depended on."""
+        """Make one attempt to commit a command. Return None if the call must be authorized again.
+
+        Use it for a command that itself checks the objects that the authorization depended on.
+        """
         return await maybe_commit(self._meta, command, call, key)
 
     async def commit_stored[R](
         self, stored: Stored, build: Callable[[], Command[R]], call: Call, key: bytes | None
     ) -> R:
-        """Commit a command that references stored chunks. After Unavailable (PutAgain) the chunks are renewed, and the
-        command is built again, with the acknowledgements known by then.
+        """Commit a command that references stored chunks. After Unavailable (PutAgain), renew the chunks and rebuild
+        the command with the latest acknowledgements.
 
-        The idempotency key stays the same, because a command that ends in Unavailable has no effect and no stored
+        The idempotency key stays the same, because a command that fails with Unavailable has no effect and no stored
         result.
         """
         while True:

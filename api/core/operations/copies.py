@@ -1,8 +1,8 @@
-"""Copies of whole objects.
+"""Copies entire objects.
 
 A copy references the chunks of its source where it can. It stores the bytes again if those chunks would not survive the
-loss of a zone, or if its encryption differs from that of its source. Otherwise the source's key would open the copy for
-ever, and a readable MD5 could give away a hidden one.
+loss of a zone, or if it is encrypted differently from its source. Otherwise the source's key could decrypt the copy
+forever, and a readable MD5 could reveal a hidden MD5.
 """
 
 from collections.abc import Awaitable, Callable, Mapping
@@ -32,14 +32,15 @@ from metaraft.protocol.commands.objects import Condition, CopyObject
 from metaraft.protocol.model import Checksum, ChecksumAlgorithm, Version
 
 UNREAD = 0
-"""A revision that no version has.
+"""A placeholder revision that no version has.
 
-A copy names it as the source's revision when the source could not be read, so that the commit refuses any source.
+If the source could not be read, the copy command uses it as the source's revision, so that the commit refuses any
+source.
 """
 
 
 class Copies(Reads):
-    """The operation that copies an object."""
+    """Adds the copy operation to the object reads."""
 
     def __init__(
         self, meta: Metadata, buckets: Buckets, writer: Writer, reader: Reader, commits: Commits, keys: ObjectKeys
@@ -62,12 +63,14 @@ class Copies(Reads):
         require_tags: Callable[[Mapping[str, str]], Awaitable[None]] | None = None,
         source_key: bytes | None = None,
     ) -> Written:
-        """Write a new version of `target` (bucket, key) with the content of `source`. `source_key` is the client's key
-        of the source. The copy is encrypted as `new` or its bucket says, whatever the source is.
+        """Write a new version of `target` (bucket, key) with the content of `source`.
 
-        `algorithm` names a full-object checksum for the copy; the content is read if the source lacks that checksum.
-        `require_tags` authorizes the tags that are copied. Raises Refused (NoSuchBucket, NoSuchKey, NoSuchVersion,
-        PreconditionFailed), Unavailable (SourceChanged if the source changed during each attempt).
+        `source_key` is the SSE-C key of the source. The encryption of the copy follows `new` or the target bucket,
+        regardless of the source's encryption. `algorithm` selects a full-object checksum for the copy; the content is
+        read if the source lacks that checksum. `require_tags` authorizes the tags that are copied.
+
+        Raises Refused (NoSuchBucket, NoSuchKey, NoSuchVersion, PreconditionFailed), and Unavailable (SourceChanged) if
+        the source changed during every attempt.
         """
         choice = chosen(new.encryption, await self._buckets.for_writing(target[0], call, new.encryption))
         await self._writer.class_scheme(new.storage_class)
@@ -125,12 +128,14 @@ class Copies(Reads):
                     raise
             except Refused as error:
                 if refused is not None and error.code in (refused.code, "NotDurable"):
-                    raise refused from error  # the lookup's message also names the condition and the source
+                    # Prefer the lookup's error, whose message includes the condition and the source.
+                    raise refused from error
                 if error.code != "NotDurable":
                     raise
                 is_durable = False
             else:
-                # A retry gets the first result, which does not name its source. The source may have changed since.
+                # A retry gets the result of the first attempt, which does not identify its source. The source may have
+                # changed since then.
                 found = origin.found.version
                 is_source = found.revision < written.revision and found.size == written.size
                 is_source &= not shares or found.etag == written.etag
@@ -140,8 +145,11 @@ class Copies(Reads):
     async def _origin(
         self, source: ObjectToCopy, source_key: bytes | None, condition: Condition, call: Call, *, with_holders: bool
     ) -> tuple[Unlocked | None, Refused | None]:
-        """Find and unlock the source. A refusal is returned instead of raised if an earlier attempt may have succeeded,
-        which may also have replaced the source's key."""
+        """Find the source of a copy and decrypt its object key.
+
+        If the call has an idempotency key, a refusal is returned instead of raised. An earlier attempt may have
+        succeeded, and may even have replaced the source.
+        """
         try:
             found = await self.source(source, condition, call, with_holders=with_holders)
             if found.version.encryption is not None and not with_holders:
@@ -161,7 +169,7 @@ class Copies(Reads):
         call: Call,
         commit_key: bytes | None,
     ) -> Written:
-        """Make the copy that a command describes, with the chunks and the object key of its source."""
+        """Commit a copy that shares the chunks and the object key of its source."""
         source, target = origin.found.version, (copy.bucket, copy.key)
         checksums = await self._checksums(origin, algorithm, call)
         copy = msgspec.structs.replace(copy, checksums=checksums)
@@ -185,7 +193,8 @@ class Copies(Reads):
         call: Call,
         commit_key: bytes | None,
     ) -> Written:
-        """Make the copy that a command describes, with chunks and keys of its own. Raises the errors of `put`."""
+        """Make a copy by reading the source and storing its bytes again, with new chunks and keys. Raises the errors of
+        `Objects.put`."""
         source, target, call = origin.found.version, (copy.bucket, copy.key), self._commits.renewed(call)
         row = await self._buckets.for_writing(copy.bucket, call)
         described = copy.replace or (source.content_type, source.headers, source.user_metadata)
@@ -202,11 +211,12 @@ class Copies(Reads):
             build = partial(put_command, row, copy.key, new, stored, new_key, copy.condition, call)
             done = await self._commits.commit_stored(stored, build, call, commit_key)
         written = Written.of(target, done)
-        # With another ETag the result is that of an earlier attempt, whose source may have had other bytes.
+        # If the ETag differs, the result comes from an earlier attempt, whose source may have had different content.
         return replace(written, checksums=stored.checksums) if done.etag == stored.etag else written
 
     async def _checksums(self, origin: Unlocked, algorithm: ChecksumAlgorithm | None, call: Call) -> Checksums:
-        """The requested checksum of the copy, if any. The copy lists it before the checksums of the source."""
+        """Return the checksum that the request asks the copy to have, if any. The copy lists this checksum before the
+        checksums of the source."""
         if algorithm is None:
             return {}
         version = origin.found.version
@@ -217,13 +227,16 @@ class Copies(Reads):
 
 
 _OF_LOOKUP = frozenset({"NoSuchBucket", "NoSuchKey", "NoSuchVersion", "PreconditionFailed"})
-"""Refusals that the commit repeats unless the source has changed."""
+"""Error codes of the source lookup that the commit also returns, unless the source has changed in between."""
 
 
 def may_share(
     source: Version, source_key: bytes | None, choice: Choice | None, algorithm: ChecksumAlgorithm | None
 ) -> bool:
-    """Whether source and copy are plain, or have the same mode and key and the copy needs no new checksum."""
+    """Return whether a copy may share the chunks of its source.
+
+    It may if both are unencrypted, or if both use the same encryption mode and key and the copy needs no new checksum.
+    """
     if source.encryption is None or choice is None:
         return source.encryption is None and choice is None
     if source.encryption.mode != choice.mode or not (algorithm is None or _has_checksum(source, algorithm)):
@@ -241,7 +254,7 @@ type _Replaced = tuple[str, dict[str, str], dict[str, str]] | None
 
 
 def _replaced(source: Version, requested: _Replaced, own: dict[str, str | None]) -> _Replaced:
-    """Content type, headers and user metadata of a copy; None if they are those of the source."""
+    """Return the content type, headers and user metadata of a copy, or None if they are the same as the source's."""
     content_type, headers, user_metadata = requested or (source.content_type, source.headers, source.user_metadata)
     kept = {name: value for name, value in (headers | own).items() if value is not None}
     return requested if kept == headers else (content_type, kept, user_metadata)

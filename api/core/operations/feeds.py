@@ -1,4 +1,4 @@
-"""The change feed of a bucket for clients: switch it, and read its changes as they come."""
+"""The client operations on a bucket's change feed: enable or disable the feed, and read changes as they happen."""
 
 from collections.abc import Callable
 
@@ -20,11 +20,12 @@ from metaraft.protocol.queries.feeds import ChangesFound, FeedState, GetFeed, Re
 SWITCH_ACTION = "s3:PutBucketNotification"
 
 ORIGIN_ACTION = "s3:GetBucketNotification"
-"""Who has made a change, and from which address, is shown only to callers with this right."""
+"""The permission that a caller needs to see who made a change, and from which address."""
 
 
 class Feeds:
-    """Operations on feeds. Each raises the errors of the metadata client. `read_s` is the time that one read gets."""
+    """Operations on change feeds. `read_s` is the timeout of one read. Every method raises the errors of the metadata
+    client."""
 
     def __init__(self, meta: Metadata, limits: Limits, clock: Callable[[], float], read_s: float) -> None:
         self._meta = meta
@@ -37,35 +38,38 @@ class Feeds:
 
     @property
     def waiting(self) -> int:
-        """The number of requests that wait for changes."""
+        """The number of requests that are waiting for changes."""
         return len(self._waits)
 
     async def end_waits(self, stopping: trio.Event) -> None:
-        """Once the process is stopping, let no request wait any longer."""
+        """Wait until the process is stopping, and then wake all requests that are waiting for changes."""
         await stopping.wait()
         self.is_stopping = True
         for scope in self._waits:
             scope.cancel()
 
     async def bucket(self, name: str, call: Call) -> Bucket:
-        """The bucket of a name, as it is now. Raises Refused (NoSuchBucket; InvalidRequest for an alias)."""
+        """Return the bucket that currently has this name. Raises Refused (NoSuchBucket; InvalidRequest if the name is a
+        snapshot alias)."""
         bucket = (await read(self._meta, GetBucket(name), call)).bucket
         if bucket.name != name:
-            raise Refused("InvalidRequest", f"{name!r} is the alias of a snapshot, which has no changes")
+            raise Refused("InvalidRequest", f"{name!r} is the alias of a snapshot, so it has no change feed")
         return bucket
 
     async def state(self, name: str, call: Call) -> FeedState | None:
-        """The state of a feed, or None if it is off."""
+        """Return the state of a bucket's change feed, or None if the feed is off."""
         return (await read(self._meta, GetFeed(name), call)).state if (await self.bucket(name, call)).feed else None
 
     async def switch(self, name: str, call: Call, *, on: bool) -> int:
-        """Switch a feed on or off, and return the cursor of that moment. It stays on while it has a subscription."""
+        """Turn a bucket's change feed on or off, and return the cursor for that moment. The feed stays on while it has
+        a subscription."""
         return (await commit(self._meta, SwitchFeed(name, on), call)).revision
 
     async def changes(self, bucket: Bucket, query: ReadChanges, wait_s: float, call: Call) -> ChangesFound:
-        """The next changes, for which it waits up to `wait_s`. The caller's permissions are confirmed after each read.
+        """Return the next changes of a bucket, waiting up to `wait_s` for some to arrive. The caller's permissions are
+        confirmed after each read.
 
-        Raises Refused (FeedOff, CursorExpired), and Unavailable (SlowDown) if too many requests wait.
+        Raises Refused (FeedOff, CursorExpired), and Unavailable (SlowDown) if too many requests are waiting.
         """
         if not bucket.feed:
             raise Refused("FeedOff", f"the change feed of the bucket {bucket.name!r} is off")
@@ -82,7 +86,7 @@ class Feeds:
 
     async def _wait(self, bucket: Bucket, cursor: int, until: float) -> None:
         if not self._slots.take_nowait(caller := current_caller.get()):
-            message = f"{self._slots.taken} requests wait for changes; try again"
+            message = f"too many requests are waiting for changes ({self._slots.taken}); try again"
             raise Unavailable("SlowDown", message, limit={"watchers_max": self._slots.most()}, retry_after_s=1)
         with trio.move_on_after(max(0.0, until - self._clock())) as scope:
             self._waits.add(scope)

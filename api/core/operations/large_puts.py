@@ -1,7 +1,7 @@
-"""Stores a PUT above `put_bytes_max`, which MinIO accepts, as a multipart upload.
+"""Stores a PUT that exceeds `put_bytes_max` as a multipart upload, because MinIO accepts such large PUTs.
 
-A part stays within the size that commands, rewrites and replication are made for. The object is visible once the
-digests of the whole body were verified, and its ETag is that of a multipart object.
+Each part stays within the size that commands, rewrites and replication are designed for. The object becomes visible
+once the digests of the entire body are verified, and it gets a multipart ETag.
 """
 
 from collections.abc import AsyncIterator
@@ -23,14 +23,14 @@ from metaraft.protocol.commands.objects import Condition
 
 @dataclass(frozen=True, slots=True)
 class LargePuts:
-    """The operation that stores a large body."""
+    """Stores the body of an oversized PUT as a multipart upload."""
 
     operations: Operations
     limits: Limits
 
     @property
     def bytes_max(self) -> int:
-        """The largest body. With 1,024 parts of 5 GiB, that is the 5 TiB of MinIO."""
+        """The maximum size of a body. With 1,024 parts of 5 GiB, it equals MinIO's limit of 5 TiB."""
         return 1024 * self.limits.put_bytes_max
 
     async def put(
@@ -45,9 +45,13 @@ class LargePuts:
         condition: Condition,
         call: Call,
     ) -> Written:
-        """As `Objects.put`. The object keeps a CRC of all its bytes. Any other checksum is only verified."""
+        """Store a large body as the current version of the key, like `Objects.put`.
+
+        The object keeps a CRC of its entire content. Any other checksum is verified but not stored.
+        """
         uploads, renewed = self.operations.uploads, self.operations.objects.renewed
-        attempt = replace(call, idempotency=None)  # a retry has an upload of its own, and shares only the completion
+        # Each retry creates its own upload; only the completion is idempotent.
+        attempt = replace(call, idempotency=None)
         algorithm = next((one for one in expected.algorithms if DIGESTS[one].combine), None)
         upload = await uploads.create(bucket, key, new, algorithm and (algorithm, "FULL_OBJECT"), attempt)
         target, pieces, parts = (bucket, key, upload.upload_id), _Pieces(body, Digester(expected.needed())), []
@@ -69,14 +73,14 @@ class LargePuts:
             return await uploads.complete(
                 *target, parts, size=size, condition=condition, call=call, encryption=new.encryption, content=content
             )
-        finally:  # after a success the upload is gone, unless an earlier attempt had stored the object
+        finally:  # also abort after success: if an earlier attempt stored the object, this upload remains
             cleanup = renewed(Call(call.principal, 0.0, call.trace_id))
             with trio.CancelScope(deadline=cleanup.deadline, shield=True), suppress(TrilithError):
                 await uploads.abort(*target, cleanup)
 
 
 class _Pieces:
-    """Cuts one body into the bodies of parts, and digests all of it."""
+    """Splits one request body into the bodies of parts, and computes the digests of the entire body."""
 
     def __init__(self, body: RequestBody, digester: Digester) -> None:
         self._pieces = aiter(body)
@@ -84,7 +88,7 @@ class _Pieces:
         self._rest = b""
 
     async def take(self, length: int) -> AsyncIterator[bytes]:
-        """The next `length` bytes, or fewer if the body ends."""
+        """Yield the next `length` bytes of the body, or fewer if the body ends first."""
         while length:
             if not self._rest:
                 if (received := await anext(self._pieces, None)) is None:
@@ -96,7 +100,8 @@ class _Pieces:
             yield piece
 
     async def verified(self, expected: ExpectedDigests) -> bytes:
-        """The BLAKE3 of the body, after its last signature and its trailers. Raises Refused as `Objects.put`."""
+        """Read the body's final signature and trailers, verify the digests, and return the body's BLAKE3 hash. Raises
+        Refused for a bad body, like `Objects.put`."""
         async for _ in self._pieces:
             pass
         digests = self._digester.digests()

@@ -1,4 +1,5 @@
-"""Operations on the lifecycle rules of buckets: read, set, try out, name the date of an expiry; and restores."""
+"""Operations on the lifecycle rules of buckets: get, set and dry-run the rules, compute expiration dates, and restore
+archived objects."""
 
 from collections.abc import Awaitable
 from contextlib import suppress
@@ -27,11 +28,12 @@ from metaraft.protocol.results import Restored
 
 PLAN_STEPS_MAX = 20
 PLAN_ROWS_MAX = 10_000
-"""A page of a plan ends after this many steps of a scan, or rows. That bounds the time of a request."""
+"""The maximum number of rows that one page of a plan examines. Together with `PLAN_STEPS_MAX`, it bounds the duration
+of a request."""
 
 
 class Lifecycle(NamedTuple):
-    """The configuration of a bucket, the revision at which it was set, and the latest scan."""
+    """The lifecycle configuration of a bucket, the revision at which it was set, and the state of the latest scan."""
 
     configuration: Configuration
     revision: int
@@ -39,7 +41,7 @@ class Lifecycle(NamedTuple):
 
 
 class Lifecycles:
-    """Operations on lifecycle rules, if a day has `day_s`."""
+    """Operations on lifecycle rules. `day_s` is the length of a day in the rules."""
 
     def __init__(self, meta: Metadata, buckets: Buckets, day_s: float) -> None:
         self._meta = meta
@@ -47,29 +49,33 @@ class Lifecycles:
         self._cache = stored.RulesCache(day_s)
 
     async def get(self, bucket: str, call: Call) -> Lifecycle | None:
-        """The rules of a bucket, if it has some. Raises Refused (NoSuchBucket)."""
-        if (await self._buckets.find(bucket, call)).bucket.lifecycle:  # older members lack the next query
+        """Return the lifecycle rules of a bucket, or None if it has none. Raises Refused (NoSuchBucket)."""
+        # Checked first, because members of older releases lack GetLifecycle.
+        if (await self._buckets.find(bucket, call)).bucket.lifecycle:
             found = await read(self._meta, GetLifecycle(bucket), call)
             if (configuration := stored.decode(found)) is not None and found.scan is not None:
                 return Lifecycle(configuration, found.bucket.lifecycle, found.scan)
         return None
 
     async def put(self, bucket: str, new: Configuration | None, call: Call, replaces: int | None = None) -> None:
-        """Replace the rules, or remove them (None). Unless `replaces` is None, the present rules must have that
-        revision, or 0 if there must be none.
+        """Replace the lifecycle rules of a bucket, or remove them if `new` is None.
 
+        If `replaces` is not None, the current rules must have that revision; 0 means that there must be no rules.
         Raises Refused (NoSuchBucket, InvalidRequest, InvalidStorageClass, LevelTooLow, RulesChanged).
         """
         present = (await self._buckets.find(bucket, call)).bucket.lifecycle
-        if new is None and not present and not replaces:  # also succeeds at a level that has no rules
+        # Nothing to remove; this also succeeds at a feature level without lifecycle rules.
+        if new is None and not present and not replaces:
             return
         classes = sorted({name for rule in (() if new is None else new.rules) for name in rule.classes})
         command = SetLifecycle(bucket, None if new is None else stored.encode(new), replaces, tuple(classes))
         await commit(self._meta, command, call, call.commit_key("SetLifecycle", bucket, "", (command.rules, replaces)))
 
     async def plan(self, bucket: str, configuration: Configuration, cursor: bytes, days: int, call: Call) -> Step:
-        """A page of what the rules would end or move if they were set in `days` days. Raises Refused (NoSuchBucket,
-        InvalidStorageClass, LevelTooLow)."""
+        """Return one page of what the given rules would expire or transition `days` days from now. Changes nothing.
+
+        Raises Refused (NoSuchBucket, InvalidStorageClass, LevelTooLow).
+        """
         reader, rules = self._reader(call), Rules(configuration, self._cache.day_ms)
         await self._buckets.find(bucket, call)
         space = (await reader(GetSpace())).space
@@ -88,13 +94,13 @@ class Lifecycles:
         return page
 
     async def restore(self, name: ObjectName, days: int, call: Call) -> Restored:
-        """Make a version in an archive readable for `days` days.
+        """Make an archived version readable for `days` days.
 
         Raises Refused (NoSuchBucket, NoSuchKey, NoSuchVersion, InvalidArgument, InvalidObjectState, LevelTooLow;
         MethodNotAllowed for a delete marker).
         """
         if not 0 < days <= RESTORE_DAYS_MAX:
-            raise Refused("InvalidArgument", f"an object is restored for 1 to {RESTORE_DAYS_MAX} days, not {days}")
+            raise Refused("InvalidArgument", f"an object can be restored for 1 to {RESTORE_DAYS_MAX} days, not {days}")
         command = RestoreObject(name.bucket, name.key, days, self._cache.day_ms, name.which)
         commit_key = call.commit_key("RestoreObject", name.bucket, name.key, (days, in_commit_key(name.which)))
         try:
@@ -104,32 +110,36 @@ class Lifecycles:
                 raise
             raise Refused("MethodNotAllowed", error.message, detail={"delete_marker": "true"}) from error
 
-    # ---- the dates in responses
+    # ---- expiration dates for response headers
 
     async def of_found(self, key: str, found: ObjectFound, call: Call) -> Ending | None:
-        """When a version expires, if it is current. In an alias it never does."""
+        """Return when a version that was read expires. Returns None for a noncurrent version, and for a version read
+        through a snapshot alias."""
         version, may_expire = found.version, found.current and not found.alias
         rules = await self._rules(found.bucket.name, found.bucket.lifecycle, call) if may_expire else None
         return None if rules is None else rules.current(key, version.created_ms, version.size, version.tags)
 
     async def of_written(self, new: Written, call: Call) -> Ending | None:
-        """When a new version expires."""
+        """Return when a newly written version expires, or None if no rule expires it."""
         rules = await self._rules(new.bucket, new.lifecycle, call)
         return None if rules is None else rules.current(new.key, new.created_ms, new.size, new.tags)
 
     async def of_upload(self, bucket: Bucket, upload: Upload, call: Call) -> Ending | None:
-        """When a rule aborts an upload."""
+        """Return when a lifecycle rule aborts an upload, or None if no rule does."""
         rules = await self._rules(bucket.name, bucket.lifecycle, call)
         return None if rules is None else rules.upload(upload.key, upload.created_ms)
 
     async def of_new_upload(self, bucket: str, upload: Upload, call: Call) -> Ending | None:
-        """As `of_upload`, by the name of the bucket."""
-        with suppress(TrilithError):  # as in `_rules`
+        """Look up the bucket by name, and return when a lifecycle rule aborts the upload, or None if no rule does."""
+        with suppress(TrilithError):  # a committed write must not fail just because its expiration date is unknown
             return await self.of_upload((await self._buckets.find(bucket, call)).bucket, upload, call)
         return None
 
     async def _rules(self, bucket: str, lifecycle: int, call: Call) -> Rules | None:
-        """None also if the rules cannot be read: a write that is committed must not fail for the sake of a date."""
+        """Return the lifecycle rules of a bucket, or None if it has none or they cannot be read.
+
+        Errors are ignored, because a committed write must not fail just because its expiration date is unknown.
+        """
         if lifecycle:
             with suppress(TrilithError):
                 return await self._cache.get(self._reader(call), bucket, lifecycle)

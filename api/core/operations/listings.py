@@ -1,8 +1,8 @@
-"""Listings of a bucket's objects, versions and multipart uploads: page by page, keys in byte order.
+"""Lists a bucket's objects, versions and multipart uploads, page by page, with keys in byte order.
 
-A page shows the bucket at one moment. One scan of the metadata looks at a bounded number of rows. For a page that has
-to skip more, the leader scans on in one read transaction, until the page is full or `LISTING_S` have passed.
-A page that ends early may be empty, as in Amazon S3.
+A page shows the bucket at one moment. One scan of the metadata examines a bounded number of rows. If a page has to skip
+more rows, the leader continues to scan in one read transaction, until the page is full or `LISTING_S` have passed. A
+page that ends early may be empty, as in Amazon S3.
 """
 
 from collections.abc import Callable, Sequence
@@ -33,15 +33,16 @@ from metaraft.protocol.queries.uploads import ListUploads, UploadsFound
 from metaraft.protocol.retry import level_too_low
 
 LISTING_S = FILL_S_MAX
-"""A page that is not full after this time is returned short, with its marker (sparse listings read many rows)."""
+"""The time after which an incomplete page is returned with its continuation marker. Sparse listings have to read many
+rows."""
 
 LISTING_SHARE = 0.5
-"""The share of a request's time after which a page is also returned short. The last query needs time for its
-response, even during an election."""
+"""The fraction of a request's remaining time after which an incomplete page is returned. The rest is reserved for the
+response to the last query, even during an election."""
 
 
 def listing_until(now: float, call: Call) -> float:
-    """The time after which a listing sends no additional query."""
+    """Return the time after which a listing must not send another query."""
     return now + min(LISTING_S, LISTING_SHARE * (call.deadline - now))
 
 
@@ -64,7 +65,10 @@ class Listing:
         *,
         with_attributes: bool = False,
     ) -> ObjectsFound:
-        """At most `limit` entries after `after`. Raises Refused (NoSuchBucket; LevelTooLow for attributes)."""
+        """List up to `limit` objects and common prefixes after the key `after`.
+
+        Raises Refused (NoSuchBucket; LevelTooLow if the cluster cannot return attributes).
+        """
         query = ListObjects(bucket, prefix, delimiter, after, limit, with_attributes)
         found = await self._fill(query, call)
         if with_attributes:
@@ -83,8 +87,11 @@ class Listing:
         *,
         with_attributes: bool = False,
     ) -> VersionsFound:
-        """At most `limit` versions and common prefixes after the version `after` of `after_key` (None: after all of
-        them), the newest of a key first. Raises as `page`."""
+        """List up to `limit` versions and common prefixes, with the newest version of each key first.
+
+        The page starts after the version `after` of `after_key`, or after all versions of that key if `after` is None.
+        Raises the same errors as `page`.
+        """
         query = ListVersions(
             bucket=bucket,
             prefix=prefix,
@@ -102,7 +109,8 @@ class Listing:
         return found
 
     async def checked_page(self, bucket: str, page: ObjectsFound, call: Call) -> tuple[ObjectsFound, set[int]]:
-        """As much of a page as could be checked in time, and the revisions of its objects that cannot be read."""
+        """Check which objects of a page are readable. Return the part of the page that was checked in time, and the
+        revisions of its unreadable objects."""
         objects, unreadable = await self._check(bucket, page.objects, call)
         if len(objects) < len(page.objects):
             last = objects[-1].key
@@ -110,7 +118,8 @@ class Listing:
         return page, unreadable
 
     async def checked_versions(self, bucket: str, page: VersionsFound, call: Call) -> tuple[VersionsFound, set[int]]:
-        """As `checked_page`."""
+        """Check which versions of a page are readable. Return the part of the page that was checked in time, and the
+        revisions of its unreadable versions."""
         versions, unreadable = await self._check(bucket, page.versions, call)
         if len(versions) < len(page.versions):
             last = versions[-1]
@@ -121,7 +130,10 @@ class Listing:
     async def _check[E: ListedObject | ListedVersion](
         self, bucket: str, entries: tuple[E, ...], call: Call
     ) -> tuple[tuple[E, ...], set[int]]:
-        """Callers without a key get no check, because one request can cause thousands of seeks."""
+        """Return the entries whose readability was checked in time, and the revisions of the unreadable entries.
+
+        Nothing is checked for anonymous callers, because one request can cause thousands of disk seeks.
+        """
         if (readability := self._readability) is None or call.principal.kind == "anonymous":
             return entries, set()
 
@@ -135,19 +147,23 @@ class Listing:
     async def uploads(
         self, bucket: str, prefix: str, delimiter: str, after_key: str, after_id: bytes, limit: int, call: Call
     ) -> UploadsFound:
-        """At most `limit` uploads and common prefixes after the upload `after_id` of `after_key` (empty: after all of
-        that key), by key, then by start. Raises Refused (NoSuchBucket)."""
+        """List up to `limit` uploads and common prefixes, ordered by key and then by start time.
+
+        The page starts after the upload `after_id` of `after_key`, or after all uploads of that key if `after_id` is
+        empty. Raises Refused (NoSuchBucket).
+        """
         query = ListUploads(
             bucket=bucket, prefix=prefix, delimiter=delimiter, after_key=after_key, after_id=after_id, limit=limit
         )
         return await self._fill(query, call)
 
     async def differences(self, query: DiffBucket, call: Call) -> DiffFound:
-        """At most `query.limit` differences. Raises the errors of the query."""
+        """Return up to `query.limit` differences between two states of a bucket. Raises the errors of the query."""
         return await self._fill(query, call)
 
     async def _fill[F: Page](self, query: Query[F], call: Call) -> F:
-        """The page of a query. If one scan leaves it short, the leader reads it again and goes on."""
+        """Run a listing query and return its page. If one scan does not fill the page, ask the leader to repeat the
+        query and scan more rows."""
         call.deadline += await take_large_place()
         until, listing = listing_until(self._clock(), call), cast(AnyListing, query)
         first = await read(self._meta, query, call)

@@ -1,7 +1,7 @@
-"""Checks of a request that completes an upload, and the ETag and checksum of the resulting object. Pure.
+"""Validates a CompleteMultipartUpload request, and computes the ETag and checksum of the resulting object. Does no I/O.
 
-The errors and their order are those of S3 (API reference: CompleteMultipartUpload). The ETag is the MD5 of the parts'
-MD5s, then `-` and the number of parts. It is computed from the request alone, so that a repeated request gets the same
+The errors and their order match S3 (API reference: CompleteMultipartUpload). The ETag is the MD5 of the parts' MD5s,
+followed by `-` and the number of parts. It is computed from the request alone, so that a repeated request gets the same
 response after the parts are gone.
 """
 
@@ -17,18 +17,19 @@ from cluster.limits import UPLOAD_PARTS_MAX
 from metaraft.protocol.model import Checksum, ChecksumAlgorithm, ChecksumType, PartHead, Upload
 
 DEFAULT_CHECKSUM: tuple[ChecksumAlgorithm, ChecksumType] = ("CRC64NVME", "FULL_OBJECT")
-"""The checksum of an object whose upload was created without one."""
+"""The checksum that an object gets if its upload was created without a checksum algorithm."""
 
 _COMPARED_ONLY: frozenset[ChecksumAlgorithm] = frozenset({"CRC32", "CRC32C", "SHA1", "SHA256"})
-"""Checksums that a request may have although the upload was created without one; they are compared but not stored. S3
-refuses the algorithms that it introduced later."""
+"""The checksum algorithms that a completion request may use although the upload was created without an algorithm. Such
+a checksum is compared but not stored. S3 refuses its newer algorithms in this case."""
 
 _MD5 = re.compile(r"[0-9a-f]{32}", re.ASCII)
 
 
 @dataclass(frozen=True, slots=True)
 class WholeExpected:
-    """Size and checksum of the whole object according to the client, or None.
+    """The size and checksum that the client expects the completed object to have. A field is None if the client did not
+    send it.
 
     A composite checksum has no `-N` suffix here.
     """
@@ -39,7 +40,7 @@ class WholeExpected:
 
 
 def check_number(number: int) -> None:
-    """Raises Refused (BadPartNumber) for a number that no part can have."""
+    """Check that a part number is in the allowed range. Raises Refused (BadPartNumber) otherwise."""
     if not 1 <= number <= UPLOAD_PARTS_MAX:
         raise Refused(
             "BadPartNumber",
@@ -49,14 +50,20 @@ def check_number(number: int) -> None:
 
 
 def check_checksum(requested: tuple[ChecksumAlgorithm, ChecksumType] | None) -> None:
-    """Raises Refused (InvalidRequest) for a type of checksum that the object of an upload cannot have."""
+    """Check that the algorithm supports the requested checksum type for multipart uploads. Raises Refused
+    (InvalidRequest) otherwise."""
     if requested is not None and requested[1] not in DIGESTS[requested[0]].types:
-        raise Refused("InvalidRequest", f"an upload's object has no {requested[1]} checksum by {requested[0]}")
+        raise Refused(
+            "InvalidRequest",
+            f"a multipart upload cannot have a {requested[1]} checksum with the algorithm {requested[0]}",
+        )
 
 
 def part_algorithms(upload: Upload, requested: Sequence[ChecksumAlgorithm]) -> tuple[ChecksumAlgorithm, ...]:
-    """The checksums to store with a part, the requested one first. Raises Refused (InvalidRequest) if the request has
-    another algorithm than the upload was created with."""
+    """Return the checksum algorithms to store with a part, with the requested algorithm first.
+
+    Raises Refused (InvalidRequest) if the request uses a different algorithm than the upload was created with.
+    """
     needed, _ = upload.checksum or DEFAULT_CHECKSUM
     if upload.checksum is not None and requested and needed not in requested:
         raise _other_type(needed, requested[0])
@@ -64,25 +71,31 @@ def part_algorithms(upload: Upload, requested: Sequence[ChecksumAlgorithm]) -> t
 
 
 def check_order(named: Sequence[NamedPart]) -> None:
-    """Raises Refused: InvalidRequest for no parts, BadPartNumber, InvalidPartOrder."""
+    """Check that the list of parts is not empty, and that its numbers are valid and ascending.
+
+    Raises Refused (InvalidRequest, BadPartNumber, InvalidPartOrder) otherwise.
+    """
     if not named:
-        raise Refused("InvalidRequest", "the request names no part; an object has at least one")
+        raise Refused("InvalidRequest", "the request lists no parts; an object needs at least one part")
     last = 0
     for part in named:
         check_number(part.number)
         if part.number <= last:
-            raise Refused("InvalidPartOrder", f"part {part.number} follows part {last}; numbers must ascend")
+            raise Refused(
+                "InvalidPartOrder",
+                f"part {part.number} is listed after part {last}; part numbers must be in ascending order",
+            )
         last = part.number
 
 
 def object_etag(named: Sequence[NamedPart]) -> str:
-    """The ETag of the object that consists of these parts. Raises Refused (InvalidPart) for an ETag that no part can
-    have."""
+    """Return the ETag of the object that consists of these parts. Raises Refused (InvalidPart) if the ETag of a part is
+    malformed."""
     digests = hashlib.md5(usedforsecurity=False)
     for part in named:
         etag = _plain(part.etag)
         if _MD5.fullmatch(etag) is None:
-            raise _invalid_part(part, "its ETag is not that of a part")
+            raise _invalid_part(part, "its ETag is not a valid part ETag")
         digests.update(bytes.fromhex(etag))
     return f"{digests.hexdigest()}-{len(named)}"
 
@@ -96,10 +109,12 @@ def object_checksums(
     part_bytes_min: int,
     is_locked: bool = False,
 ) -> dict[ChecksumAlgorithm, Checksum]:
-    """Compare the request with the uploaded parts, `heads`, and return the checksum of the object. `is_locked`: the
-    checksums of the parts are sealed, so only ETags are compared, and the object gets no checksum.
+    """Compare the request with the uploaded parts in `heads`, and return the checksum of the object.
 
-    Raises Refused: InvalidPart, EntityTooSmall, InvalidRequest, BadDigest.
+    `is_locked` means that the checksums of the parts are encrypted and the key is not available. Then only ETags are
+    compared, and the object gets no checksum.
+
+    Raises Refused (InvalidPart, EntityTooSmall, InvalidRequest, BadDigest).
     """
     if is_locked:
         named = [NamedPart(part.number, part.etag) for part in named]
@@ -114,7 +129,9 @@ def object_checksums(
             )
     size = sum(part.size for part in parts)
     if expected.size not in (None, size):
-        raise Refused("InvalidRequest", f"the parts have {size} bytes, the request says {expected.size}")
+        raise Refused(
+            "InvalidRequest", f"the parts have {size} bytes in total, but the request specifies {expected.size}"
+        )
     return {} if is_locked else _checksums(upload, parts, expected)
 
 
@@ -126,7 +143,7 @@ def _checked(head: PartHead | None, named: NamedPart) -> PartHead:
     for algorithm, value in named.checksums.items():
         found = head.checksums.get(algorithm)
         if found is None:
-            raise _invalid_part(named, f"it was uploaded without a {algorithm}")
+            raise _invalid_part(named, f"it was uploaded without a {algorithm} checksum")
         if found.value != value:
             raise _invalid_part(named, f"its {algorithm} is {found.value.hex()}, not {value.hex()}")
     return head
@@ -135,7 +152,7 @@ def _checked(head: PartHead | None, named: NamedPart) -> PartHead:
 def _checksums(upload: Upload, parts: Sequence[PartHead], expected: WholeExpected) -> dict[ChecksumAlgorithm, Checksum]:
     algorithm, kind = upload.checksum or DEFAULT_CHECKSUM
     if expected.checksum_type not in (None, kind):
-        text = f"the upload was created for a {kind} checksum, the request says {expected.checksum_type}"
+        text = f"the upload was created for a {kind} checksum, but the request specifies {expected.checksum_type}"
         raise Refused("InvalidRequest", text)
     values = [part.checksums[algorithm].value for part in parts]
     if kind == "COMPOSITE":
@@ -151,17 +168,23 @@ def _checksums(upload: Upload, parts: Sequence[PartHead], expected: WholeExpecte
         elif upload.checksum is None:
             raise _other_type(None, requested)
         else:
-            raise Refused("InvalidRequest", f"the object's checksum is a {algorithm}, the request has a {requested}")
+            raise Refused(
+                "InvalidRequest",
+                f"the object's checksum algorithm is {algorithm}, but the request has a {requested} checksum",
+            )
     return {algorithm: Checksum(found, kind)}
 
 
 def _compare(algorithm: ChecksumAlgorithm, value: bytes, possible: Sequence[bytes]) -> None:
     if possible and value not in possible:
-        raise Refused("BadDigest", f"the object's {algorithm} is {possible[0].hex()}, the request says {value.hex()}")
+        raise Refused(
+            "BadDigest", f"the object's {algorithm} is {possible[0].hex()}, but the request specifies {value.hex()}"
+        )
 
 
 def _crcs(algorithm: ChecksumAlgorithm, parts: Sequence[PartHead]) -> tuple[bytes, ...]:
-    """The full-object CRC and the composite CRC. Returns neither unless every part has a CRC of this algorithm."""
+    """Return the full-object CRC and the composite CRC of the parts, or an empty tuple if some part lacks a CRC of this
+    algorithm."""
     values = [part.checksums[algorithm].value for part in parts if algorithm in part.checksums]
     if DIGESTS[algorithm].combine is None or len(values) < len(parts):
         return ()
@@ -170,7 +193,7 @@ def _crcs(algorithm: ChecksumAlgorithm, parts: Sequence[PartHead]) -> tuple[byte
 
 
 def _other_type(needed: ChecksumAlgorithm | None, requested: ChecksumAlgorithm) -> Refused:
-    """The message is that of S3."""
+    """Return the error for a mismatch of checksum algorithms, with the same message as S3."""
     types = f"expected checksum Type: {(needed or 'null').lower()}, actual checksum Type: {requested.lower()}"
     return Refused("InvalidRequest", f"Checksum Type mismatch occurred, {types}")
 

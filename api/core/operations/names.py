@@ -1,8 +1,8 @@
-"""Valid bucket names and object keys.
+"""Validates bucket names and object keys.
 
-Buckets: S3, 'General purpose bucket naming rules', except for the suffix `-an`: S3 reserves it for the namespace of an
-account, and here it is allowed.
-Keys: 1 to 1,024 bytes of UTF-8 without U+0000; all else is allowed (S3, 'Naming objects').
+Bucket names follow S3's 'General purpose bucket naming rules', except that the suffix `-an` is allowed here; S3
+reserves it for the namespace of an account. A key is 1 to 1,024 bytes of UTF-8 with any characters except U+0000 (S3,
+'Naming objects').
 """
 
 import re
@@ -17,12 +17,16 @@ _SUFFIXES = ("-s3alias", "--ol-s3", ".mrap", "--x-s3", "--table-s3")
 
 
 def may_exist(name: str) -> bool:
-    """Whether a bucket can have this name. S3 reserves more names over the years; existing buckets keep theirs."""
+    """Return whether an existing bucket could have this name.
+
+    This is less strict than the rules for new buckets, because S3 reserves more names over the years and existing
+    buckets keep their names.
+    """
     return _BUCKET.fullmatch(name) is not None
 
 
 def invalid_bucket(name: str) -> str | None:
-    """Why no new bucket may have this name, or None."""
+    """Return the reason why a new bucket may not have this name, or None if the name is valid."""
     if not _BUCKET.fullmatch(name):
         return "it must be 3 to 63 lower-case letters, digits, dots and hyphens, with a letter or digit at each end"
     if ".." in name:
@@ -47,7 +51,7 @@ def check_bucket(name: str) -> str:
 
 
 def decode_key(raw: bytes) -> str:
-    """A key from its bytes. Raises Refused (KeyTooLong, InvalidKey)."""
+    """Decode and validate an object key. Raises Refused (KeyTooLong, InvalidKey)."""
     if len(raw) > KEY_BYTES_MAX:
         raise Refused(
             "KeyTooLong",

@@ -1,4 +1,4 @@
-"""Reads of objects: find a version, read its bytes or its parts, and open the source of a copy."""
+"""Reads objects: finds a version, reads its bytes or its parts, and opens the source of a copy."""
 
 from collections.abc import AsyncIterator, Iterable
 from contextlib import AbstractAsyncContextManager, nullcontext
@@ -35,15 +35,16 @@ from metaraft.protocol.model import Assembled, ChecksumAlgorithm, DeleteMarker, 
 from metaraft.protocol.queries.objects import GetObject, GetParts, ObjectFound
 
 _AGAIN_S = 5.0
-"""How long a download waits to find its version again, before it retries."""
+"""The timeout for looking up a version again during a download. After a timeout, the download retries the lookup."""
 
 type Need = Literal["content", "bytes", "checksums", "headers"]
-"""What a response has of a version. `content` is both its bytes and its checksums."""
+"""Which parts of a version a response needs. `content` means both its bytes and its checksums."""
 
 
 @record
 class PlainChunks:
-    """The stream of a span of a version that is not encrypted. An edge gets references to its chunks instead."""
+    """The stream of a byte range of an unencrypted version. An edge receives references to the chunks instead of the
+    stream."""
 
     found: ObjectFound
     span: Span
@@ -75,12 +76,13 @@ class Reads:
         length: int | None = None,
         part: int | None = None,
     ) -> ObjectFound:
-        """The current version, or the one named.
+        """Return the current version of a key, or the specified `version`.
 
-        `offset` (from the end if negative) and `length`, or `part`, say what will be read, if that is known. The
-        response has the first parts and holders for it. Raises Refused (NoSuchBucket, NoSuchKey, NoSuchVersion;
-        MethodNotAllowed for a delete marker that was named); `detail` then describes the delete marker, if there is
-        one.
+        `offset` (from the end if negative) and `length`, or `part`, describe the range that will be read, if that is
+        known. The result then includes the first parts and replica locations for that range.
+
+        Raises Refused (NoSuchBucket, NoSuchKey, NoSuchVersion; MethodNotAllowed if the specified version is a delete
+        marker). If a delete marker caused the error, the error's `detail` describes the marker.
         """
         query = GetObject(bucket, key, with_holders, version, offset, part, length)
         found = await read(self._meta, query, call)
@@ -91,7 +93,8 @@ class Reads:
     async def unlock(
         self, found: ObjectFound, key: str, customer_key: bytes | None, call: Call, need: Need = "content"
     ) -> Unlocked:
-        """Open the key of the version of `key`, unless the response needs none. A client's key is always checked.
+        """Decrypt the object key of a version, unless the response does not need it. An SSE-C key from the client is
+        always verified.
 
         Raises the errors of `ObjectKeys.open_version`.
         """
@@ -109,11 +112,12 @@ class Reads:
         return Unlocked(found, object_key, shown)
 
     def shown_encryption(self, version: Version) -> Choice | None:
-        """The encryption of a version in the terms of a client."""
+        """Return the encryption of a version as responses report it to clients."""
         return self._keys.shown(version.encryption)
 
     async def maybe_unlock(self, found: ObjectFound, key: str, customer_key: bytes | None, call: Call) -> Unlocked:
-        """As `unlock` for the checksums, which stay sealed if the request has no key that opens them."""
+        """Try to decrypt the checksums of a version. They stay encrypted if the request has no key that can decrypt
+        them."""
         try:
             return await self.unlock(found, key, customer_key, call, "checksums")
         except (Refused, Unavailable):
@@ -122,14 +126,17 @@ class Reads:
             return Unlocked(found, None, self._keys.shown(found.version.encryption))
 
     async def is_unreadable(self, found: ObjectFound, key: str, call: Call) -> bool:
-        """Whether the disks cannot serve the version of `key` now."""
+        """Return whether the disks are currently unable to serve this version of `key`."""
         which = Which(None if found.version.null else found.version.revision)
         name = ObjectName(found.alias or found.bucket.name, key, which)
         return any(await self._reader.readability.unreadable([name], call.deadline))
 
     def content(self, found: ObjectFound, span: Span, call: Call, key: ObjectKey | None = None) -> bytes | Stream:
-        """The bytes of a span, if the metadata has them inline; else a stream that verifies each block. An encrypted
-        version needs the `key` from `unlock`."""
+        """Return a byte range of a version: as bytes if the data is inline in the metadata, otherwise as a stream that
+        verifies each block.
+
+        An encrypted version needs the `key` from `unlock`.
+        """
         body = found.version.body
         if isinstance(body, Inline):
             return inline_content(found.version, body, key)[span.start : span.stop]
@@ -145,9 +152,10 @@ class Reads:
     async def _again(
         self, found: ObjectFound, key: ObjectKey | None, call: Call, offset: int
     ) -> tuple[ObjectFound, ObjectKey | None]:
-        """The same version as it is stored now, and its key: the steward may have encrypted it since it was found.
+        """Look up a version again during a download, and return it with its object key. The steward may have encrypted
+        the version in the meantime.
 
-        Raises Unavailable (ObjectGone), and the errors of `unlock`.
+        Raises Unavailable (ObjectGone) if the version was deleted, and the errors of `unlock`.
         """
         call = replace(call, deadline=trio.current_time() + _AGAIN_S)
         now = await self._find_again(found, call, offset=offset)
@@ -156,7 +164,8 @@ class Reads:
         return now, key or await self._keys.open_version(now.version, (now.bucket.name, now.key), None, call)
 
     async def _find_again(self, found: ObjectFound, call: Call, *, offset: int | None = None) -> ObjectFound | None:
-        """None if the version is gone. The call was authorized for it before, and that decision stands."""
+        """Read the same version again, or return None if it is gone. The call's earlier authorization for the version
+        is not repeated."""
         which = Which(None if found.version.null else found.version.revision)
         query = GetObject(found.alias or found.bucket.name, found.key, offset is not None, which, offset or 0)
         try:
@@ -168,9 +177,10 @@ class Reads:
     async def part_heads(
         self, found: ObjectFound, after: int, limit: int, call: Call, key: ObjectKey | None = None
     ) -> tuple[tuple[PartHead, ...], bool]:
-        """At most `limit` parts of an object with numbers above `after`, and whether more follow.
+        """Return up to `limit` parts of an object with numbers above `after`, and whether more parts follow.
 
-        An object that was not uploaded in parts has none. Raises Refused (NoSuchKey) if it was deleted meanwhile.
+        An object that was not uploaded in parts has no parts. Raises Refused (NoSuchKey) if the object was deleted in
+        the meantime.
         """
         body = found.version.body
         if not isinstance(body, Assembled):
@@ -184,25 +194,26 @@ class Reads:
             except Refused as error:
                 if error.code != "NoSuchUpload":
                     raise
-                now = await self._find_again(found, call)  # a rewrite gives the parts other rows
+                # The steward may have rewritten the object, which moves its parts to new rows.
+                now = await self._find_again(found, call)
                 if now is None or not isinstance(now.version.body, Assembled) or now.version.body == body:
-                    raise Refused("NoSuchKey", "the object was deleted while its parts were read") from error
+                    raise Refused("NoSuchKey", "the object was deleted while its parts were being read") from error
                 body = now.version.body
                 continue
-            assert answer.parts, "a response has at least one part"
+            assert answer.parts, "a response to GetParts has at least one part"
             heads += (opened_head(part, key) for part in answer.parts)
         return tuple(heads), len(numbers) > len(heads)
 
     async def source(
         self, source: ObjectToCopy, condition: Condition, call: Call, *, with_holders: bool
     ) -> ObjectFound:
-        """The source of a copy, if the condition holds. `with_holders`: its bytes will be read.
+        """Find the source of a copy, and check its condition. Set `with_holders` if the source's bytes will be read.
 
-        Raises Refused: what `find` does, PreconditionFailed, InvalidObjectState, InvalidRequest for a delete marker
-        that was named.
+        Raises Refused: the errors of `find`; PreconditionFailed; InvalidObjectState if the source is archived;
+        InvalidRequest if the specified version is a delete marker.
         """
         with refused_as(
-            "MethodNotAllowed", "InvalidRequest", "the source of a copy is a delete marker; it has no bytes"
+            "MethodNotAllowed", "InvalidRequest", "the source of the copy is a delete marker, which has no content"
         ):
             found = await self.find(source.bucket, source.key, call, with_holders=with_holders, version=source.version)
         verdict = decide_read(condition, found.version.etag, found.version.created_ms)
@@ -219,7 +230,7 @@ class Reads:
         call: Call,
         key: ObjectKey | None = None,
     ) -> ContentDigests:
-        """Read a span, and return its digests. Raises the errors of the reader."""
+        """Read a byte range of a version, and return its digests. Raises the errors of the reader."""
         digester = Digester(algorithms)
         content = self.content(found, span, call, key)
         if isinstance(content, bytes):
@@ -235,16 +246,23 @@ class Reads:
 
 
 def refuse_archived(found: ObjectFound, key: str) -> None:
-    """Raises Refused (InvalidObjectState) if clients must restore the version of `key` before they read it. In an
-    alias they need not: a snapshot stays readable, and nobody could restore a version that has ended."""
+    """Check that a version is readable without a restore from its archive storage class. Raises Refused
+    (InvalidObjectState) otherwise.
+
+    A read through a snapshot alias needs no restore, because snapshots stay readable, and nobody could restore a
+    version that has since been deleted.
+    """
     if found.version.is_archived and not found.restored_until_ms and not found.alias:
         name = class_name(found.version)
-        message = f"{key[:200]!r} is in the archive {name}; restore it first, with `trilith thaw` or RestoreObject"
+        message = (
+            f"{key[:200]!r} is archived in the storage class {name}; restore it first, "
+            "with `trilith thaw` or RestoreObject"
+        )
         raise Refused("InvalidObjectState", message, detail={"StorageClass": name})
 
 
 def opened(content: bytes | Stream) -> AbstractAsyncContextManager[AsyncIterator[Buffer]]:
-    """The pieces of what `Reads.content` returns."""
+    """Open the bytes or the stream that `Reads.content` returns as an async iterator of buffers."""
     return nullcontext(filled(content)) if isinstance(content, bytes) else content()
 
 
@@ -253,7 +271,7 @@ def _is_deleted(key: str, found: ObjectFound, *, named: bool) -> Refused:
     detail = {"delete_marker": "true", "version_id": id_of(version)}
     if not named:
         return Refused(
-            "NoSuchKey", f"there is no {key[:200]!r} now: its newest version is a delete marker", detail=detail
+            "NoSuchKey", f"{key[:200]!r} does not exist: its newest version is a delete marker", detail=detail
         )
     detail["last_modified_ms"] = str(version.created_ms)
     return Refused("MethodNotAllowed", "this version is a delete marker; it can only be deleted", detail=detail)

@@ -1,8 +1,8 @@
 """Operations on objects: find, read, write, delete, and set tags, an ACL or a lock.
 
 A write reads the bucket's row, stores the body and then commits once. Only the commit decides conditions. A request
-that is certain to fail is refused before its body is read. A request with a client's idempotency key or an original is
-the exception, because it may repeat a write that has succeeded.
+that is certain to fail is refused before its body is read. The exception is a request with an idempotency key or an
+imported version (`Call.original`), because it may repeat a write that has already succeeded.
 """
 
 from collections.abc import Sequence
@@ -42,7 +42,8 @@ from metaraft.protocol.model import Bucket, Version, Which
 from metaraft.protocol.results import ObjectDone
 
 DELETIONS_BYTES_MAX = 768 * KIB
-"""Size of the deletions in one command. Only long conditions, tags or ACLs reach it (below 1 MiB)."""
+"""The maximum encoded size of the deletions in one command, below the command limit of 1 MiB. Only long conditions,
+tags or ACLs reach it."""
 
 
 class Objects(Copies):
@@ -74,7 +75,7 @@ class Objects(Copies):
         async with await storing(self._writer, aiter(body), size, expected, row, new, new_key, call) as stored:
             self._commits.renew(call)
             done = await self._commit(row, key, new, stored, new_key, condition, call)
-        if choice is not None:  # the result has no values for sealed checksums
+        if choice is not None:  # the commit's result lacks the values of encrypted checksums
             done = msgspec.structs.replace(done, checksums=stored.checksums)
         return Written.of((bucket, key), done, encryption=self._keys.shown_for(choice))
 
@@ -127,10 +128,17 @@ class Objects(Copies):
                 return done
 
     async def _same_place(self, row: Bucket, call: Call) -> Bucket:
-        """The bucket that has this name now. Raises Unavailable unless the stored body suits it too."""
+        """Return the bucket that currently has the name of `row`, after the bucket may have been recreated during an
+        upload.
+
+        Raises Unavailable (BucketReplaced) if its space, scheme, owner or encryption differs, because the stored body
+        then does not suit it.
+        """
         fresh = (await self._buckets.now(row.name, call)).bucket
         if any(getattr(fresh, name) != getattr(row, name) for name in ("space", "scheme", "owner", "encryption")):
-            raise Unavailable("BucketReplaced", f"bucket {row.name!r} was created again during the upload; try again")
+            raise Unavailable(
+                "BucketReplaced", f"the bucket {row.name!r} was deleted and recreated during the upload; try again"
+            )
         if row.name in call.admitted:  # the owner is the same, so the authorization and its results still hold
             call.admitted[row.name], call.rows[row.name] = fresh.bucket_id, fresh
         return fresh
@@ -145,12 +153,14 @@ class Objects(Copies):
         version: Which | None = None,
         bypass: bool = False,
     ) -> Deleted:
-        """Delete the current version, or permanently the one named. A missing version is no error.
+        """Delete the current version of a key, or permanently delete the specified `version`. A missing version is not
+        an error.
 
-        `bypass` overrides a retention of the mode GOVERNANCE. Raises Refused (NoSuchBucket, PreconditionFailed,
+        `bypass` overrides a retention in GOVERNANCE mode. Raises Refused (NoSuchBucket, PreconditionFailed,
         ObjectLocked).
         """
-        # A bucket without object lock needs no bypass, and its cluster may be below the level that has one.
+        # A bucket without object lock needs no bypass, and the cluster's feature level may be too low to support the
+        # flag.
         bypass = bypass and await self._buckets.has_lock(bucket, call)
         content = (condition, in_commit_key(version), *[bypass] * bypass)
         done = await self._commits.commit(
@@ -164,16 +174,17 @@ class Objects(Copies):
     async def delete_many(
         self, bucket: str, deletions: Sequence[Deletion | None], call: Call, request: object
     ) -> dict[int, Deleted | Refused] | None:
-        """Commit deletions in one command. Returns their outcomes by number, or None if they must be authorized again.
+        """Commit several deletions in one command. Return their outcomes by index, or None if they must be authorized
+        again.
 
-        `request` is what the client asked for, which is equal in each attempt. A retry gets the outcomes of the first
-        attempt. The caller deletes those without an outcome one by one: they were None in that attempt, or too large,
-        or their objects have changed since the authorization.
+        `request` is the client's request, which is the same in every attempt. A retry gets the outcomes of the first
+        attempt. Deletions without an outcome must be made one by one by the caller: they were None in the first
+        attempt, were too large, or their objects have changed since the authorization.
 
         Raises Refused (NoSuchBucket, LevelTooLow, CommandTooLarge).
         """
         if len(msgspec.msgpack.encode(deletions)) > DELETIONS_BYTES_MAX:
-            deletions = ()  # the command is still needed, so that a retry leaves out the same deletions
+            deletions = ()  # still commit the empty command, so that a retry skips the same deletions
         command = DeleteObjects(bucket, tuple(deletions), call.principal.name)
         done = await self._commits.maybe_commit(command, call, call.commit_key("DeleteObjects", bucket, "", request))
         if done is None:
@@ -187,13 +198,14 @@ class Objects(Copies):
         return outcomes
 
     def renewed(self, call: Call) -> Call:
-        """The same call with time for an additional step of a long request."""
+        """Return a copy of the call with an extended deadline, for the next step of a long request."""
         return self._commits.renewed(call)
 
     async def set_tags(
         self, bucket: str, key: str, tags: dict[str, str], call: Call, *, version: Which | None = None
     ) -> str | None:
-        """Replace the tags of the current version, or of the one named. Returns its id, if the bucket has versions.
+        """Replace the tags of the current version, or of the specified `version`. Return the version id, or None if
+        versioning is off.
 
         Raises Refused (NoSuchBucket, NoSuchKey, NoSuchVersion; MethodNotAllowed for a delete marker).
         """
@@ -201,31 +213,40 @@ class Objects(Copies):
         return await self._set(command, call, call.commit_key("SetTags", bucket, key, (tags, in_commit_key(version))))
 
     async def set_acl(self, bucket: str, key: str, acl: Acl, call: Call, *, version: Which | None = None) -> str | None:
-        """Replace the ACL of the current version, or of the one named. Result and errors as `set_tags`."""
+        """Replace the ACL of the current version, or of the specified `version`. Returns and raises the same as
+        `set_tags`."""
         command = SetAcl(bucket=bucket, key=key, acl=acl, which=version)
         return await self._set(command, call, call.commit_key("SetAcl", bucket, key, (acl, in_commit_key(version))))
 
     async def set_retention(
         self, name: ObjectName, retention: Retention | None, call: Call, *, bypass: bool
     ) -> str | None:
-        """Replace or remove a retention. Result and errors as `set_tags`, and NoObjectLock, ObjectLocked."""
+        """Replace or remove the retention of a version, and return the version id.
+
+        Raises Refused (NoObjectLock, ObjectLocked), and the errors of `set_tags`.
+        """
         await self._buckets.require_lock(name.bucket, call)
         command = SetRetention(name.bucket, name.key, retention, name.which, bypass, _sender_version(call))
         return await self._set(command, call, call.commit_key("SetRetention", name.bucket, name.key, _content(command)))
 
     async def set_hold(self, name: ObjectName, hold: bool, call: Call) -> str | None:
-        """Set or lift a legal hold. Result and errors as `set_tags`, and NoObjectLock."""
+        """Set or remove the legal hold of a version, and return the version id. Raises Refused (NoObjectLock), and the
+        errors of `set_tags`."""
         await self._buckets.require_lock(name.bucket, call)
         command = SetLegalHold(name.bucket, name.key, hold, name.which, _sender_version(call))
         return await self._set(command, call, call.commit_key("SetLegalHold", name.bucket, name.key, _content(command)))
 
     async def set_key(self, name: ObjectName, key_id: str, call: Call, *, bucket_key: bool) -> str | None:
-        """Wrap the key of an encrypted version with another named key. Result and errors as `set_tags`, and
-        InvalidRequest, ObjectLocked, and those of `KeyService`."""
+        """Rewrap the object key of an encrypted version with a different named key, and return the version id.
+
+        Raises Refused (InvalidRequest, ObjectLocked), and the errors of `set_tags` and `KeyService`.
+        """
         version = (await self.find(name.bucket, name.key, call, version=name.which)).version
         old, place = version.encryption, (name.bucket, name.key)
         if old is None or old.mode == "customer":
-            raise Refused("InvalidRequest", "only an object under SSE-S3 or SSE-KMS can change its key")
+            raise Refused(
+                "InvalidRequest", "the key can only be changed for an object that is encrypted with SSE-S3 or SSE-KMS"
+            )
         key = await self._keys.open_version(version, place, None, call)
         new = await self._keys.new(Choice("kms", key_id, old.context, bucket_key), place, call, key)
         command = SetObjectKey(name.bucket, name.key, old.key, new.encryption.key, bucket_key, name.which)
@@ -256,6 +277,7 @@ def _sender_version(call: Call) -> str:
 
 
 def _content(command: SetRetention | SetLegalHold) -> dict[str, object]:
-    """The fields that a command has in all releases, so that these derive the same idempotency key."""
+    """Return the fields of a command that exist in all releases, so that every release derives the same idempotency
+    key."""
     fields = msgspec.to_builtins(in_commit_key(command))
     return {name: value for name, value in fields.items() if name != "sender_version"}

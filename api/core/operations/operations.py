@@ -1,4 +1,4 @@
-"""Composition of all operations of one API process over the metadata and the data path."""
+"""Wires all operations of one API process to the metadata client and the data path."""
 
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -27,7 +27,7 @@ from metaraft.protocol.model import Scheme
 
 @dataclass(frozen=True, slots=True)
 class Operations:
-    """The operations that the dialects call, and the parts with which `Transactions` combines them."""
+    """All operations that the S3 and REST APIs call, and the components that `Transactions` uses to combine them."""
 
     buckets: Buckets
     objects: Objects
@@ -65,11 +65,11 @@ class Operations:
         coded: str = "",
         compress: bool = False,
     ) -> "Operations":
-        """Compose the operations.
+        """Build all operations on top of a metadata client, a writer and a reader.
 
-        `scheme`, `coded` and `compress` are the defaults for new buckets. `commit_s` is the time that a commit gets
-        after its body is stored.
-        `day_s` is the length of a day in lifecycle rules. `new_bucket_key` names the key that encrypts new buckets.
+        `scheme`, `coded` and `compress` are the defaults for new buckets, and `new_bucket_key` is the named key that
+        encrypts new buckets. `commit_s` is the timeout of a commit after its body is stored. `day_s` is the length of a
+        day in lifecycle rules.
         """
         buckets = Buckets(meta, scheme, clock, new_bucket_key, coded, compress=compress)
         commits = Commits(meta, clock, commit_s)

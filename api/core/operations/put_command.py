@@ -1,4 +1,5 @@
-"""Stores the body of a new object, and makes the command that commits it: for a PUT, a copy of bytes, a transaction."""
+"""Stores the body of a new object, and builds the command that commits it. PUTs, byte-wise copies and transactions use
+this module."""
 
 from collections.abc import AsyncIterable
 from contextlib import AbstractAsyncContextManager
@@ -23,7 +24,11 @@ async def storing(
     new_key: NewKey | None,
     call: Call,
 ) -> AbstractAsyncContextManager[Stored]:
-    """`Writer.store` with the key and the storage class of a new object. Raises Refused (InvalidStorageClass)."""
+    """Return a context manager that stores a body with the encryption key and the storage class of a new object
+    (`Writer.store`).
+
+    Raises Refused (InvalidStorageClass) if the storage class is not defined.
+    """
     key, scheme = None if new_key is None else new_key.key, await writer.class_scheme(new.storage_class)
     return writer.store(body, bucket=row, size=size, expected=expected, trace_id=call.trace_id, key=key, scheme=scheme)
 
@@ -31,7 +36,7 @@ async def storing(
 def put_command(
     row: Bucket, key: str, new: NewObject, stored: Stored, new_key: NewKey | None, condition: Condition, call: Call
 ) -> PutObject:
-    """The command that makes a stored body the current version of a key."""
+    """Build the command that makes a stored body the current version of a key."""
     description = new.description
     return PutObject(
         bucket=row.name,

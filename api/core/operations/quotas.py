@@ -1,4 +1,5 @@
-"""Quotas: set and read them, and refuse a write that certainly does not fit. Otherwise its commit decides."""
+"""Sets and reads quotas, and refuses early a write that is certain to exceed a quota. For all other writes, the commit
+decides."""
 
 from api.core.access.call import Call
 from api.core.operations.buckets import Buckets
@@ -23,47 +24,52 @@ class Quotas:
         self._buckets = buckets
 
     async def set(self, change: SetQuota | SetRates, call: Call) -> None:
-        """Raises Refused (AccessDenied, LevelTooLow, and the refusals of the command)."""
+        """Set a quota or rate limits. Raises Refused (AccessDenied, LevelTooLow), and the errors of the command."""
         require_operator(call)
         await commit(self._meta, change, call, call.commit_key("SetQuota", "", change.name, change))
         self._buckets.forget_all()
 
     async def of(self, bucket: Bucket, call: Call) -> dict[Quota, int]:
-        """The quotas that apply to a bucket, each with the bytes of unfinished uploads that it counts. Other accounts
-        do not see the quota of its owner."""
+        """Return the quotas that apply to a bucket, each with the bytes of unfinished uploads that count against it.
+
+        Callers from other accounts do not see the quota of the bucket's owner.
+        """
         found = await read(self._meta, GetQuotas(bucket.name), call) if bucket.limited else QuotasFound(())
         pairs = zip(found.quotas, found.upload_bytes, strict=True)
         return {quota: size for quota, size in pairs if quota.kind == "bucket" or bucket.name not in call.guest_in}
 
     async def rates_of_user(self, name: str, call: Call) -> Rates | None:
-        """The rate limits of a user. Raises Refused (NoSuchUser)."""
+        """Return the rate limits of a user. Raises Refused (NoSuchUser)."""
         with suppress_refused("NoSuchEntity"):
             if user := (await read(self._meta, GetEntity(Entity("user", "", name)), call)).user:
                 return user.rates
         raise Refused("NoSuchUser", f"there is no user {name[:80]!r}")
 
     async def list(self, deadline: float) -> list[Quota]:
-        """All quotas. Raises Unavailable."""
+        """Return all quotas of the cluster. Raises Unavailable if the metadata cannot be read."""
         return await all_quotas(MetaCalls(self._meta, until=deadline))
 
 
 def require_operator(call: Call) -> None:
-    """Raises Refused (AccessDenied) unless the caller may change quotas."""
+    """Check that the caller may change quotas. Raises Refused (AccessDenied) otherwise."""
     if not call.is_operator:
         raise Refused(
             "AccessDenied",
-            "only the root key may change a quota or a rate limit, and administrators with trilith:ManageQuotas",
+            "only the root key and administrators with trilith:ManageQuotas may change a quota or a rate limit",
         )
 
 
 async def check_room(
     meta: Metadata, bucket: Bucket, key: str, size: int | None, call: Call, part: tuple[bytes, int] | None = None
 ) -> None:
-    """Raises Refused (QuotaExceeded) if a body of this size does not fit now. `part`: as in `CheckRoom`."""
+    """Check that a body of this size currently fits into the quotas. Raises Refused (QuotaExceeded) otherwise.
+
+    For a part of a multipart upload, `part` is the upload id and the part number.
+    """
     if bucket.limited:
         await read(meta, CheckRoom(bucket.name, key, size or 0, part, call.idempotency is not None), call)
 
 
 async def all_quotas(meta: MetaCalls) -> list[Quota]:
-    """All quotas. Raises Unavailable."""
+    """Return all quotas of the cluster. Raises Unavailable if the metadata cannot be read."""
     return [quota for page in await meta.all_pages(ListQuotas()) for quota in page.quotas]

@@ -1,10 +1,10 @@
 """Operations on the replication of a bucket: read its rules and its lag, and set its rules.
 
-A rule can name only a target that an operator has defined. An account may name the targets that are open to it, and
-those that the bucket already uses. Only an operator may name others.
+A rule can only use a target that an operator has defined. An account may use the targets that are open to it, and the
+targets that the bucket already uses. Only an operator may use other targets.
 
-The steward may use every named key, so only rules that an operator has set send objects with SSE-KMS. They go on
-as long as no other user changes what goes to their target.
+The steward may use every named key, so only rules that an operator has set replicate SSE-KMS objects. Such rules
+continue to do so as long as no other user changes what is sent to their target.
 """
 
 from collections.abc import Awaitable, Callable
@@ -30,18 +30,22 @@ from metaraft.protocol.replication import VERIFYING_LEVEL, Difference, Route, Ru
 from metaraft.protocol.targets import ALL_ACCOUNTS, Target
 
 FAILURES_MAX = 10
-"""Failed keys that are shown for each target. They are taken from the first page of its backlog."""
+"""The maximum number of failed keys that are shown for each target. They are taken from the first page of the target's
+backlog."""
 
 _TRIALS_S = 20.0
-"""The time for trying out all targets of new rules."""
+"""The total timeout for testing the targets of new rules."""
 
 type CheckRoute = Callable[[Bucket, Target, Route], Awaitable[list[str]]]
-"""Tries out the target of a new rule. Returns warnings, or raises Refused (TargetLacks)."""
+"""A function that tests the target of a new rule. It returns warnings, or raises Refused (TargetLacks)."""
 
 
 class Replication(NamedTuple):
-    """The configuration of a bucket, a `tag` that changes with it, the state of its links, whether any rule sends
-    objects with SSE-KMS, and whether the cluster is paused."""
+    """The replication setup of a bucket.
+
+    `tag` changes whenever the configuration changes. `links` has the state of each target, `sends_kms` is true if any
+    rule replicates SSE-KMS objects, and `paused` is true if the cluster is paused.
+    """
 
     configuration: Configuration
     tag: str
@@ -59,7 +63,7 @@ class Replications:
         self._buckets = buckets
 
     async def get(self, bucket: str, call: Call) -> Replication | None:
-        """The replication of a bucket, if it has one. Raises Refused (NoSuchBucket)."""
+        """Return the replication setup of a bucket, or None if it has no rules. Raises Refused (NoSuchBucket)."""
         found = await self._find(bucket, call)
         if (rules := found.rules) is None:
             return None
@@ -68,7 +72,7 @@ class Replications:
         )
 
     async def failures(self, bucket: str, call: Call) -> list[tuple[str, Waiting]]:
-        """Some of the versions whose last attempt ended in an error, each with its target."""
+        """Return a sample of the versions whose last replication attempt failed, each with its target."""
         failures = []
         for link, _ in (await self._find(bucket, call)).links:
             page = await read(self._meta, ListBacklog(link.link_id, epoch=0), call)
@@ -76,8 +80,10 @@ class Replications:
         return failures
 
     async def differences(self, bucket: str, call: Call) -> list[tuple[str, Difference]]:
-        """The first findings of each kind of the latest verifications, each with its target. Only an operator gets the
-        keys that the target alone has, because they may be those of another account."""
+        """Return the first findings of each kind from the latest verifications, each with its target.
+
+        Only an operator gets the keys that exist only at the target, because they may belong to another account.
+        """
         differences = []
         for link, _ in (await self._find(bucket, call)).links:
             if link.verification is not None:
@@ -88,18 +94,21 @@ class Replications:
         return differences
 
     async def check(self, bucket: str, call: Call) -> None:
-        """Have the targets checked and the failures retried. Raises Refused (NoSuchBucket, LevelTooLow)."""
+        """Ask the steward to check the bucket's targets and to retry failed versions. Raises Refused (NoSuchBucket,
+        LevelTooLow)."""
         await commit(self._meta, AskLinks(bucket), call)
 
     async def verify(self, command: VerifyLinks, call: Call) -> None:
         """Begin or cancel a verification. Raises Refused (NoSuchBucket, NoSuchRule, InvalidArgument, LevelTooLow)."""
         if command.overwrites and not command.repairs:
-            raise Refused("InvalidArgument", "overwrite is an option of repair")
+            raise Refused("InvalidArgument", "the overwrite option can only be used together with the repair option")
         await commit(self._meta, command, call, call.commit_key("VerifyLinks", command.bucket, "", command))
 
     async def put(self, bucket: str, new: Configuration | None, call: Call, replaces: str | None = None) -> list[str]:
-        """Replace the rules, or remove them (None). Unless `replaces` is None, the present rules must have that tag,
-        which is empty if there are none. Returns warnings about the targets of new rules.
+        """Replace the replication rules of a bucket, or remove them if `new` is None. Return warnings about the targets
+        of new rules.
+
+        If `replaces` is not None, the current rules must have that tag; an empty tag means that there must be no rules.
 
         Raises Refused (NoSuchBucket, AccessDenied, InvalidRequest, NoSuchTarget, NoVersioning, LevelTooLow,
         RulesChanged, TargetLacks).
@@ -107,13 +116,16 @@ class Replications:
         await self._buckets.find(bucket, call)
         found = await MetaCalls(self._meta, until=call.deadline).read_or(GetReplication(bucket), LinksFound(()))
         present, is_operator, rules = found.rules, call.is_operator, None if new is None else encode(new)
-        if not is_operator and _tag(rules) == _tag(present):  # an operator's routes stay as they are
+        # The configuration is unchanged, so keep the routes that an operator may have set.
+        if not is_operator and _tag(rules) == _tag(present):
             return []
         if not is_operator and new is not None:
             rules = _of_user(new, found)
         if replaces not in (None, _tag(present)) and rules != present:
-            raise Refused("RulesChanged", "the replication rules of the bucket have been changed meanwhile")
-        if rules == present:  # also succeeds at a level that has no rules
+            raise Refused(
+                "RulesChanged", "another request has changed the replication rules of the bucket in the meantime"
+            )
+        if rules == present:  # nothing to change; this also succeeds at a feature level without replication
             return []
         if rules is not None:
             _check_search(rules, found)
@@ -125,7 +137,10 @@ class Replications:
         return warnings
 
     async def _try_targets(self, bucket: str, rules: Rules, present: Rules | None, call: Call) -> list[str]:
-        """The steward checks each version again, so a target that is down or slow does not prevent a rule."""
+        """Test the targets of new rules, and return warnings.
+
+        A target that is down or slow does not prevent a rule, because the steward checks each version again.
+        """
         known = {(one.target, one.prefix, one.kms_key) for one in (present.routes if present else ())}
         new = {one.target: one for one in rules.routes if (one.target, one.prefix, one.kms_key) not in known}
         source, began, warnings = (await self._buckets.find(bucket, call)).bucket, trio.current_time(), list[str]()
@@ -137,12 +152,14 @@ class Replications:
         return warnings
 
     async def _find(self, bucket: str, call: Call) -> LinksFound:
-        if not (await self._buckets.find(bucket, call)).bucket.replication:  # older members lack the next query
+        # Checked first, because members of older releases lack GetReplication.
+        if not (await self._buckets.find(bucket, call)).bucket.replication:
             return LinksFound(())
         return await read(self._meta, GetReplication(bucket), call)
 
     async def _check_targets(self, bucket: str, names: set[str], call: Call) -> None:
-        """The refusal does not tell an account whether the target exists."""
+        """Check that the targets exist and that the caller may use them. The error does not reveal to an account
+        whether a target exists."""
         accounts = {(await self._buckets.find(bucket, call)).bucket.owner, ALL_ACCOUNTS}
         if (found := await MetaCalls(self._meta, until=call.deadline).read_or(ListTargets(), None)) is None:
             raise Refused("LevelTooLow", "replication needs feature level 3; see `trilith level`")
@@ -154,7 +171,11 @@ class Replications:
 
 
 def _of_user(new: Configuration, found: LinksFound) -> Rules:
-    """The rules of a user who is no operator. Raises Refused (AccessDenied)."""
+    """Encode the rules that a user other than an operator sets, without SSE-KMS replication to targets whose routes
+    change.
+
+    Raises Refused (AccessDenied) if such a rule explicitly enables SSE-KMS replication.
+    """
     rules, present = encode(new), found.rules
     approved = {name for name in rules.targets if present and present.routes_to(name) == rules.routes_to(name)}
     if any(rule.asks_for_kms and (rule.target not in approved or rule.status != "Enabled") for rule in new.rules):
@@ -168,14 +189,19 @@ def _of_user(new: Configuration, found: LinksFound) -> Rules:
 
 
 def _check_search(rules: Rules, found: LinksFound) -> None:
-    """Below level 4, a second search for existing versions would send the markers of lifecycle, and so delete
-    replicas."""
+    """Refuse a change of the rules that would start a second search for existing versions below feature level 4.
+
+    Such a search would replicate the delete markers that lifecycle has created, and so delete replicas.
+    """
     if found.level >= VERIFYING_LEVEL or found.rules is None or found.bucket is None or not found.bucket.lifecycle:
         return
     for name in found.rules.targets:
         routes = rules.routes_to(name)
         if routes != found.rules.routes_to(name) and any(route.existing and route.markers for route in routes):
-            message = f"this change would delete the replicas at {name!r} of objects that lifecycle has expired"
+            message = (
+                f"this change would delete the replicas at the target {name!r} of objects that lifecycle rules have "
+                "expired"
+            )
             raise Refused("LevelTooLow", f"{message}; it needs feature level 4, see `trilith level`")
 
 

@@ -1,7 +1,7 @@
-"""Operations that have the steward store a bucket's existing objects again, or say what that would take.
+"""Operations that make the steward rewrite the existing objects of a bucket, or estimate what a rewrite would take.
 
-Preserved versions are stored like current ones. So while a bucket has a snapshot or a history, each change of how its
-existing objects are stored also needs the right to remove them.
+Versions that snapshots or the history preserve are stored in the same way as current versions. So while a bucket has a
+snapshot or a history, changing how its existing objects are stored also needs the permission to remove snapshots.
 """
 
 from collections.abc import Callable
@@ -27,17 +27,19 @@ from metaraft.protocol.queries.rewrites import Survey, SurveyBucket
 from metaraft.protocol.zones import ZONES_MIN, Zones
 
 SURVEY_S = 5.0
-"""How long a plan examines versions, before it estimates the rest (about a million versions)."""
+"""How long a plan examines versions before it extrapolates the remainder. This is enough for about a million
+versions."""
 
 _SUMS = ("rewritten", "rewritten_bytes", "stored_bytes", "planned_bytes", "written_bytes")
 
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """What a change of a bucket would do. Unless it `is_exact`, the sums are extrapolated from the first versions.
+    """The predicted effect of changing how a bucket is stored. Unless `is_exact` is true, the sums are extrapolated
+    from the first versions.
 
-    Afterwards the objects survive the loss of any `disks` disks, and if `survives_zone` that of any one zone.
-    `pool_disks` counts the disks that take the new files.
+    After the change, the objects survive the loss of any `disks` disks, and if `survives_zone` is true, the loss of any
+    one zone. `pool_disks` is the number of disks that can store the new files.
     """
 
     scheme: Scheme
@@ -61,15 +63,19 @@ class Rewrites:
         self._clock = clock
 
     async def set_scheme(self, name: str, scheme: Scheme, call: Call) -> None:
-        """As `Buckets.set_scheme`. Also raises Refused (AccessDenied)."""
+        """Authorize and apply a change of the bucket's storage scheme. Raises Refused (AccessDenied), and the errors of
+        `Buckets.set_scheme`."""
         bucket = (await self._buckets.find(name, call)).bucket
         if bucket.scheme != scheme:
             await self._guard_preserved(bucket, call)
         await self._buckets.set_scheme(name, scheme, call)
 
     async def set_compression(self, name: str, compression: Compression, call: Call) -> None:
-        """As `Buckets.set_compression`. Compressing encrypted objects weakens their encryption, so it needs the right
-        to configure that. Also raises Refused (AccessDenied)."""
+        """Authorize and apply a change of the bucket's compression.
+
+        Compressing encrypted objects weakens their encryption, so it needs the permission to configure encryption.
+        Raises Refused (AccessDenied), and the errors of `Buckets.set_compression`.
+        """
         bucket = (await self._buckets.find(name, call)).bucket
         if bucket.compression != compression:
             if compression.encrypted:
@@ -79,12 +85,16 @@ class Rewrites:
         await self._buckets.set_compression(name, compression, call)
 
     async def require_new_key(self, name: str, call: Call) -> None:
-        """Raises Refused (NoSuchBucket, AccessDenied) unless the snapshots and history of a bucket let the caller give
-        an existing version another key."""
+        """Check that the caller may change the encryption key of an existing version, which also affects the bucket's
+        snapshots and history.
+
+        Raises Refused (NoSuchBucket, AccessDenied) otherwise.
+        """
         await self._guard_preserved((await self._buckets.find(name, call)).bucket, call)
 
     async def encrypt_existing(self, name: str, call: Call) -> None:
-        """Have the plain versions of a bucket encrypted. The caller must be able to use the bucket's key.
+        """Make the steward encrypt the unencrypted versions of a bucket. The caller must be allowed to use the bucket's
+        key.
 
         Raises Refused (NoSuchBucket, InvalidBucketState, LevelTooLow, AccessDenied), and the errors of `KeyService`.
         """
@@ -95,9 +105,12 @@ class Rewrites:
         await commit(self._meta, EncryptExisting(name), call, call.commit_key("EncryptExisting", name, "", None))
 
     async def set_encryption(self, name: str, encryption: BucketEncryption | None, call: Call) -> None:
-        """As `Buckets.set_encryption`. If the steward encrypts the bucket's plain versions, it goes on with the new
-        key, so the caller must be able to use that. Also raises Refused (AccessDenied), and the errors of
-        `KeyService`."""
+        """Authorize and apply a change of the bucket's default encryption.
+
+        If the steward is encrypting the bucket's existing versions, it continues with the new key, so the caller must
+        be allowed to use that key. Raises Refused (AccessDenied), and the errors of `Buckets.set_encryption` and
+        `KeyService`.
+        """
         bucket = (await self._buckets.find(name, call)).bucket
         if bucket.encrypts_existing and bucket.encryption != encryption:
             if encryption is not None and encryption.mode is not None:
@@ -106,8 +119,11 @@ class Rewrites:
         await self._buckets.set_encryption(name, encryption, call)
 
     async def _guard_preserved(self, bucket: Bucket, call: Call) -> None:
-        """A snapshot that is taken between this check and the commit needs no guard, because it is stored as if the
-        change had come just before it."""
+        """Require the permission to manage snapshots if the bucket has a snapshot or a history.
+
+        A snapshot that is taken between this check and the commit needs no protection, because it is stored as if the
+        change had come just before the snapshot.
+        """
         if not (bucket.snapshot or bucket.history_ms):
             return
         try:
@@ -116,14 +132,17 @@ class Rewrites:
             if error.code != "AccessDenied":
                 raise
             reason = f"this would also change how the snapshots and the history of {bucket.name!r} are stored"
-            raise Refused(error.code, f"{reason}, so it needs {MANAGE_SNAPSHOTS}", detail=error.detail) from None
+            raise Refused(
+                error.code, f"{reason}, so it needs the permission {MANAGE_SNAPSHOTS}", detail=error.detail
+            ) from None
 
     async def _require_key(self, bucket: Bucket, call: Call) -> None:
         if (choice := chosen(None, bucket)) is not None:
             await self._keys.new(choice, (bucket.name, "*"), call)
 
     async def plan(self, name: str, scheme: Scheme | None, call: Call, *, encrypt: bool) -> Plan:
-        """The plan for another scheme, for encrypting the plain versions, or both. Changes nothing.
+        """Estimate the effect of changing a bucket's scheme, of encrypting its unencrypted versions, or of both.
+        Changes nothing.
 
         Raises Refused (NoSuchBucket, InvalidScheme).
         """

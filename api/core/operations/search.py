@@ -1,7 +1,8 @@
-"""Searches a bucket by tags, metadata and what a listing shows, and decides whose tags and headers a caller may see.
+"""Searches a bucket by tags, metadata and listing attributes, and decides which objects' tags and headers a caller may
+see.
 
-A match reveals a tag, and so do the length of a page, its cursor and the time that it takes. So the members get the
-conditions on tags and metadata only if the caller may read these on every key below the prefix. Otherwise the members
+A match reveals a tag, and so do the length of a page, its cursor and the time that it takes. So the members only get
+the conditions on tags and metadata if the caller may read these on every key under the prefix. Otherwise the members
 apply the other conditions, and this process compares the tags and metadata of the objects that it has authorized.
 """
 
@@ -25,8 +26,11 @@ from metaraft.protocol.retry import level_too_low
 from metaraft.protocol.search import Matcher
 
 AUTHORIZED_MAX = 128
-"""Objects on a page that are authorized one by one. They fit in one response even with the largest tags and headers,
-so the cursor does not depend on the size of these."""
+"""The maximum number of objects on a page that are authorized individually.
+
+They fit in one response even with the largest tags and headers, so the cursor does not depend on the size of the tags
+and headers.
+"""
 
 type Entry = ListedObject | ListedVersion
 
@@ -35,8 +39,8 @@ _OF_VERSION = {_TAGS: "s3:GetObjectVersionTagging", _HEADERS: "s3:GetObjectVersi
 
 
 class Matches(NamedTuple):
-    """One page. `denied` counts the objects that were left out because the caller may not read their tags or metadata,
-    whether these match or not."""
+    """One page of search results. `denied` counts the objects that were left out, matching or not, because the caller
+    may not read their tags or metadata."""
 
     objects: Sequence[ListedObject]
     denied: int
@@ -44,14 +48,17 @@ class Matches(NamedTuple):
 
 
 class Readable(NamedTuple):
-    """What a caller may read of one object. The `headers` include its user metadata."""
+    """Whether a caller may read the tags and the headers of one object. The `headers` include its user metadata."""
 
     tags: bool
     headers: bool
 
 
 async def search(meta: Metadata, authorizer: Authorizer, query: FindObjects, call: Call, context: Context) -> Matches:
-    """One page for a caller who may list the prefix. Raises Refused (NoSuchBucket, InvalidArgument, LevelTooLow)."""
+    """Return one page of search results. The caller must already be authorized to list the prefix.
+
+    Raises Refused (NoSuchBucket, InvalidArgument, LevelTooLow).
+    """
     wanted = query.filter
     actions = [*compress((_TAGS, _HEADERS), (wanted.tags, wanted.metadata))]
 
@@ -60,7 +67,7 @@ async def search(meta: Metadata, authorizer: Authorizer, query: FindObjects, cal
 
     if await may_read_all():
         found = await _find(meta, query, call)
-        if await may_read_all():  # the read has shown which rules are in force
+        if await may_read_all():  # check again, because the read may have revealed newer access rules
             return Matches(found.objects, 0, found.next_after)
     public, limit = replace(wanted, tags={}, metadata={}), min(query.limit, AUTHORIZED_MAX)
     found = await _find(meta, replace(query, filter=public, limit=limit, with_attributes=True), call)
@@ -75,7 +82,8 @@ async def search(meta: Metadata, authorizer: Authorizer, query: FindObjects, cal
 async def readable(
     authorizer: Authorizer, bucket: str, entries: Sequence[Entry], call: Call, context: Context
 ) -> list[Readable]:
-    """What the caller may read of each entry of a listing `with_attributes`, which this call has just read."""
+    """Return for each listing entry whether the caller may read its tags and its headers. The call must have just read
+    the listing `with_attributes`."""
     verdicts = [await _allowed(authorizer, action, bucket, entries, call, context) for action in (_TAGS, _HEADERS)]
     return [*map(Readable, *verdicts)]
 
@@ -92,7 +100,7 @@ async def _allowed(
 
 
 def _attributes(entry: Entry) -> Version:
-    assert entry.attributes is not None, "the listing has asked for them"
+    assert entry.attributes is not None, "the listing was requested with attributes"
     return entry.attributes
 
 

@@ -1,4 +1,4 @@
-"""Parts of multipart uploads: written from a body, or copied from another object.
+"""Writes the parts of multipart uploads, from a request body or as a copy from another object.
 
 A part is stored like the body of an object, but always in chunks. Each part has its own commit, so after a crash the
 client continues from the listed parts. A copied part references the chunks of its source. These chunks are read to
@@ -36,7 +36,7 @@ from metaraft.protocol.rewrites import goal_of
 
 
 class _Target(NamedTuple):
-    """An upload with its key, and its encryption as responses show it."""
+    """The upload that a part is written to, with its object key and its encryption as reported in responses."""
 
     bucket: Bucket
     upload: Upload
@@ -78,13 +78,14 @@ class UploadParts:
         call: Call,
         encryption: Choice | None = None,
     ) -> PartStored:
-        """Store a body as a part; it replaces one with the same number.
+        """Store a body as a part, replacing any part with the same number.
 
-        `expected.algorithms` are the checksums that the request asks for; this method adds the one that the upload
-        needs. Raises Refused (NoSuchBucket, NoSuchUpload, BadPartNumber, InvalidRequest for another checksum than that
-        of the upload, and what `Objects.put` raises for a body).
+        `expected.algorithms` are the checksums that the request asks for; this method adds the algorithm that the
+        upload needs. The part is encrypted like its upload. `encryption` has the request's encryption parameters,
+        including an SSE-C key.
 
-        The part is encrypted like its upload. `encryption` is what the request says of that, with the client's key.
+        Raises Refused (NoSuchBucket, NoSuchUpload, BadPartNumber; InvalidRequest if the checksum algorithm differs from
+        the upload's), and the errors that `Objects.put` raises for a body.
         """
         check_number(number)
         target = await self._open(bucket, key, upload_id, encryption, call)
@@ -148,11 +149,12 @@ class UploadParts:
         encryption: Choice | None = None,
         source_key: bytes | None = None,
     ) -> PartStored:
-        """Copy a span of another object to the part `target` (bucket, key, upload id, number). `span_of` returns the
-        span for the size of the source. `source_key` is the client's key of the source.
+        """Copy a byte range of another object to the part `target` (bucket, key, upload id, number).
 
-        Raises Refused (the errors of `put`, `Reads.source` and `span_of`; EntityTooLarge), Unavailable (SourceChanged
-        if the source changed during each attempt).
+        `span_of` returns the range, given the size of the source. `source_key` is the SSE-C key of the source.
+
+        Raises Refused (EntityTooLarge, and the errors of `put`, `Reads.source` and `span_of`), and Unavailable
+        (SourceChanged) if the source changed during every attempt.
         """
         bucket, key, upload_id, number = target
         check_number(number)
@@ -182,9 +184,9 @@ class UploadParts:
         span: Span,
         call: Call,
     ) -> PartStored:
-        """Make a part that references the chunks of the span.
+        """Create a part that references the chunks of the source's byte range.
 
-        The bytes are written again instead if the span is inline, has too many chunks, has chunks under two schemes, is
+        The bytes are written again instead if the range is inline, has too many chunks, has chunks of two schemes, is
         only partly compressed, or would not survive the loss of a zone.
         """
         algorithms = part_algorithms(target.upload, ())

@@ -20,11 +20,11 @@ class UploadReads:
         self._meta = meta
 
     async def upload(self, bucket: str, key: str, upload_id: bytes, call: Call) -> UploadFound:
-        """An upload in progress. Raises Refused (NoSuchBucket, NoSuchUpload)."""
+        """Return a multipart upload that is in progress. Raises Refused (NoSuchBucket, NoSuchUpload)."""
         return await read(self._meta, GetUpload(bucket=bucket, key=key, upload_id=upload_id), call)
 
     async def parts(self, bucket: str, key: str, upload_id: bytes, after: int, limit: int, call: Call) -> PartsListed:
-        """Parts with numbers above `after`, at most `limit` (up to 1,000).
+        """List up to `limit` parts (at most 1,000) with numbers above `after`.
 
         Raises Refused (NoSuchBucket, NoSuchUpload).
         """
@@ -32,9 +32,9 @@ class UploadReads:
         return await read(self._meta, query, call)
 
     async def maybe_unlock(self, listed: PartsListed, customer_key: bytes | None, call: Call) -> PartsListed:
-        """The page with the values of sealed checksums, if the request has a key that opens them.
+        """Return the page of parts with its checksums decrypted, if the request has a key that can decrypt them.
 
-        Raises Refused (InvalidRequest) for a client's key that is not that of the upload.
+        Raises Refused (InvalidRequest) if the client's SSE-C key is not the key of the upload.
         """
         if customer_key is None and not listed.chunks:
             return listed

@@ -1,8 +1,8 @@
-"""Multipart uploads: create, complete, abort. `api.core.operations.upload_parts` writes the parts.
+"""Creates, completes and aborts multipart uploads. `api.core.operations.upload_parts` writes the parts.
 
-Completing an upload reads its list of parts, checks the request against it, and commits for the generation of the list
-that was read. If a part changes meanwhile, the list is read again. The command has only part numbers, so it is always
-small.
+Completing an upload reads its list of parts, checks the request against the list, and commits on the condition that the
+list still has the same generation. If a part changes in between, the list is read again. The command contains only part
+numbers, so it is always small.
 """
 
 import os
@@ -38,20 +38,20 @@ from metaraft.protocol.envelope import ObjectName
 from metaraft.protocol.model import Checksum, ChecksumAlgorithm, ChecksumType, PartHead, Upload, Which
 
 NO_GENERATION = 0
-"""Stands for the generation of a missing upload.
+"""The placeholder generation for an upload that does not exist.
 
-A request to complete it succeeds only as the retry of one that did.
+A completion with this generation only succeeds as the retry of a completion that has already succeeded.
 """
 
 
 class _Whole(NamedTuple):
-    """The object that the parts make up in one generation of the upload."""
+    """The object that results from the parts of an upload, as of one generation of its list of parts."""
 
     generation: int
     parts: Sequence[NamedPart]
     checksums: dict[ChecksumAlgorithm, Checksum]
     encryption: Encryption | None = None
-    """With the tag and the sealed checksums of the object."""
+    """The object's encryption, including the authentication tag of its list of parts and its encrypted checksums."""
     key: ObjectKey | None = None
 
     def command(self, bucket: str, key: str, upload_id: bytes, condition: Condition, call: Call) -> CompleteUpload:
@@ -120,7 +120,7 @@ class Uploads:
         return done.upload
 
     def shown(self, upload: Upload, asked: Choice | None) -> Choice | None:
-        """The encryption of an upload, as the response to the request that asked for it shows it."""
+        """Return the encryption of an upload as reported in the response to the request that created it."""
         return self._keys.shown(upload.encryption, None if asked is None else asked.customer_key)
 
     async def complete(
@@ -138,18 +138,19 @@ class Uploads:
         encryption: Choice | None = None,
         content: tuple[object, ...] = (),
     ) -> Written:
-        """Write the object from `parts`, whose numbers must ascend, and discard the others. None means all parts.
+        """Complete an upload with `parts`, whose numbers must ascend, and discard all other parts. If `parts` is None,
+        use all parts.
 
-        `size`, `checksum` and `checksum_type` are what the client expects of the whole object; a composite checksum
-        comes without its `-N`. A retry with the same parts, or the same idempotency key, returns the same result.
-        `content` defines the request for that key, if a retry has another upload.
+        `size`, `checksum` and `checksum_type` are what the client expects of the entire object; a composite checksum
+        comes without its `-N`. A retry with the same parts, or the same idempotency key, returns the same result. If a
+        retry uses a different upload, `content` identifies the request for the idempotency key.
 
-        `encryption` has the client's key. An upload with such a key can be completed without it, unless the upload or
+        `encryption` has the client's SSE-C key. An SSE-C upload can be completed without the key, unless the upload or
         the request has a checksum of the object. The parts are then matched by ETag, and the object gets no checksum.
 
         Raises Refused (NoSuchBucket, NoSuchUpload, BadPartNumber, InvalidPartOrder, InvalidPart, EntityTooSmall,
-        InvalidRequest, BadDigest, PreconditionFailed), Unavailable (UploadChanged if the parts changed during each
-        attempt). The upload stays as it is after an error.
+        InvalidRequest, BadDigest, PreconditionFailed), and Unavailable (UploadChanged) if the parts changed during
+        every attempt. An error leaves the upload unchanged.
         """
         if parts is not None:
             check_order(parts)
@@ -177,14 +178,15 @@ class Uploads:
     async def completion(
         self, name: ObjectName, upload_id: bytes, parts: Sequence[NamedPart] | None, condition: Condition, call: Call
     ) -> CompleteUpload:
-        """The command that completes an upload in a transaction. Raises as `complete` before its commit."""
+        """Build the command that completes an upload inside a transaction. Raises the errors that `complete` raises
+        before its commit."""
         if parts is not None:
             check_order(parts)
         whole = await self._whole(name.bucket, name.key, upload_id, parts, WholeExpected(None, None, None), None, call)
         return whole.command(name.bucket, name.key, upload_id, condition, call)
 
     async def _as_before(self, written: Written, which: Which, customer_key: bytes | None, call: Call) -> Written:
-        """The result of an earlier attempt, with the encryption and the sealed checksums of its version."""
+        """Add the encryption and the decrypted checksums of the stored version to the result of an earlier attempt."""
         try:
             found = await self._objects.find(written.bucket, written.key, call, version=which)
             if found.version.revision != written.revision:
@@ -204,10 +206,10 @@ class Uploads:
         asked: Choice | None,
         call: Call,
     ) -> _Whole:
-        """Read all parts and check the request against them.
+        """Read all parts, check the request against them, and return the object that they form.
 
-        If the upload is missing, an earlier attempt may have completed it. The metadata decides that when it applies
-        the command.
+        If the upload is missing, an earlier attempt may have completed it. The state machine decides that when it
+        applies the command.
         """
         heads: dict[int, PartHead] = {}
         generation: int | None = None
@@ -221,7 +223,7 @@ class Uploads:
                     raise
                 return _Whole(NO_GENERATION, parts or (), {})
             if generation not in (None, page.upload.generation):
-                raise Unavailable("UploadChanged", "parts of the upload changed while they were read; try again")
+                raise Unavailable("UploadChanged", "parts of the upload changed while they were being read; try again")
             if generation is None:
                 object_key = await self._key_to_complete(page.upload, bucket, expected, asked, call)
             generation = page.upload.generation
@@ -234,13 +236,18 @@ class Uploads:
             check_order(parts)
         encryption = page.upload.encryption
         is_locked = encryption is not None and object_key is None
-        least = self._limits.part_bytes_min if call.original is None else 0  # a copy keeps the parts of its original
+        # An imported version keeps the part sizes of its original, however small.
+        least = self._limits.part_bytes_min if call.original is None else 0
         checksums = object_checksums(page.upload, heads, parts, expected, part_bytes_min=least, is_locked=is_locked)
         sizes = [(part.number, heads[part.number].size) for part in parts]
         given = "" if call.original is None else call.original.etag
         if given and "-" not in given and sum(size for _, size in sizes) <= self._limits.inline_bytes:
-            # Listings tell by size and ETag which objects have chunks (`Readability.needs_disks`).
-            raise Refused("InvalidArgument", "an object this small needs an ETag with a dash, or else a single PUT")
+            # Listings use the size and the ETag to determine which objects have chunks (`Readability.needs_disks`).
+            raise Refused(
+                "InvalidArgument",
+                "a multipart object this small needs a multipart ETag (with a dash); "
+                "otherwise upload it with a single PUT",
+            )
         if encryption is not None and object_key is not None:
             encryption = NewKey(object_key, encryption).of_object(sizes, checksums)
         elif encryption is not None:
@@ -251,7 +258,8 @@ class Uploads:
     async def _key_to_complete(
         self, upload: Upload, bucket: str, expected: WholeExpected, asked: Choice | None, call: Call
     ) -> ObjectKey | None:
-        """The key of an upload; None if it is plain, or if the request may lack the client's key and does."""
+        """Return the object key of an upload. Returns None if the upload is unencrypted, or if the request omits an
+        SSE-C key that it is allowed to omit."""
         lacks_key = upload.encryption is not None and upload.encryption.mode == "customer" and asked is None
         if lacks_key and upload.checksum is None and expected.checksum is None:
             return None

@@ -1,11 +1,11 @@
-"""Users and their access keys: add, list, remove.
+"""Adds, lists and removes users and their access keys.
 
-The format of names and keys is checked here, their uniqueness when the command is applied. Keys and ids that are not
+This module checks the format of names and keys; the state machine checks their uniqueness. Keys and ids that are not
 given are generated. A removed key is refused from the next request on. At feature level 1, other processes may accept
 the key for up to `api.core.access.keyring.CACHE_S` longer.
 
-A user with `rights` on buckets is an IAM user in the account that owns those buckets, and has one inline policy. A user
-without `rights` is an account of its own, which it loses if it gets permissions later.
+A user with permissions on buckets is an IAM user in the account that owns those buckets, and has one inline policy. A
+user without such permissions is a separate account, and loses that account if it gets permissions later.
 """
 
 import re
@@ -44,7 +44,7 @@ from metaraft.protocol.queries.users import ListUsers, UsersFound
 
 DISPLAY_NAME_CHARS_MAX = 64
 EMAIL_CHARS_MAX = 254
-"""RFC 5321 4.5.3.1.3, without the angle brackets."""
+"""The maximum length of an email address (RFC 5321 4.5.3.1.3, without the angle brackets)."""
 
 _NAME = re.compile(r"[A-Za-z0-9_+=,.@-]{1,64}")
 _CANONICAL_ID = re.compile(r"[A-Za-z0-9._-]{1,128}")
@@ -64,10 +64,10 @@ _MAIN_ACTIONS: dict[Right, str] = {
 
 @dataclass(frozen=True, slots=True)
 class NewKey:
-    """An access key to add.
+    """The parameters of an access key to add.
 
-    An `access_key` or `secret_key` that is None is generated. `rights`, or the policy document `policy`, restrict the
-    key to a part of its user's permissions.
+    If `access_key` or `secret_key` is None, it is generated. `rights`, or the policy document `policy`, restrict the
+    key to a subset of its user's permissions.
     """
 
     access_key: str | None = None
@@ -81,9 +81,9 @@ class NewKey:
 
 @dataclass(frozen=True, slots=True)
 class NewUser:
-    """A user to add.
+    """The parameters of a user to add.
 
-    By default the canonical id is generated, the display name is the name, and there is no email address.
+    By default the canonical id is generated, the display name is the user name, and there is no email address.
     """
 
     name: str
@@ -93,13 +93,14 @@ class NewUser:
     email: str | None = None
     rights: Rights | None = None
     own_account: bool = True
-    """If False, a user without `rights` is in the root key's account and may do nothing."""
+    """Whether a user without permissions on buckets gets a separate account. If False, the user is in the root key's
+    account and may do nothing."""
 
 
 class Users:
-    """Operations on users.
+    """Operations on users and their access keys.
 
-    A request that gives all keys and ids can be retried under its idempotency key, and takes effect once. Generated
+    A request that specifies all keys and ids can be retried under its idempotency key, and takes effect once. Generated
     keys and ids differ in each attempt, so the retry of any other request is refused because the user exists.
     """
 
@@ -136,10 +137,11 @@ class Users:
         return user, key
 
     async def set_rights(self, name: str, rights: Rights | None, call: Call) -> str:
-        """Replace the permissions of a user. Returns a warning about what else holds, or an empty string.
+        """Replace the permissions of a user. Return a warning about side effects or other permissions that the user
+        keeps, or an empty string.
 
-        A user with an account of its own moves into the account that owns the buckets. Without `rights`, it only moves
-        into the root key's account. Raises Refused (NoSuchUser, NoSuchBucket, InvalidArgument, DeleteConflict).
+        A user with a separate account moves into the account that owns the buckets. If `rights` is None, the user only
+        moves into the root key's account. Raises Refused (NoSuchUser, NoSuchBucket, InvalidArgument, DeleteConflict).
         """
         _check_may_exist(name)
         document = "" if rights is None else _document(rights, INLINE_CHARACTERS_MAX["user"])
@@ -155,36 +157,49 @@ class Users:
             await self._join(found.user, account, call)
         elif found.user.account != account:
             what = "the root key" if rights is None else repr(rights.buckets[0])
-            message = f"{what} belongs to another account than the user {name!r}; add another user for it"
+            message = (
+                f"{what} belongs to a different account than the user {name!r}; add a separate user for that account"
+            )
             raise Refused("InvalidArgument", message)
         if document:
             rule = SetInlinePolicy(Entity("user", account, name), POLICY_NAME, document)
             await commit(self._meta, rule, call, call.commit_key("SetInlinePolicy", "", name, document))
         if not found.user.account:
-            return f"{name} had an account of its own, in which it could create buckets; it keeps only its keys"
+            return (
+                f"{name} had an account of its own, in which it could create buckets; "
+                "it loses that account and keeps only its keys"
+            )
         others = [
             *(f"policy {inline}" for inline in found.inline if inline != POLICY_NAME),
             *(f"policy {policy.name}" for policy in found.attached),
             *(f"group {group.name}" for group in found.groups),
         ]
-        return f"{name} keeps the rights of {', '.join(others)}" if others else ""
+        return f"{name} keeps the permissions from {', '.join(others)}" if others else ""
 
     async def _join(self, user: User, account: str, call: Call) -> None:
-        """End the account of a root user, who becomes an IAM user without permissions. Raises Refused (InvalidArgument)
-        if that account has a bucket, which the user would lose."""
+        """Turn a user with a separate account into an IAM user of `account`, without permissions.
+
+        Raises Refused (InvalidArgument) if the user's own account has a bucket, because the user would lose that
+        bucket.
+        """
         after: str | None = ""
         while after is not None:
             page = await read(self._meta, ListBuckets(after, owner=user.canonical_id), call)
             if page.buckets:
                 raise Refused(
                     "InvalidArgument",
-                    f"{user.name!r} may do everything in an account of its own, which has the bucket "
-                    f"{page.buckets[0].name!r}; add another user, or allow more by `trilith policy set BUCKET FILE`",
+                    f"{user.name!r} has an account of its own with full access to its bucket "
+                    f"{page.buckets[0].name!r}, which it would lose; add another user, "
+                    "or grant more access with `trilith policy set BUCKET FILE`",
                 )
             after = page.next_after if page.more else None
         command = JoinAccount(user.name, account, secrets.token_hex(32))
-        message = f"{user.name!r} has an account of its own, which it can leave from feature level 3 on"
-        with refused_as("LevelTooLow", "InvalidArgument", f"{message}; add another user, with rights or --no-rights"):
+        message = f"{user.name!r} has an account of its own, and moving it to another account needs feature level 3"
+        with refused_as(
+            "LevelTooLow",
+            "InvalidArgument",
+            f"{message}; add another user instead, with permissions on buckets or with --no-rights",
+        ):
             await commit(self._meta, command, call)
         self._keyring.forget()
 
@@ -200,9 +215,9 @@ class Users:
         return key
 
     async def lacking_rights(self, access_key: str, granted: Rights, call: Call, context: Context) -> list[Grant]:
-        """The permissions in `granted` that the key's user lacks, by bucket or prefix.
+        """Return the permissions in `granted` that the access key's user lacks, grouped by bucket or prefix.
 
-        Each right is tested by authorizing one typical request.
+        Each permission is tested by authorizing one typical request.
         """
         user = replace(identity_of(await read(self._meta, GetIdentity(access_key), call)).caller, key_policy=None)
         found = []
@@ -225,7 +240,7 @@ class Users:
     async def change_key(
         self, access_key: str, call: Call, *, active: bool | None = None, expires_ms: int | None = None
     ) -> None:
-        """Change the attributes that are not None.
+        """Activate or deactivate an access key, or change its expiry. Arguments that are None change nothing.
 
         An `expires_ms` of 0 means no expiry. Raises Refused (NoSuchAccessKey).
         """
@@ -235,7 +250,8 @@ class Users:
         self._keyring.forget()
 
     async def remove(self, name: str, call: Call) -> None:
-        """Remove a user with its keys; its buckets stay. Raises Refused (NoSuchUser, DeleteConflict)."""
+        """Remove a user and its access keys. The user's buckets are kept. Raises Refused (NoSuchUser,
+        DeleteConflict)."""
         _check_may_exist(name)
         try:
             await commit(self._meta, RemoveUser(name), call, call.commit_key("RemoveUser", "", name, None))
@@ -243,8 +259,8 @@ class Users:
             if error.code != "DeleteConflict":
                 raise
             remedy = (
-                "remove them first: users with `trilith user remove` (in `trilith user list` their ARNs have the same"
-                f" account number), the others with `aws iam` and a key of {name!r}"
+                "remove them first: remove users with `trilith user remove` (in `trilith user list` their ARNs have "
+                f"the same account number), and everything else with `aws iam` and an access key of {name!r}"
             )
             raise Refused(error.code, f"{error.message}; {remedy}") from error
         self._keyring.forget()
@@ -257,17 +273,22 @@ class Users:
         self._keyring.forget()
 
     async def list(self, after: str, limit: int, call: Call) -> UsersFound:
-        """At most `limit` users after `after`, by name. Raises Refused (InvalidArgument)."""
+        """List up to `limit` users whose names sort after `after`. Raises Refused (InvalidArgument) if `after` is not a
+        valid name."""
         if after and not _NAME.fullmatch(after):
-            raise Refused("InvalidArgument", f"after is {after[:80]!r}, which is not a valid user name")
+            raise Refused("InvalidArgument", f"the parameter after is {after[:80]!r}, which is not a valid user name")
         return await read(self._meta, ListUsers(after, limit), call)
 
     async def _owner(self, buckets: tuple[str, ...], call: Call) -> str:
-        """The account that the buckets belong to."""
+        """Return the account that owns all these buckets. Raises Refused (InvalidArgument) if they belong to several
+        accounts."""
         owners = await self._owners(buckets, call)
         if len(set(owners.values())) > 1:
             found = ", ".join(f"{bucket} to {owner[:16]}" for bucket, owner in owners.items())
-            raise Refused("InvalidArgument", f"the buckets belong to several accounts ({found}): add a user for each")
+            raise Refused(
+                "InvalidArgument",
+                f"the buckets belong to several accounts ({found}); add a separate user for each account",
+            )
         return owners[buckets[0]]
 
     async def _owners(self, buckets: tuple[str, ...], call: Call) -> dict[str, str]:
@@ -288,9 +309,12 @@ class Users:
         if reason is not None:
             raise Refused("InvalidArgument", reason)
         if key.access_key in (self._root, self._keyring.root_key):
-            raise Refused("KeyExists", f"there is an access key {key.access_key!r} already")
+            raise Refused("KeyExists", f"the access key {key.access_key!r} already exists")
         if (new.external or is_stand_in(user)) and not stands_for(user, new.external):
-            raise Refused("InvalidArgument", "a person of LDAP or an issuer creates keys after signing in")
+            raise Refused(
+                "InvalidArgument",
+                "users from LDAP or an OpenID Connect provider must sign in and create their own access keys",
+            )
         row = AccessKey(
             key.access_key,
             user,
@@ -303,15 +327,16 @@ class Users:
         return key, row
 
     def _content(self, key: Credentials, row: AccessKey) -> tuple[object, ...]:
-        """The content for the idempotency key.
+        """Return the values that identify a new access key in an idempotency key.
 
-        It has a mark of the secret, because the sealed form differs each time.
+        They include a fingerprint of the secret, because the encrypted secret differs each time.
         """
         return key.access_key, self._sealer.mark(key.secret_key), row.expires_ms, row.description, row.policy
 
 
 async def _policy(meta: AccessMetadata, new: NewKey) -> str:
-    """The policy of a key, empty for none. Raises Refused (MalformedPolicy, InvalidArgument)."""
+    """Return the policy document of a new access key, or an empty string if it has none. Raises Refused
+    (MalformedPolicy, InvalidArgument)."""
     if new.rights is not None:
         return _document(new.rights, POLICY_CHARACTERS_MAX)
     return (await parse_new(meta, new.policy, "identity")).text if new.policy else ""
@@ -320,28 +345,28 @@ async def _policy(meta: AccessMetadata, new: NewKey) -> str:
 def _document(rights: Rights, characters_max: int) -> str:
     document = policy_of(rights)
     if len(document) > characters_max:
-        message = f"the policy for these buckets has {len(document)} characters, and at most {characters_max} are"
-        raise Refused("InvalidArgument", f"{message} possible: name fewer buckets, or shorter prefixes")
+        message = f"the policy for these buckets has {len(document)} characters, but at most {characters_max} are"
+        raise Refused("InvalidArgument", f"{message} allowed; specify fewer buckets, or shorter prefixes")
     return document
 
 
 def invalid_user(user: User) -> str | None:
-    """Why the user is not valid, or None."""
+    """Return the reason why a user's name, id, display name or email address is invalid, or None if all are valid."""
     if not _NAME.fullmatch(user.name):
-        return f"user name {user.name[:80]!r} is not valid: 1 to 64 letters, digits and any of _+=,.@-"
+        return f"user name {user.name[:80]!r} is not valid: use 1 to 64 letters, digits and any of _+=,.@-"
     if not _CANONICAL_ID.fullmatch(user.canonical_id):
-        return f"id {user.canonical_id[:140]!r} is not valid: 1 to 128 letters, digits and any of ._-"
+        return f"id {user.canonical_id[:140]!r} is not valid: use 1 to 128 letters, digits and any of ._-"
     if not user.display_name.isprintable() or not 1 <= len(user.display_name) <= DISPLAY_NAME_CHARS_MAX:
-        allowed = f"1 to {DISPLAY_NAME_CHARS_MAX} printable characters"
+        allowed = f"use 1 to {DISPLAY_NAME_CHARS_MAX} printable characters"
         return f"display name {user.display_name[:80]!r} is not valid: {allowed}"
     if user.email and not (len(user.email) <= EMAIL_CHARS_MAX and _EMAIL.fullmatch(user.email)):
-        allowed = f"NAME@HOST, at most {EMAIL_CHARS_MAX} printable characters"
+        allowed = f"use the form NAME@HOST, with at most {EMAIL_CHARS_MAX} printable characters"
         return f"email address {user.email[:80]!r} is not valid: {allowed}"
     return None
 
 
 def _check_may_exist(name: str) -> None:
-    """Raises Refused (NoSuchUser) for a name that no user can have, without a query to the metadata."""
+    """Check, without a query, that a user could have this name. Raises Refused (NoSuchUser) otherwise."""
     if not _NAME.fullmatch(name):
         raise Refused("NoSuchUser", f"there is no user {name[:80]!r}")
 

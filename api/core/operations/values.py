@@ -1,7 +1,6 @@
-"""Arguments and results of the operations, and the ids of uploads as text. Pure.
+"""The arguments and results of the operations, and the text form of upload ids. Does no I/O.
 
-The id of an upload has 16 bytes: the revision that created the upload, and 8 random bytes. It is shown as 32 hex
-digits.
+An upload id has 16 bytes: the revision that created the upload, and 8 random bytes. It is shown as 32 hex digits.
 """
 
 import re
@@ -25,7 +24,8 @@ _UPLOAD = re.compile(r"[0-9a-f]{32}", re.ASCII)
 
 @record
 class Description:
-    """Headers and metadata of an object. Names are in lower case, those of user metadata without the prefix."""
+    """The content type, headers, user metadata and tags of an object. Names are in lower case, and user metadata names
+    have no header prefix."""
 
     content_type: str
     headers: dict[str, str]
@@ -35,10 +35,10 @@ class Description:
 
 @record
 class Changes:
-    """How the description of a copy differs from that of its source.
+    """How the metadata of a copy differs from the metadata of its source.
 
-    `metadata` replaces all but the tags, and `tags` replaces the tags; None keeps what the source has. `headers` are
-    set afterwards, and a header whose value is None is removed.
+    `metadata` replaces everything except the tags, and `tags` replaces the tags; None keeps the source's values.
+    `headers` are applied afterwards, and a header whose value is None is removed.
     """
 
     metadata: Description | None = None
@@ -48,19 +48,20 @@ class Changes:
 
 @record
 class NewObject[D: (Description, Changes) = Description]:
-    """Everything that a request gives to a new object besides its content. A copy is described by `Changes`."""
+    """Everything that a request specifies for a new object besides its content. For a copy, the description is a
+    `Changes`."""
 
     description: D
     acl: Acl | None = None
     lock: Lock | None = None
     encryption: Choice | None = None
     storage_class: str = ""
-    """Empty for STANDARD."""
+    """The object's storage class, or an empty string for STANDARD."""
 
     def key_suffix(self) -> tuple[object, ...]:
-        """What the fields after `description` add to an idempotency key.
+        """Return the values that the fields after `description` contribute to an idempotency key.
 
-        A field that is not set adds nothing, so that a release without that field computes the same key.
+        A field that is not set contributes nothing, so that a release without that field computes the same key.
         """
         if self.storage_class:
             return self.acl, self.lock, self.encryption and self.encryption.fingerprint(), self.storage_class
@@ -73,7 +74,7 @@ class NewObject[D: (Description, Changes) = Description]:
 
 @dataclass(frozen=True, slots=True)
 class ObjectToCopy:
-    """The object that is copied: its current version, or the one named."""
+    """The source of a copy: the current version of the key, or the specified `version`."""
 
     bucket: str
     key: str
@@ -82,8 +83,8 @@ class ObjectToCopy:
 
 @record
 class Written:
-    """A version that was written. The ids of versions are None if versioning of their bucket is off. `lifecycle` and
-    `tags` are as in `ObjectDone`."""
+    """The result of writing a version. Version ids are None if versioning is off in their bucket. For `lifecycle` and
+    `tags`, see `ObjectDone`."""
 
     bucket: str
     key: str
@@ -101,7 +102,7 @@ class Written:
 
     @classmethod
     def of(cls, name: tuple[str, str], done: ObjectDone, *, encryption: Choice | None = None) -> "Written":
-        """The result of a command on (bucket, key)."""
+        """Build the result from the outcome of a command on `name`, which is (bucket, key)."""
         return cls(
             *name,
             done.etag,
@@ -120,10 +121,10 @@ class Written:
 
 @record
 class Deleted:
-    """The version that was deleted permanently, or the delete marker that was created.
+    """The result of a delete: the version that was deleted permanently, or the delete marker that was created.
 
-    `existed` is true if the key had a current version, or the named one. `delete_marker` is true if a delete marker was
-    created or deleted.
+    `existed` is true if the key had a current version, or had the specified version. `delete_marker` is true if a
+    delete marker was created or deleted.
     """
 
     version_id: str | None
@@ -142,7 +143,7 @@ class NamedPart:
 
 @dataclass(frozen=True, slots=True)
 class PartStored:
-    """A part that was written. The first of its checksums is the one that the client requested."""
+    """The result of writing a part. Its first checksum is the checksum that the client requested."""
 
     etag: str
     size: int
@@ -153,7 +154,8 @@ class PartStored:
 
 
 class Unlocked(msgspec.Struct, frozen=True):
-    """A version with its encryption as responses show it. If it has a `key`, its checksums have their values."""
+    """A version with its decrypted object key, and its encryption as reported in responses. If `key` is set, the
+    version's checksums are decrypted too."""
 
     found: ObjectFound
     key: ObjectKey | None = None
@@ -161,28 +163,29 @@ class Unlocked(msgspec.Struct, frozen=True):
 
 
 def shown_version(bucket: Bucket, version: Version) -> str | None:
-    """The version id that responses show, or None if versioning was never enabled for the bucket."""
+    """Return the version id to report in responses, or None if versioning was never enabled for the bucket."""
     return None if bucket.versioning == "off" else id_of(version)
 
 
 def done_version(done: ObjectDone) -> str | None:
-    """Like `shown_version`, for a version that a command wrote or changed."""
+    """Return the id of the version that a command wrote or changed, or None if versioning was never enabled for the
+    bucket."""
     return None if done.versioning == "off" else id_of(done)
 
 
 def upload_id(raw: bytes) -> str:
-    """The id of an upload."""
+    """Format an upload id as 32 hex digits."""
     return raw.hex()
 
 
 def parse_upload_id(text: str) -> bytes:
-    """The inverse of `upload_id`. Raises Refused (NoSuchUpload) for any other text."""
+    """Parse an upload id from 32 hex digits. Raises Refused (NoSuchUpload) for any other text."""
     raw = maybe_upload_id(text)
     if raw is None:
-        raise Refused("NoSuchUpload", "there is no upload of this id; it may have been completed or aborted")
+        raise Refused("NoSuchUpload", "there is no upload with this id; it may have been completed or aborted")
     return raw
 
 
 def maybe_upload_id(text: str) -> bytes | None:
-    """The inverse of `upload_id`, or None for any other text."""
+    """Parse an upload id from 32 hex digits, or return None for any other text."""
     return bytes.fromhex(text) if text and _UPLOAD.fullmatch(text) else None

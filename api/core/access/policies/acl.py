@@ -1,4 +1,4 @@
-"""Access control lists: what a grant allows, the canned lists, and who owns a new object.
+"""Access control lists: what a grant allows, the canned ACLs, and who owns a new object.
 
 Source: S3 User Guide, 'Access control list (ACL) overview' ('Mapping of ACL permissions and access policy permissions',
 'Canned ACL') and 'Controlling ownership of objects'.
@@ -17,7 +17,7 @@ from metaraft.protocol.iam.model import (
 )
 
 type Holder = Literal["bucket", "object"]
-"""Whose ACL it is."""
+"""The kind of resource that an ACL is attached to."""
 
 GRANTED: dict[str, tuple[Holder, Permission]] = {
     "s3:ListBucket": ("bucket", "READ"),
@@ -33,10 +33,11 @@ GRANTED: dict[str, tuple[Holder, Permission]] = {
     "s3:PutObjectAcl": ("object", "WRITE_ACP"),
     "s3:PutObjectVersionAcl": ("object", "WRITE_ACP"),
 }
-"""The actions that ACLs allow, each by a permission in one of the two lists, or by FULL_CONTROL."""
+"""Maps each action that an ACL can allow to the ACL (the bucket's or the object's) and the permission that allows it.
+FULL_CONTROL also allows it."""
 
 DELETIONS = frozenset({"s3:DeleteObject", "s3:DeleteObjectVersion"})
-"""Allowed by WRITE on the bucket, to the owner of the object alone."""
+"""The delete actions. WRITE in the bucket's ACL allows them, but only to the owner of the object."""
 
 PUBLIC_GROUPS = frozenset({ALL_USERS, AUTHENTICATED_USERS})
 
@@ -52,12 +53,14 @@ _OTHERS_MAY: dict[str, tuple[tuple[str, Permission], ...]] = {
 }
 
 CANNED_ACLS = frozenset(_OTHERS_MAY)
-"""Values of `x-amz-acl`. There is no Amazon EC2 here, so `aws-exec-read` is as `private`."""
+"""The valid values of `x-amz-acl`. There is no Amazon EC2 here, so `aws-exec-read` is the same as `private`."""
 
 
 def canned_acl(name: str, owner: str, bucket_owner: str = "") -> Acl:
-    """The grants that a name of CANNED_ACLS stands for. `bucket_owner` is for objects alone: the two lists named after
-    it are as `private` on a bucket. Owners are canonical ids."""
+    """Return the grants of a canned ACL. Owners are canonical ids.
+
+    `bucket_owner` is only given for objects. On a bucket, the two `bucket-owner-*` ACLs are the same as `private`.
+    """
     grants = [Grant(owner, "FULL_CONTROL"), *(Grant(*each) for each in _OTHERS_MAY[name])]
     if name.startswith("bucket-owner-") and bucket_owner not in ("", owner):
         grants.append(Grant(bucket_owner, "READ" if name == "bucket-owner-read" else "FULL_CONTROL"))
@@ -65,7 +68,8 @@ def canned_acl(name: str, owner: str, bucket_owner: str = "") -> Acl:
 
 
 def acl_facts(acl: Acl) -> dict[str, str]:
-    """The condition key of a request that would make an object as public as this list does."""
+    """Return the `s3:x-amz-acl` condition key of a request whose canned ACL would make an object as public as this ACL
+    does."""
     for name in ("public-read-write", "public-read", "authenticated-read"):
         if Grant(*_OTHERS_MAY[name][-1]) in acl:
             return {"s3:x-amz-acl": name}
@@ -73,13 +77,13 @@ def acl_facts(acl: Acl) -> dict[str, str]:
 
 
 def public_grants(acl: Acl) -> Acl:
-    """The grants that make a list public: any to AllUsers or AuthenticatedUsers."""
+    """Return the grants that make an ACL public, which are the grants to AllUsers or AuthenticatedUsers."""
     return tuple(grant for grant in acl if grant.grantee in PUBLIC_GROUPS)
 
 
 def owner_of_new_object(ownership: Ownership, bucket_owner: str, writer: str, acl: Acl) -> str:
-    """The canonical id of the account that owns an object written by `writer` with this list, empty if the request has
-    none."""
+    """Return the canonical id of the account that owns an object that `writer` writes. `acl` is the request's ACL, or
+    empty if it has none."""
     if ownership == "ObjectWriter":
         return writer
     given_away = Grant(bucket_owner, "FULL_CONTROL") in acl
@@ -87,6 +91,9 @@ def owner_of_new_object(ownership: Ownership, bucket_owner: str, writer: str, ac
 
 
 def accepts_acl(ownership: Ownership, bucket_owner: str, acl: Acl) -> bool:
-    """Whether a request may set this list. With BucketOwnerEnforced, it may only give the bucket's owner full control;
-    other lists are refused with AccessControlListNotSupported."""
+    """Return whether a request may set this ACL.
+
+    With BucketOwnerEnforced, an ACL may only give the bucket's owner full control; other ACLs are refused with
+    AccessControlListNotSupported.
+    """
     return ownership != "BucketOwnerEnforced" or set(acl) <= {Grant(bucket_owner, "FULL_CONTROL")}

@@ -1,7 +1,7 @@
-"""Actions that a policy may name, with the type of resource that each applies to.
+"""The actions that a policy may contain, with the type of resource that each action applies to.
 
-Sources: Service Authorization Reference, 'Actions defined by Amazon S3', '... by AWS IAM' and '... by AWS STS'; API
-references of single operations for actions that it lacks.
+Sources: Service Authorization Reference, 'Actions defined by Amazon S3', '... by AWS IAM' and '... by AWS STS'; for
+actions that it lacks, the API references of the individual operations.
 """
 
 from collections.abc import Iterable
@@ -12,8 +12,11 @@ from typing import Literal
 from api.core.access.policies.faults import PolicyFault, shown
 
 type ResourceType = Literal["bucket", "object", "user", "group", "role", "policy", "key", "cluster", "none", "other"]
-"""`none`: the action has no resource of its own. `cluster`: its resource is `*` alone. `other`: access points and more
-that do not exist here."""
+"""The type of resource that an action applies to.
+
+`none` means that the action has no specific resource, and `cluster` that its only resource is `*`. `other` covers
+resources that do not exist here, such as access points.
+"""
 
 _TABLE: dict[tuple[str, ResourceType], str] = {
     ("s3", "bucket"): """
@@ -145,11 +148,14 @@ _TABLE: dict[tuple[str, ResourceType], str] = {
 ACTIONS: dict[str, ResourceType] = {
     f"{service}:{name}": resource for (service, resource), names in _TABLE.items() for name in names.split()
 }
-"""All actions by their exact names."""
+"""Maps the exact name of every action to its resource type."""
 
 CLUSTER_ACTIONS = frozenset(action for action, resource in ACTIONS.items() if resource == "cluster")
-"""The actions of administrators. They reach beyond an account, so an Allow has them only if it names their service:
-neither `*` nor `NotAction` grants them. A Deny covers them like all others."""
+"""The actions of cluster administrators.
+
+They reach beyond one account, so an Allow only grants them if it includes their service prefix; neither `*` nor
+`NotAction` grants them. A Deny covers them like all other actions.
+"""
 
 READ_SNAPSHOTS = "trilith:ReadSnapshots"
 CREATE_SNAPSHOTS = "trilith:CreateSnapshots"
@@ -157,17 +163,22 @@ MANAGE_SNAPSHOTS = "trilith:ManageSnapshots"
 IMPORT_VERSIONS = "trilith:ImportVersions"
 
 PAST_ACTIONS = frozenset({READ_SNAPSHOTS, CREATE_SNAPSHOTS, MANAGE_SNAPSHOTS, IMPORT_VERSIONS})
-"""The actions that read or write a bucket's past. They are none of S3, so that policies which were written for the
-present do not grant them: neither `s3:*` nor `NotAction` does. `*` does in an identity policy. A bucket policy grants
-only `READ_SNAPSHOTS`, and only by name, because `s3:*` allows replacing that policy."""
+"""The actions that read or write a bucket's snapshots and history.
+
+They are not S3 actions, so that policies which were written for current objects do not grant them: neither `s3:*` nor
+`NotAction` does. `*` grants them in an identity policy. A bucket policy can only grant `READ_SNAPSHOTS`, and only by
+its exact name, because `s3:*` allows replacing that policy.
+"""
 
 _BY_LOWER = {action.lower(): action for action in ACTIONS}
 
 
 class _Names:
-    """The names of one service. A pattern is matched with all of them at once, because a policy may have a thousand.
+    """Matches a wildcard pattern against all action names of one service simultaneously, because a policy may have a
+    thousand patterns.
 
-    It is a nondeterministic automaton in one integer: a bit is set if the pattern so far matches a name up to there.
+    It is a nondeterministic automaton in one integer: a bit is set if the pattern so far matches a name up to that
+    position.
     """
 
     def __init__(self, names: list[str]) -> None:
@@ -181,17 +192,17 @@ class _Names:
         self._starts = (self._ends << 1 | 1) & self._inside
         self._names = [(name, text.index(f"{name.lower()}\n") + len(name)) for name in names]
 
-        self._ending = lru_cache(maxsize=1024)(self._names_ending)  # many patterns stand for the same names
+        self._ending = lru_cache(maxsize=1024)(self._names_ending)  # many patterns match the same set of names
 
     def _names_ending(self, places: int) -> frozenset[str]:
         bits = f"{places:0{self._ends.bit_length()}b}"
         return frozenset([name for name, end in self._names if bits[-1 - end] == "1"])
 
     def matching(self, pattern: str) -> frozenset[str]:
-        """The names that match a pattern in lower case."""
+        """Return the action names that match a lower-case pattern."""
         reached = self._starts
         for each in pattern:
-            if each == "*":  # the carry of the sum runs from the first bit of a name to its end
+            if each == "*":  # the addition's carry sets all bits from a name's first reached position to its end
                 reached |= (self._inside + (reached & self._inside)) ^ self._inside
             else:
                 reached = (reached & (self._inside if each == "?" else self._places.get(each, 0))) << 1
@@ -212,14 +223,16 @@ _OTHER_SERVICES = """
 """
 
 OTHER_SERVICES = frozenset(_OTHER_SERVICES.split())
-"""Well-known services that are no part of this store, so nothing here matches their actions, except for two of `kms`.
-Other prefixes may be typing errors."""
+"""Well-known AWS services that this store does not implement, so no request matches their actions, except for two `kms`
+actions. Any other service prefix may be a typo."""
 
 
 @lru_cache(maxsize=4096)
 def actions_of(pattern: str) -> frozenset[str]:
-    """The actions that a string of `Action` stands for, maybe none; case does not matter. Raises PolicyFault if it does
-    not have the form of an action."""
+    """Return the actions that an `Action` pattern matches, ignoring case. The result may be empty.
+
+    Raises PolicyFault if the pattern does not have the form of an action.
+    """
     lower = pattern.lower()
     if lower in _BY_LOWER:
         return frozenset({_BY_LOWER[lower]})
@@ -232,15 +245,18 @@ def actions_of(pattern: str) -> frozenset[str]:
 
 
 def cluster_actions_in(patterns: Iterable[str]) -> frozenset[str]:
-    """The `CLUSTER_ACTIONS` that strings of `Action` name by their service."""
+    """Return the `CLUSTER_ACTIONS` that these `Action` patterns match explicitly, that is, by any pattern other than
+    `*`."""
     return CLUSTER_ACTIONS & frozenset[str]().union(*(actions_of(pattern) for pattern in patterns if pattern != "*"))
 
 
 def matching_actions(pattern: str) -> frozenset[str]:
-    """As `actions_of`, but also raises PolicyFault if there is no such action and its service is not a known one."""
+    """Return the actions that an `Action` pattern matches. Raises PolicyFault if it matches none, unless it belongs to
+    a well-known AWS service."""
     found = actions_of(pattern)
     if not found and pattern.lower().partition(":")[0] not in OTHER_SERVICES:
-        needed = action_of(pattern.removeprefix("s3:"))  # people write the name of the operation
+        # People often write the name of the API operation instead of the action.
+        needed = action_of(pattern.removeprefix("s3:"))
         near = [needed] if needed in ACTIONS else get_close_matches(pattern, ACTIONS, 1)
         raise PolicyFault(
             f"{shown(pattern)} matches no action of s3, iam or sts" + (f"; did you mean {near[0]}?" if near else "")
@@ -293,16 +309,18 @@ _OPERATIONS_OF = {
     ),
     "PutReplicationConfiguration": "DeleteBucketReplication PutBucketReplication",
 }
-"""Operations of S3 that need an action of another name. Those that only directory buckets have (CreateSession,
-RenameObject) need the closest one."""
+"""Maps actions to the S3 operations that need them, where the two names differ. Operations that only directory buckets
+have (CreateSession, RenameObject) use the closest action."""
 
 _OTHER_NAMES = {name: f"s3:{action}" for action, names in _OPERATIONS_OF.items() for name in names.split()}
 
 
 @lru_cache(maxsize=64)
 def action_of(operation: str, *, version: bool = False) -> str:
-    """The action that an operation of S3's API needs; `version`: on a version named by the request. The operation may
-    need more: reading the source of a copy, or setting tags and ACLs."""
+    """Return the policy action that an S3 operation needs. Set `version` if the request specifies a version id.
+
+    The operation may need other actions too, such as reading the source of a copy, or setting tags and ACLs.
+    """
     action = _OTHER_NAMES.get(operation, f"s3:{operation}")
     if version and (of_version := action.replace("Object", "ObjectVersion", 1)) in ACTIONS:
         return of_version

@@ -1,7 +1,10 @@
-"""Condition keys: those that AWS has, and those that requests have here. Their names are case-insensitive.
+"""Condition keys: the keys that AWS defines, and the keys that Trilith sets for requests. Their names are
+case-insensitive.
 
-A bucket policy may name a key that no request here has (`aws:SourceVpc`), because policies written for Amazon S3 have
-it; it is then missing, as it is there for requests from elsewhere. Other policies may name any key.
+A bucket policy may use a key that no request here has (`aws:SourceVpc`), because policies written for Amazon S3 contain
+such keys. The key then counts as missing, as it does in S3 for requests from outside a VPC. Other policies may use any
+key.
+
 Sources: Service Authorization Reference, 'Condition keys for Amazon S3', '... IAM', '... STS'; IAM User Guide, 'AWS
 global condition context keys'.
 """
@@ -48,7 +51,7 @@ _TAGS = """
     aws:PrincipalTag aws:RequestTag aws:ResourceTag iam:ResourceTag s3:BucketTag s3:ExistingObjectTag
     s3:RequestObjectTag
 """
-"""Followed by `/` and the key of a tag."""
+"""The prefixes of the condition keys for tags. Each is followed by `/` and the key of a tag."""
 
 CONDITION_KEYS = frozenset(_KEYS.lower().split())
 
@@ -102,8 +105,11 @@ _SUPPLIED = {
 }
 
 SUPPLIED = {key: actions.split() for keys, actions in _SUPPLIED.items() for key in keys.lower().split()}
-"""The keys that requests have here, in lower case, with patterns of the actions whose requests may have them. A name
-that ends in `/` stands for those of all tags. The claims of web identities are not listed: see `SESSION_CLAIMS`."""
+"""Maps each condition key that Trilith sets, in lower case, to patterns of the actions whose requests may have it.
+
+A name that ends in `/` stands for the condition keys of all tags. The claims of web identities are not listed: see
+`SESSION_CLAIMS`.
+"""
 
 _OF_THE_RESOURCE = """
     aws:PrincipalAccount aws:PrincipalArn aws:PrincipalIsAWSService aws:PrincipalType aws:RequestedRegion
@@ -114,12 +120,13 @@ _OF_THE_RESOURCE = """
 _SAME_FOR_ALL = frozenset(_OF_THE_RESOURCE.lower().split())
 
 ENCRYPTION_CONTEXT = "kms:encryptioncontext:"
-"""Followed by a name in the encryption context."""
+"""The prefix of the condition keys for the KMS encryption context. It is followed by the name of a context entry."""
 
 CALL = "trilith:call"
-"""MinIO's own actions that decide a request, such as `admin:CreateUser`. Most requests lack this key."""
+"""The condition key that holds the MinIO-specific actions of a request, such as `admin:CreateUser`. Most requests lack
+this key."""
 CALL_KEY = "trilith:callkey"
-"""The name of the key that a call with a `kms:` action is about."""
+"""The condition key that holds the name of the named key in a request with one of MinIO's `kms:` actions."""
 
 _JWT = """
     address aud birthdate client_id email family_name gender given_name groups iss jti middle_name name nickname
@@ -130,19 +137,22 @@ OF_MINIO = frozenset(
     ["aws:groups", "ldap:groups", "ldap:user", "ldap:username", "svc:durationseconds"]
     + [f"jwt:{claim}" for claim in _JWT.split()]
 )
-"""The keys that MinIO has and AWS lacks."""
+"""The condition keys that MinIO has and AWS lacks."""
 
 SESSION_CLAIMS = ("amr", "aud", "email", "oaud", "sub")
-"""The claims of a web identity that its session has, as `ISSUER:CLAIM`. A trust policy sees all claims."""
+"""The claims of a web identity that its session keeps, as the condition keys `ISSUER:CLAIM`. A trust policy can use all
+claims."""
 
 _TAG_KEY = re.compile(rf"(?:{'|'.join(_TAGS.lower().split())})/[^/\s][^\x00-\x1f]{{0,127}}")
 _CLAIM_AT_LEVEL_2 = re.compile(r"(?:saml|[a-z0-9-]+(?:\.[a-z0-9-]+)+(?:/[\w./~-]+)?):[\w-]{1,64}")
 _CLAIM = re.compile(rf"(?!(?:aws|s3|iam|sts):[a-z])[a-z0-9.:-]+(?:/[!-~]*)?:(?:{'|'.join(SESSION_CLAIMS)})")
-"""A claim of any issuer that the configuration accepts: `keycloak:8443/realms/staff/:sub`."""
+"""Matches the condition key of a claim from any issuer that the configuration accepts, such as
+`keycloak:8443/realms/staff/:sub`."""
 
 
 def known_key(name: str, level: int) -> bool:
-    """Whether it is a key of S3, IAM or STS, or a global one, for the programs of a feature level."""
+    """Return whether a name is an S3, IAM, STS or global condition key that the releases of this feature level
+    accept."""
     name = name.lower()
     if name in CONDITION_KEYS or _TAG_KEY.fullmatch(name) or _CLAIM_AT_LEVEL_2.fullmatch(name):
         return True
@@ -150,7 +160,8 @@ def known_key(name: str, level: int) -> bool:
 
 
 def spelling_hint(name: str) -> str:
-    """The end of a message that suggests the key which a misspelt name resembles; empty if there is none."""
+    """Return a "did you mean" suffix for an error about a misspelled condition key, or an empty string if no key is
+    similar."""
     head, slash, _ = name.partition("/")
     names = {key.lower(): key for key in (_TAGS if slash else _KEYS).split()}
     near = get_close_matches(head.lower(), names, 1, cutoff=0.8)
@@ -160,7 +171,8 @@ def spelling_hint(name: str) -> str:
 
 
 def family_of(key: str) -> str:
-    """The entry of `SUPPLIED` that covers a key (in lower case), if there is one."""
+    """Return the name under which `SUPPLIED` would list a lower-case condition key: the key without its tag name or
+    encryption context name."""
     if key.startswith(ENCRYPTION_CONTEXT):
         return ENCRYPTION_CONTEXT
     name, slash, _ = key.partition("/")
@@ -168,31 +180,35 @@ def family_of(key: str) -> str:
 
 
 def depends_on_client(key: str) -> bool:
-    """Whether a key (in lower case) may differ between anonymous requests for the same URL."""
+    """Return whether a lower-case condition key may differ between anonymous requests for the same URL."""
     family = family_of(key)
     return family in SUPPLIED and family not in _SAME_FOR_ALL
 
 
 def is_key_of(action: str, key: str) -> bool:
-    """Whether requests for an action may have a key (in lower case). One that is not in `SUPPLIED` counts for all."""
+    """Return whether requests for an action may have a lower-case condition key. A key that is not in `SUPPLIED`
+    applies to all actions."""
     family = family_of(key)
     return family not in SUPPLIED or action in actions_with(family)
 
 
 @cache
 def actions_with(key: str) -> frozenset[str]:
-    """The actions whose requests may have a key of `SUPPLIED`."""
+    """Return the actions whose requests may have this condition key, which must be in `SUPPLIED`."""
     return frozenset[str]().union(*map(actions_of, SUPPLIED[key]))
 
 
 def provider_of(issuer: str) -> str:
-    """An issuer as ARNs and condition keys name it: its URL without the scheme."""
+    """Return an issuer's URL without the scheme, which is how ARNs and condition keys refer to the issuer."""
     return issuer.partition("://")[2]
 
 
 def tag_keys(prefix: str, tags: Mapping[str, str], separator: str = "/") -> dict[str, str | tuple[str, ...]]:
-    """The condition keys `PREFIX/KEY` of tags. `prefix` is in lower case. Tags whose keys differ only in case are one
-    condition key with several values, so that none of them hides another from a Deny."""
+    """Return the condition keys `PREFIX/KEY` for a set of tags. `prefix` must be in lower case.
+
+    Tags whose keys differ only in case become one condition key with several values, so that no tag can hide another
+    from a Deny.
+    """
     values: dict[str, list[str]] = {}
     for key, value in tags.items():
         values.setdefault(f"{prefix}{separator}{key.lower()}", []).append(value)
@@ -200,16 +216,16 @@ def tag_keys(prefix: str, tags: Mapping[str, str], separator: str = "/") -> dict
 
 
 def request_tag_keys(added: Mapping[str, str], removed: tuple[str, ...] = ()) -> dict[str, str | tuple[str, ...]]:
-    """The condition keys of a request that adds or removes tags of anything but an object."""
+    """Return the condition keys of a request that adds or removes tags on any resource other than an object."""
     keys = (*added, *removed)
     return {**tag_keys("aws:requesttag", added), "aws:tagkeys": keys} if keys else {}
 
 
 def entity_tag_keys(tags: Mapping[str, str]) -> dict[str, str | tuple[str, ...]]:
-    """The condition keys of the tags that a user, role or other entity of IAM has."""
+    """Return the condition keys for the tags of a user, role or other IAM entity."""
     return tag_keys("aws:resourcetag", tags) | tag_keys("iam:resourcetag", tags)
 
 
 def claim_keys(provider: str, claims: Iterable[Claim]) -> dict[str, str | tuple[str, ...]]:
-    """The condition keys of the claims of a web identity."""
+    """Return the condition keys for the claims of a web identity."""
     return {f"{provider}:{name}".lower(): value for name, value in claims}

@@ -1,7 +1,7 @@
 """The `Condition` element: operators on condition keys.
 
-A request meets it if it meets each operator for each key. Rules for a single one, where an operator is negated if its
-name has `Not`:
+A request meets the element if it meets each operator for each key. The table shows the rules for one operator and one
+key. An operator is negated if its name contains `Not`.
 
 | | key has values | key is missing |
 |---|---|---|
@@ -37,14 +37,15 @@ from api.core.access.policies.patterns import ArnPatterns, Context, PatternSet, 
 _OPERATOR = re.compile(r"(?:(ForAllValues|ForAnyValue):)?([A-Za-z]+?)(IfExists)?")
 
 type Test = Callable[[str, Context], bool]
-"""Whether a value of a request matches one of the policy."""
+"""A function that returns whether a request's value matches one of the policy's values."""
 
 type Compile = Callable[[list[str], bool], tuple[Test, frozenset[Variable]]]
-"""From the values of the policy, and whether it has variables, to a test and the variables in them."""
+"""A function that compiles a condition's values. It receives the values and whether the policy supports variables, and
+returns a test and the variables that the values use."""
 
 
 class Condition:
-    """One operator on one key, compiled."""
+    """One compiled condition: an operator applied to one condition key."""
 
     __slots__ = (
         "_if_missing",
@@ -60,7 +61,7 @@ class Condition:
     )
 
     def __init__(self, operator: str, key: str, values: list[str], *, variables: bool) -> None:
-        """Raises PolicyFault if a policy may not have it."""
+        """Compile a condition. Raises PolicyFault if the operator, the key or a value is invalid."""
         match = _OPERATOR.fullmatch(operator)
         qualifier, name, if_exists = match.groups("") if match else ("", "", "")
         if name not in _OPERATORS or (name == "Null" != operator):
@@ -81,7 +82,7 @@ class Condition:
 
     @property
     def restricts(self) -> bool:
-        """Whether a request must have the key, with one of the values."""
+        """Whether the condition only holds for requests that have the key with one of the listed values."""
         return not self._negated and not self._if_missing and self.operator != "Null"
 
     @property
@@ -89,7 +90,7 @@ class Condition:
         return self._negated
 
     def holds(self, context: Context) -> bool:
-        """Whether a request with these values meets it."""
+        """Return whether a request with these condition key values meets the condition."""
         value = context.get(self.key)
         if self._plain and isinstance(value, str):
             return self._test(value, context) is not self._negated
@@ -142,11 +143,12 @@ def _arns(values: list[str], variables: bool) -> tuple[Test, frozenset[Variable]
 
 
 def _read_by[T](read: Callable[[str], T], what: str, compare: Callable[[T, T], bool]) -> Compile:
-    """An operator that reads both sides as values of another type. `read` raises ValueError."""
-    read = lru_cache(maxsize=1024)(read)  # all statements of a policy read the same values of a request
+    """Return the compiler for an operator that parses both sides before comparing them. `read` parses a value, or
+    raises ValueError."""
+    read = lru_cache(maxsize=1024)(read)  # all statements of a policy parse the same request values
 
     def compile_values(values: list[str], variables: bool) -> tuple[Test, frozenset[Variable]]:
-        del variables  # they are allowed in strings and ARNs alone
+        del variables  # variables are only allowed in string and ARN operators
         wanted = []
         for value in values:
             try:
@@ -177,8 +179,8 @@ def _number(text: str) -> Decimal:
 
 
 def _moment(text: str) -> float:
-    """Seconds since 1970 of a date in a W3C format or in epoch seconds. Four digits are a year; without an offset, the
-    time is UTC."""
+    """Parse a date in a W3C format or in epoch seconds, and return Unix seconds. Four digits are a year, and a time
+    without an offset is UTC."""
     if re.fullmatch(r"[0-9]{5,20}(\.[0-9]{1,9})?", text):
         return float(text)
     if re.fullmatch(r"[0-9]{4}(-[0-9]{2})?", text):
@@ -196,7 +198,7 @@ def _boolean(text: str) -> bool:
 
 
 class _Network(NamedTuple):
-    """Addresses of which the bits in `mask` are those of `address`."""
+    """An IP network: all addresses that equal `address` in the bits of `mask`."""
 
     version: int
     address: int
@@ -205,7 +207,7 @@ class _Network(NamedTuple):
 
 def _network(text: str) -> _Network:
     if not re.fullmatch(r"[0-9a-fA-F:.]+(/[0-9]{1,3})?", text):
-        raise ValueError  # a netmask or a zone, which ipaddress accepts
+        raise ValueError  # rejects a netmask or an IPv6 zone, which `ipaddress` would accept
     network = ipaddress.ip_network(text, strict=False)
     mapped = network.network_address.ipv4_mapped if isinstance(network, ipaddress.IPv6Network) else None
     if mapped is not None and network.prefixlen >= 96:
@@ -231,7 +233,7 @@ def _binary(values: list[str], variables: bool) -> tuple[Test, frozenset[Variabl
 def _ordered(
     prefix: str, read: Callable[[str], Decimal] | Callable[[str], float], what: str
 ) -> dict[str, tuple[Compile, bool]]:
-    """The six operators that compare numbers or dates."""
+    """Return the six comparison operators for numbers or dates, by name."""
     compare: dict[str, Callable[[Any, Any], bool]] = {
         "Equals": eq,
         "LessThan": lt,
@@ -254,7 +256,7 @@ _OPERATORS: dict[str, tuple[Compile, bool]] = {
     "StringLike": (_strings(wildcards=True), False),
     "StringNotLike": (_strings(wildcards=True), True),
     **_ordered("Numeric", _number, "a number"),
-    **_ordered("Date", _moment, "a date such as 2030-01-31T12:00:00Z, nor seconds since 1970"),
+    **_ordered("Date", _moment, "a date such as 2030-01-31T12:00:00Z, or a number of seconds since 1970"),
     "Bool": (_BOOLEAN, False),
     "BinaryEquals": (_binary, False),
     "IpAddress": (_ADDRESS, False),
@@ -265,4 +267,4 @@ _OPERATORS: dict[str, tuple[Compile, bool]] = {
     "ArnNotLike": (_arns, True),
     "Null": (_BOOLEAN, False),
 }
-"""How each operator reads its values, and whether it is negated."""
+"""Maps each operator's name to the function that compiles its values, and to whether the operator is negated."""

@@ -1,4 +1,5 @@
-"""The configuration of an inventory, with the names of S3's JSON. It is part of the storage format. Pure.
+"""The configuration of an inventory, with the field names of S3's JSON. The structs are part of the storage format.
+Does no I/O.
 
 Source: S3 API, 'InventoryConfiguration'.
 """
@@ -30,10 +31,12 @@ FIELDS = {
     "ObjectAccessControlList": "GetObjectAcl",
     "ObjectOwner": "",
 }
-"""The optional fields in the order of their columns, each with the operation that shows it if a listing does not."""
+"""The optional fields of a report, in column order. Each maps to the S3 operation that reveals the field, or to an
+empty string if a listing already reveals it."""
 
 _DESTINATION_BYTES_MAX = KEY_BYTES_MAX - 200
-"""The keys of a report add a bucket's name, an id and a file's name to this prefix."""
+"""The maximum length of the destination prefix. The keys of a report append a bucket name, an inventory id and a file
+name to it."""
 
 
 class _Element(msgspec.Struct, frozen=True, rename="pascal", omit_defaults=True, forbid_unknown_fields=True):
@@ -41,17 +44,18 @@ class _Element(msgspec.Struct, frozen=True, rename="pascal", omit_defaults=True,
 
 
 class SseS3(_Element, frozen=True):
-    """Encrypts reports with the default key."""
+    """The setting that encrypts reports with the default key (SSE-S3)."""
 
 
 class SseKms(_Element, frozen=True):
-    """Encrypts reports with a named key."""
+    """The setting that encrypts reports with a named key (SSE-KMS)."""
 
     key_id: str
 
 
 class ReportEncryption(_Element, frozen=True):
-    """Without either field, reports are encrypted like other new objects of their bucket."""
+    """How reports are encrypted. If neither field is set, they are encrypted like other new objects in the destination
+    bucket."""
 
     s3: SseS3 | None = msgspec.field(name="SSES3", default=None)
     kms: SseKms | None = msgspec.field(name="SSEKMS", default=None)
@@ -84,7 +88,7 @@ class InventorySchedule(_Element, frozen=True):
 
 
 class InventoryConfiguration(_Element, frozen=True):
-    """One inventory of a bucket. Unless it is enabled, reports are only made on request."""
+    """The configuration of one inventory of a bucket. If it is not enabled, reports are only generated on request."""
 
     id: str
     is_enabled: bool
@@ -111,7 +115,7 @@ class InventoryConfiguration(_Element, frozen=True):
         return 0 if not self.is_enabled else 1 if self.schedule.frequency == "Daily" else 7
 
     def folder(self, bucket: str) -> str:
-        """The prefix of all keys of the reports on a bucket."""
+        """Return the key prefix under which this inventory stores its reports about `bucket`."""
         return "".join(f"{part}/" for part in (self.target.prefix.removesuffix("/"), bucket, self.id) if part)
 
 
@@ -119,11 +123,17 @@ decode_configuration = msgspec.msgpack.Decoder(InventoryConfiguration).decode
 
 
 def check_configuration(given: InventoryConfiguration, name: str, *, like_minio: bool) -> None:
-    """Raises Refused (InvalidArgument, NotImplemented) unless it can be stored under this id."""
+    """Check that a configuration is valid and can be stored under the id `name`. Raises Refused (InvalidArgument,
+    NotImplemented) otherwise."""
     if given.target.format != "CSV":
-        raise Refused("NotImplemented", f"reports have the format CSV; {given.target.format} is not supported")
+        raise Refused(
+            "NotImplemented", f"inventory reports must have the format CSV; {given.target.format} is not supported"
+        )
     if like_minio and "/" in (given.prefix[:1], given.target.prefix[:1]):
-        raise Refused("InvalidArgument", "with s3.like_minio no key begins with a slash, so remove it from the prefix")
+        raise Refused(
+            "InvalidArgument",
+            "remove the leading slash from the prefix, because keys never begin with a slash when s3.like_minio is set",
+        )
     if (reason := _invalid(given, name)) is not None:
         raise Refused("InvalidArgument", reason)
 
@@ -131,9 +141,12 @@ def check_configuration(given: InventoryConfiguration, name: str, *, like_minio:
 def _invalid(given: InventoryConfiguration, name: str) -> str | None:
     target = given.target
     if not NAME.fullmatch(given.id) or not given.id.strip("."):
-        return f"an id has 1 to 64 letters, digits, dots, hyphens and underscores; {given.id[:100]!r} is no id"
+        return (
+            f"{given.id[:100]!r} is not a valid inventory id; use 1 to 64 letters, digits, dots, "
+            "hyphens and underscores"
+        )
     if given.id != name:
-        return f"the configuration has the id {given.id!r}, but the request names {name[:100]!r}"
+        return f"the configuration has the id {given.id!r}, but the request specifies the id {name[:100]!r}"
     if not target.bucket.startswith(BUCKET_ARN) or not target.name:
         return f"the destination must be {BUCKET_ARN}BUCKET, not {target.bucket[:100]!r}"
     for what, prefix, most in (
@@ -141,8 +154,12 @@ def _invalid(given: InventoryConfiguration, name: str) -> str | None:
         ("destination", target.prefix, _DESTINATION_BYTES_MAX),
     ):
         if len(prefix.encode()) > most or any(character < " " for character in prefix):
-            return f"the prefix of the {what} has at most {most} bytes, and no control characters"
+            return f"the prefix of the {what} must have at most {most} bytes, and no control characters"
     if target.encryption is not None and None not in (target.encryption.s3, target.encryption.kms):
-        return "reports are encrypted with SSE-S3 or with SSE-KMS, not with both"
+        return "inventory reports can be encrypted with SSE-S3 or with SSE-KMS, but not with both"
     unknown = [field for field in given.optional_fields if field not in FIELDS]
-    return f"reports have no field {unknown[0][:100]!r}; they have {', '.join(FIELDS)}" if unknown else None
+    return (
+        f"inventory reports have no field {unknown[0][:100]!r}; the available fields are {', '.join(FIELDS)}"
+        if unknown
+        else None
+    )

@@ -1,7 +1,7 @@
-"""The content and the names of a report's files. Pure.
+"""Builds the content and the names of the files of an inventory report. Does no I/O.
 
 Source: S3 User Guide, 'Amazon S3 Inventory list', 'Locating your inventory list' and 'Working with the Object ACL
-field'. Names are relative to the folder of the inventory.
+field'. File names are relative to the folder of the inventory.
 """
 
 import base64
@@ -27,18 +27,21 @@ from metaraft.protocol.model import Bucket, DeleteMarker, Version
 from metaraft.protocol.queries.objects import ListedObject, ListedVersion
 
 _OF_MARKERS = ("LastModifiedDate", "ReplicationStatus", "ObjectOwner")
-"""The optional fields that a delete marker has."""
+"""The optional fields that also have a value for a delete marker."""
 
 
 def columns_of(given: InventoryConfiguration) -> list[str]:
-    """The names of all columns, in order."""
+    """Return the names of all columns of a report, in order."""
     of_versions = ["VersionId", "IsLatest", "IsDeleteMarker"] if given.has_versions else []
     return ["Bucket", "Key", *of_versions, *(field for field in FIELDS if field in given.optional_fields)]
 
 
 class Lines:
-    """Makes the lines of CSV for one bucket. `owner_of` returns the account that has written a version, and
-    `algorithm_of` the checksum algorithm that S3 shows for it."""
+    """Formats the CSV lines of an inventory report for one bucket.
+
+    `owner_of` returns the account that wrote a version, and `algorithm_of` returns the checksum algorithm that S3
+    reports for a version.
+    """
 
     def __init__(
         self,
@@ -75,9 +78,9 @@ class Lines:
         self._fields = [(values[name], name in _OF_MARKERS) for name in columns_of(given) if name in FIELDS]
 
     def line(self, entry: ListedObject | ListedVersion) -> str:
-        """The line for an entry of a listing with attributes."""
+        """Return the CSV line for one listing entry. The listing must have been read with attributes."""
         version = entry.attributes
-        assert version is not None, "members that store inventories return attributes"
+        assert version is not None, "a member that supports inventories also returns attributes in listings"
         is_marker, cells = isinstance(version.body, DeleteMarker), [self._bucket.name, quote(entry.key)]
         if isinstance(entry, ListedVersion):
             cells += [
@@ -118,8 +121,11 @@ def md5_of(content: bytes) -> bytes:
 
 
 def data_name(report: Report, file: ReportFile) -> str:
-    """The name of a file of CSV. It depends on the content, so a previous steward cannot replace it with other
-    lines."""
+    """Return the name of a report's CSV file.
+
+    The name depends on the content, so a steward that has lost its lease cannot overwrite the file with different
+    lines.
+    """
     return f"data/{UUID(bytes=md5_of(report.revision.to_bytes(8) + file.md5), version=3)}.csv.gz"
 
 
@@ -130,7 +136,8 @@ def manifest_name(report: Report) -> str:
 def manifests(
     bucket: str, given: InventoryConfiguration, report: Report, files: Sequence[ReportFile]
 ) -> list[tuple[str, str, bytes]]:
-    """Name, content type and content of the files that complete a report. Readers wait for the last of them."""
+    """Return the name, content type and content of each manifest file that completes a report. Readers wait for the
+    last file in the list."""
     keys = [given.folder(bucket) + data_name(report, file) for file in files]
     manifest = {
         "sourceBucket": bucket,

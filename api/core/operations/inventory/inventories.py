@@ -1,4 +1,5 @@
-"""Stores, finds and starts inventories for a caller. `api.steward.inventory` makes their reports."""
+"""Stores and finds inventories, and starts their reports, on behalf of a caller. `api.steward.inventory` generates the
+reports."""
 
 from dataclasses import dataclass
 
@@ -23,7 +24,8 @@ from metaraft.protocol.queries.inventory import GetInventories
 
 @dataclass(frozen=True, slots=True)
 class Inventories:
-    """Operations on the inventories of a bucket. Each raises Refused (NoSuchBucket)."""
+    """Operations on the inventories of a bucket. Every method raises Refused (NoSuchBucket) if the bucket does not
+    exist."""
 
     meta: AccessMetadata
     authorizer: Authorizer
@@ -31,21 +33,21 @@ class Inventories:
     like_minio: bool
 
     async def all(self, bucket: str, call: Call) -> list[Inventory]:
-        """The inventories by id."""
+        """Return all inventories of a bucket, ordered by id."""
         with suppress_refused("BadQuery"):  # the leader runs a release without inventories
             return [one for _, one in (await read(self.meta, GetInventories(bucket), call)).inventories]
         await read(self.meta, GetBucket(bucket), call)
         return []
 
     async def find(self, bucket: str, name: str, call: Call) -> Inventory:
-        """Raises Refused (NoSuchInventory)."""
+        """Return the inventory with this id. Raises Refused (NoSuchInventory) if there is none."""
         for one in await self.all(bucket, call):
             if one.name == name:
                 return one
         raise Refused("NoSuchInventory", f"the bucket {bucket!r} has no inventory {name[:100]!r}")
 
     async def put(self, bucket: str, name: str, given: InventoryConfiguration, acting: Acting) -> None:
-        """Authorize the caller, and store an inventory whose reports get the caller's permissions.
+        """Authorize the caller and store an inventory. Its reports are generated with the caller's permissions.
 
         Raises Refused (AccessDenied, InvalidArgument, NotImplemented, TooManyConfigurations, LevelTooLow).
         """
@@ -62,16 +64,22 @@ class Inventories:
         await commit(self.meta, command, call, call.commit_key("SetInventory", bucket, name, given))
 
     async def remove(self, bucket: str, name: str, call: Call) -> None:
-        """Remove an inventory if there is one. Its reports stay."""
-        if any(one.name == name for one in await self.all(bucket, call)):  # below level 4 there is none
+        """Remove an inventory if it exists. Its existing reports are kept."""
+        # Avoids the commit below feature level 4, where no inventory exists.
+        if any(one.name == name for one in await self.all(bucket, call)):
             command = SetInventory(bucket, name, None)
             await commit(self.meta, command, call, call.commit_key("SetInventory", bucket, name, None))
 
     async def start(self, bucket: str, name: str, call: Call) -> int:
-        """Start a report of the present state, and return its revision. Raises as `StartReport`, and Refused
-        (InvalidRequest) in a paused cluster."""
+        """Start a report of the bucket's current state, and return the report's revision.
+
+        Raises Refused (InvalidRequest) if the cluster is paused, and the errors of `StartReport`.
+        """
         await self.find(bucket, name, call)
         if (await read(self.meta, GetSpace(), call)).space.paused:
-            raise Refused("InvalidRequest", "this cluster was restored, and makes no report before `trilith resume`")
+            raise Refused(
+                "InvalidRequest",
+                "this cluster was restored and is paused; run `trilith resume` before you start an inventory report",
+            )
         key = call.commit_key("StartReport", bucket, name, None)
         return (await commit(self.meta, StartReport(bucket, name), call, key)).revision

@@ -1,1 +1,1 @@
-"""Jobs that restore, clone or rename many keys: who may start them, and which steps they take."""
+"""Jobs that restore, clone or rename many keys: their authorization and the planning of their steps."""

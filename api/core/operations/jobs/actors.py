@@ -1,7 +1,7 @@
-"""The caller of a job, as the job's row has it, so that the steward can act with the permissions of that caller.
+"""Records the caller of a job in the job's row, so that the steward can act with that caller's permissions.
 
-The row names the caller's credentials and has neither a secret nor a right. So each batch is decided by the rules in
-force, and a job fails when its credentials are removed, replaced or expired.
+The row identifies the caller's credentials, but contains neither a secret nor any permission. So each batch is
+authorized by the current rules, and a job fails when its credentials are removed, replaced or expire.
 """
 
 from typing import NamedTuple
@@ -16,14 +16,17 @@ from api.runtime.http.timestamps import iso_second
 from metaraft.protocol.jobs import Starter
 
 _FACTS = ("aws:sourceip", "aws:securetransport", "aws:viaawsservice", "aws:useragent", "aws:referer", "s3:tlsversion")
-"""The condition keys of the request that starts a job which also hold for its steps."""
+"""The condition keys that a job's steps inherit from the request that started the job."""
 
 _NEVER_S = 1 << 40
 
 
 class Actor(msgspec.Struct, frozen=True, array_like=True):
-    """`root` is the id of root's account. The caller is root if it has neither a `session` nor an `access_key`, whose
-    secret has the `mark`. Part of the storage format."""
+    """The stored identity of the caller who started a job. It is part of the storage format.
+
+    `root` is the id of root's account. `mark` is a fingerprint of the secret of `access_key`. If there is neither a
+    `session` nor an `access_key`, the caller is root.
+    """
 
     root: str
     access_key: str
@@ -34,7 +37,7 @@ class Actor(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Acting(NamedTuple):
-    """A call, and the context of the decisions about it."""
+    """A call, together with the request context that is used to authorize it."""
 
     call: Call
     context: Context
@@ -44,8 +47,11 @@ decode_actor = msgspec.msgpack.Decoder(Actor).decode
 
 
 def starter_of(keyring: Keyring, acting: Acting, *, is_lasting: bool = False) -> Starter:
-    """The caller of a request, for a new job. With `is_lasting`, which is for a setting, temporary credentials do not
-    expire. They still end with their role, their access key or their user in LDAP."""
+    """Return the record of the request's caller that a new job stores.
+
+    Set `is_lasting` for a long-lived setting, such as an inventory: temporary credentials then do not expire. They
+    still become invalid when their role, access key or LDAP user is removed.
+    """
     principal, facts = acting.call.principal, acting.context.facts()
     access_key, mark = keyring.mark(principal) if principal.access_key and principal.session is None else ("", b"")
     session = None if principal.session is None else msgspec.structs.replace(principal.session, secret="")
@@ -57,20 +63,21 @@ def starter_of(keyring: Keyring, acting: Acting, *, is_lasting: bool = False) ->
 
 
 def root_starter(root: str) -> Starter:
-    """The root key as the starter of a job."""
+    """Return the caller record for a job that the root key starts."""
     actor = Actor(root, "", b"", None, "", {})
     return Starter("root", identity_of(Principal(root, "root")), msgspec.msgpack.encode(actor))
 
 
 def identity_of(principal: Principal) -> str:
-    """What tells the starter of a job from all other callers."""
+    """Return a string that distinguishes this principal from all other callers, to recognize who started a job."""
     return principal.caller.as_initiator
 
 
 async def act_as(actor: Actor, keyring: Keyring, now: float, deadline: float, trace_id: str) -> Acting:
-    """A new call by the starter of a job. `now` is in Unix seconds.
+    """Return a new call that acts with the identity of the caller who started a job. `now` is in Unix seconds.
 
-    Raises Refused (InvalidCredentials, ExpiredToken), Unavailable, Corrupt.
+    Raises Refused (InvalidCredentials, ExpiredToken) if the credentials are not valid any more; also Unavailable and
+    Corrupt.
     """
     if actor.session is not None:
         principal = await keyring.in_force(Principal("", "user", session=actor.session), deadline=deadline)

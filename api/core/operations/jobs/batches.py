@@ -1,7 +1,8 @@
-"""Decides the next batch of a job: reads the keys that differ, and authorizes the change of each.
+"""Plans the next batch of a job: reads the keys that differ between source and target, and authorizes the change of
+each key.
 
-A key needs the permissions of the requests that would do the same: a copy with its tags, its ACL and its named key, and
-a delete. The plan of a job and the job itself both come from here, so they agree.
+A key needs the permissions of the equivalent S3 requests: a copy including its tags, ACL and named key, and a delete. A
+job's dry run and the job itself both use this module, so they agree.
 """
 
 from dataclasses import dataclass, field
@@ -46,16 +47,19 @@ _OF_ONE_KEY = frozenset(
         "QuotaExceeded",
     }
 )
-"""Refusals after which a job goes on with the next key."""
+"""Error codes that concern only one key. A job skips that key and continues with the next key."""
 
-_LOST = "the disks that respond do not have the content, so nothing was changed; `trilith check` names what is lost"
+_LOST = "the object's data is not on any responding disk, so nothing was changed; `trilith check` lists the lost data"
 
 
 @dataclass(slots=True)
 class Batch:
-    """The keys of a range that ends with `until`, or with the last key: the `allowed` changes, the new keys that are
-    `kept`, the `skipped` keys, and the number of `unchanged` ones. `plain` and `weaker` are as in `Counts`.
-    `reserved` continues a forecast."""
+    """The planned changes for one range of keys. The range ends at `until`, or at the last key if that is None.
+
+    `allowed` has the authorized changes, `kept` the new keys that stay, and `skipped` the keys that cannot be changed.
+    `unchanged` counts the keys that need no change. For `plain` and `weaker`, see `Counts`. `reserved` carries the
+    quota forecast on to the next batch.
+    """
 
     until: str | None
     unchanged: int
@@ -72,7 +76,8 @@ class Batch:
 
 
 class Batches:
-    """Decides batches. Methods raise Unavailable, and Refused if the whole job cannot go on."""
+    """Plans and authorizes the batches of a job. Methods raise Unavailable, and Refused if the entire job cannot
+    continue."""
 
     def __init__(self, meta: Metadata, authorizer: Authorizer, keys: ObjectKeys, readability: Readability) -> None:
         self._readability = readability
@@ -81,12 +86,14 @@ class Batches:
         self._keys = keys
 
     async def require_listing(self, bucket: str, prefix: str, acting: Acting) -> None:
-        """Raises Refused unless the caller may list the keys below a prefix, whose names a job shows."""
+        """Check that the caller may list the keys under a prefix, because a job reveals their names. Raises Refused
+        otherwise."""
         context = acting.context.with_facts({"s3:prefix": prefix})
         await self._authorizer.require("s3:ListBucket", bucket, "", acting.call, context)
 
     async def require_folders(self, scope: Scope, acting: Acting) -> None:
-        """Raises Refused unless the caller may change every key on which a rename refuses the writes of others."""
+        """Check that the caller may change every key under both prefixes of a rename, because the rename blocks other
+        writers there. Raises Refused otherwise."""
         await self._require_folder(("s3:DeleteObject",), scope.bucket, scope.prefix, acting)
         await self._require_folder(("s3:DeleteObject", "s3:PutObject"), scope.to_bucket, scope.to_prefix, acting)
 
@@ -95,7 +102,9 @@ class Batches:
             with suppress_refused("AccessDenied"):
                 return await self._authorizer.require(action, bucket, prefix, *acting, is_folder=True)
         folder = f"{bucket}/{prefix}"[:200]
-        raise denied(acting.call.principal, f"change every key below {folder!r}, which a rename of this size locks")
+        raise denied(
+            acting.call.principal, f"change every key under {folder!r} (a rename of this size locks all of these keys)"
+        )
 
     async def decide(
         self,
@@ -107,9 +116,12 @@ class Batches:
         has_target: bool = True,
         reserved: Reserved | None = None,
     ) -> Batch:
-        """The batch behind the key `after`. A commit by the same call has no effect if access rules have changed, and
-        its steps have none if their versions have. Without `has_target`, only the source is authorized. With
-        `reserved`, the keys that a quota will refuse are skipped."""
+        """Plan and authorize the batch of keys that follows the key `after`.
+
+        A commit by the same call has no effect if the access rules have changed, and a step has no effect if its
+        versions have changed. Without `has_target`, only the source is authorized. With `reserved`, keys that would
+        exceed a quota are skipped.
+        """
         call = acting.call
         query = ListPairs(scope, base, after, reserved, call.principal.name)
         found = await read(self._meta, query, call)
@@ -140,7 +152,7 @@ class Batches:
         return batch
 
     def _require_possible(self, scope: Scope, found: PairsFound, pair: Pair, *, is_lost: bool) -> None:
-        """Raises Refused for a step that would do harm, or that its commit would refuse."""
+        """Check that a step would neither do harm nor be refused by its commit. Raises Refused otherwise."""
         if is_lost:
             raise Refused("ContentLost", _LOST)
         if pair.no_room:
@@ -149,14 +161,24 @@ class Batches:
         if source is None or scope.kind != "rename" or scope.bucket == scope.to_bucket:
             return
         if not _is_encrypted_for(source, target.encryption or BucketEncryption()):
-            raise Refused("NeedsCopy", f"the bucket {target.name!r} requires another encryption; copy the object")
+            raise Refused(
+                "NeedsCopy", f"the bucket {target.name!r} requires a different encryption; copy the object instead"
+            )
         is_single = found.origin is not None and goal_of(found.origin, source).scheme.disks == 1
         if is_single and target.scheme.disks > 1 and self._readability.has_chunks(source):
-            raise Refused("NotDurable", f"it has one copy, and the bucket {target.name!r} keeps more; copy the object")
+            raise Refused(
+                "NotDurable",
+                f"the object has only one replica, but the bucket {target.name!r} requires redundancy; "
+                "copy the object instead",
+            )
 
     async def _examined(self, scope: Scope, found: PairsFound, acting: Acting) -> tuple[PairsFound, set[str]]:
-        """As much of a page as could be examined in time, and its keys whose sources cannot be read. A clone, and a
-        rename to a free name, leave each object as readable as it is, so their sources are not examined."""
+        """Check which source objects of a page are readable. Return the part of the page that was checked in time, and
+        the keys whose sources are unreadable.
+
+        A clone, or a rename to an unused name, overwrites nothing and leaves each object as readable as it was, so
+        these sources are not checked.
+        """
         readability = self._readability
 
         def name(pair: Pair) -> ObjectName | None:
@@ -167,7 +189,7 @@ class Batches:
         was_settled = readability.nodes.is_settled()
         verdicts = await readability.unreadable([*map(name, found.pairs)], acting.call.deadline)
         if any(verdicts) and not (was_settled and readability.nodes.is_settled()):
-            raise Unavailable("NoCopyReached", "the disks that have some of the objects do not respond yet")
+            raise Unavailable("NoCopyReached", "the disks that store some of the objects are not responding yet")
         unreadable = {pair.key for pair in compress(found.pairs, verdicts)}
         return found.first(len(verdicts)) if len(verdicts) < len(found.pairs) else found, unreadable
 
@@ -200,11 +222,13 @@ class Batches:
             await self._authorizer.require("s3:PutObjectAcl", bucket, key, call, context, new=True)
         await self._keys.require_target(version.encryption, (bucket, key), call)
         if is_exclusive and pair.target is not None:
-            raise Refused("KeyExists", f"{key[:200]!r} exists, and the rename was not asked to overwrite")
+            raise Refused(
+                "KeyExists", f"{key[:200]!r} already exists, and the rename does not have the overwrite option"
+            )
 
 
 def _is_encrypted_for(version: Version, default: BucketEncryption) -> bool:
-    """Whether an object has the protection that a bucket gives its new objects."""
+    """Return whether an object is encrypted as strongly as the bucket's default encryption requires for new objects."""
     if version.encryption is None:
         return default.mode is None
     if version.encryption.mode == "customer":
@@ -213,7 +237,7 @@ def _is_encrypted_for(version: Version, default: BucketEncryption) -> bool:
 
 
 async def _note(name: ObjectName, version: Version | None, acting: Acting) -> None:
-    """Let the decisions about a key use the version that the batch has read."""
+    """Make the authorization of a key use the version that the batch has already read."""
 
     async def known() -> Version | None:
         return version
@@ -227,9 +251,9 @@ def _accept(acl: Acl, acting: Acting, rules: Rules) -> None:
 
 
 def _facts_of_copy(context: Context, scope: Scope, pair: Pair, *, is_exclusive: bool) -> Facts:
-    """The condition keys of a CopyObject that would make the same version."""
+    """Return the condition keys of a CopyObject request that would create the same version."""
     version = pair.source
-    assert version is not None, "only an object is copied"
+    assert version is not None, "a copy step always has a source version"
     facts = {**context.facts(), **tag_facts(version.tags), "s3:objectcreationoperation": "true"}
     facts["s3:x-amz-copy-source"] = f"{scope.bucket}/{pair.key}"
     if is_exclusive:

@@ -27,11 +27,13 @@ from metaraft.protocol.jobs import BucketJob, Reserved, Scope, invalid_scope
 from metaraft.protocol.queries.jobs import ListJobs, ListPairs
 
 _ATOMIC_ATTEMPTS = 3
-"""How often a small rename is tried at once while its keys change. Then it becomes a job, which refuses such writes."""
+"""How many times a small rename is attempted atomically while other requests change its keys. After that it runs as a
+job, which blocks such writes."""
 
 
 class Jobs:
-    """Operations on jobs. Each authorizes its caller, and raises Refused (AccessDenied, NoSuchBucket, LevelTooLow)."""
+    """Operations on jobs. Every method authorizes its caller, and may raise Refused (AccessDenied, NoSuchBucket,
+    LevelTooLow)."""
 
     def __init__(
         self, meta: AccessMetadata, access: BucketAccess, keyring: Keyring, keys: ObjectKeys, readability: Readability
@@ -43,19 +45,25 @@ class Jobs:
         self._batches = Batches(meta, access.authorizer, keys, readability)
 
     async def require_source(self, bucket: str, prefix: str, acting: Acting, *, reads_snapshots: bool) -> None:
-        """Raises Refused unless the caller may learn which keys and points a job could read."""
+        """Check that the caller may list the keys, and if necessary the snapshots, that a job would read. Raises
+        Refused otherwise."""
         if acting.call.principal.kind == "anonymous":
             raise denied(acting.call.principal, "")
         await self._batches.require_listing(bucket, prefix, acting)
         await self._meta.require_level(3, "a job")
         if bucket not in acting.call.admitted and parse_alias(bucket) is not None:
-            raise Refused("InvalidArgument", "a job takes the name of a bucket and a snapshot or a time, not an alias")
+            raise Refused(
+                "InvalidArgument",
+                "a job does not accept a snapshot alias; specify the bucket name, and a snapshot or a time",
+            )
         if reads_snapshots:
             await self._authorizer.require(READ_SNAPSHOTS, bucket, "", *acting)
 
     async def plan(self, scope: Scope, after: str, reserved: Reserved, acting: Acting) -> Batch:
-        """What a job that started now would do with the keys behind `after`. Raises Refused (InvalidArgument;
-        NoSuchKey for a prefix without keys)."""
+        """Return what a job would do with the keys that follow `after` if it started now.
+
+        Raises Refused (InvalidArgument; NoSuchKey if no key has the prefix).
+        """
         await self._require_scope(scope, acting)
         if not after:
             await self._require_keys(scope, acting.call)
@@ -66,8 +74,11 @@ class Jobs:
         return batch
 
     async def start(self, scope: Scope, acting: Acting) -> BucketJob:
-        """Start a job, or do a small rename at once. Raises as `StartJob`, and for a rename as its first key that
-        cannot move, if that is in the first batch; Refused (NoSuchKey) for a prefix without keys."""
+        """Start a job, or perform a small rename immediately, and return the job.
+
+        Raises Refused (NoSuchKey) if no key has the prefix, and the errors of `StartJob`. If a key in the first batch
+        of a rename cannot be moved, raises the error of that key.
+        """
         call, starter = acting.call, starter_of(self._keyring, acting)
         await self._require_scope(scope, acting)
         key = call.commit_key("StartJob", scope.bucket, "", scope)
@@ -89,15 +100,17 @@ class Jobs:
         return (await commit(self._meta, StartJob(scope, starter, new_bucket), call, key)).job
 
     async def _earlier_or_refusal(self, scope: Scope, batch: Batch, acting: Acting, key: bytes | None) -> BucketJob:
-        """The result of an earlier attempt of this request, which may be why its keys cannot move now."""
+        """Return the result of an earlier attempt of this rename, which may be the reason why its keys cannot be moved
+        now. If there was no earlier attempt, raise Refused."""
         if key is not None:
             command = RenamePrefix(scope, starter_of(self._keyring, acting), ())
-            with suppress_unavailable("SourceChanged"):  # a command without steps gets that if the key has no result
+            # SourceChanged means that no result is stored under the idempotency key.
+            with suppress_unavailable("SourceChanged"):
                 return (await commit(self._meta, command, acting.call, key)).job
         if not batch.skipped:
             raise _no_keys(scope)
         first = batch.skipped[0]
-        raise Refused(first.code, f"nothing was moved, because {first.key[:200]!r} cannot be: {first.message}")
+        raise Refused(first.code, f"nothing was moved, because {first.key[:200]!r} cannot be moved: {first.message}")
 
     async def _require_scope(self, scope: Scope, acting: Acting) -> None:
         if (reason := invalid_scope(scope)) is not None:
@@ -109,26 +122,28 @@ class Jobs:
             await self._batches.require_listing(scope.to_bucket, scope.to_prefix, acting)
 
     async def _require_keys(self, scope: Scope, call: Call) -> None:
-        """Raises Refused (NoSuchKey) if the job would meet no key below its prefix: such a prefix is mistyped."""
+        """Check that some key exists under the job's prefix. Raises Refused (NoSuchKey) otherwise, because the prefix
+        is probably mistyped."""
         if scope.prefix:
             found = await read(self._meta, ListPairs(scope, None, ""), call)
             if not found.pairs and not found.unchanged and found.until is None:
                 raise _no_keys(scope)
 
     async def _require_start(self, scope: Scope, acting: Acting) -> None:
-        """Authorize what a job does before its first step: it takes a snapshot, or refuses the writes of others."""
+        """Authorize what a job does before its first step: taking a snapshot, or blocking other writers."""
         if scope.takes_snapshot:
             await self._authorizer.require("trilith:CreateSnapshots", scope.bucket, "", *acting)
         if scope.kind == "rename":
             await self._batches.require_folders(scope, acting)
 
     async def _require_room(self, scope: Scope, call: Call) -> None:
-        """Raises Refused (QuotaExceeded) if a quota would stop the job at a key that can be examined in time."""
+        """Check that the job fits into the quotas, for as many keys as can be examined in time. Raises Refused
+        (QuotaExceeded) otherwise."""
         query, until = ListPairs(scope, None, "", {}, call.principal.name), listing_until(trio.current_time(), call)
         while (found := await read(self._meta, query, call)).is_limited:
             for pair in found.pairs:
                 if pair.no_room:
-                    message = f"nothing was changed, because {pair.key[:200]!r} does not fit: {pair.no_room}"
+                    message = f"nothing was changed, because {pair.key[:200]!r} would exceed a quota: {pair.no_room}"
                     raise Refused("QuotaExceeded", message)
             if found.until is None or trio.current_time() >= until:
                 return
@@ -136,8 +151,11 @@ class Jobs:
             query = ListPairs(scope, None, found.until, reserved, query.owner)
 
     async def _new_bucket(self, scope: Scope, call: Call) -> CreateBucket:
-        """A clone stores and encrypts as its source does, so that no content moves. It gets none of the source's access
-        rules."""
+        """Return the command that creates the target bucket of a clone.
+
+        The clone gets the storage scheme and encryption of its source, so that no data has to move. It gets none of the
+        source's access rules.
+        """
         buckets = self._access.buckets
         source = (await buckets.find(scope.bucket, call)).bucket
         encryption = source.encryption or buckets.first_encryption
@@ -149,19 +167,23 @@ class Jobs:
         )
 
     async def list(self, bucket: str, acting: Acting, job_id: int | None = None) -> list[BucketJob]:
-        """The jobs of a bucket that the caller has started, or whose keys it may list."""
+        """List the jobs of a bucket that the caller has started, or whose keys the caller may list."""
         await self._meta.require_level(3, "a job")
         found = await read(self._meta, ListJobs(bucket, job_id), acting.call)
         return [job for job in found.jobs if _is_own(job, acting) or await self._may_list(job.scope, acting)]
 
     async def find(self, bucket: str, job_id: int, acting: Acting) -> BucketJob:
-        """One of these jobs. Raises Refused (NoSuchJob)."""
+        """Return a job that the caller may see. Raises Refused (NoSuchJob) otherwise."""
         for job in await self.list(bucket, acting, job_id):
             return job
         raise Refused("NoSuchJob", f"the bucket {bucket!r} has no job {job_id} that you may see")
 
     async def cancel(self, bucket: str, job_id: int, acting: Acting) -> BucketJob:
-        """End the caller's own job, or any job of a bucket whose snapshots it manages. Raises as `find`."""
+        """Cancel a job and return it. Callers may cancel their own jobs, and any job of a bucket whose snapshots they
+        may manage.
+
+        Raises Refused (NoSuchJob) if the job does not exist.
+        """
         await self._meta.require_level(3, "a job")
         call = acting.call
         jobs = (await read(self._meta, ListJobs(bucket, job_id), call)).jobs
@@ -182,7 +204,13 @@ class Jobs:
 
 
 def _no_keys(scope: Scope) -> Refused:
-    when = ", neither now nor at that point" if scope.kind == "restore" else " at that point" if scope.point else ""
+    when = (
+        ", either now or at the requested point in time"
+        if scope.kind == "restore"
+        else " at the requested point in time"
+        if scope.point
+        else ""
+    )
     return Refused("NoSuchKey", f"no key of the bucket {scope.bucket!r} begins with {scope.prefix[:200]!r}{when}")
 
 

@@ -1,4 +1,4 @@
-"""The running jobs, for the status."""
+"""Lists the running jobs for the cluster status."""
 
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.jobs import BucketJob
@@ -6,6 +6,6 @@ from metaraft.protocol.queries.jobs import ListJobs
 
 
 async def running_jobs(meta: MetaCalls) -> tuple[BucketJob, ...]:
-    """All running jobs. Raises Unavailable."""
+    """Return all running jobs. Raises Unavailable if the metadata cannot be read."""
     found = await meta.read_or(ListJobs(), None)
     return () if found is None else found.jobs

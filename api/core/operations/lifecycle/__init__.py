@@ -1,1 +1,1 @@
-"""Lifecycle: the rules by which objects, versions and uploads expire, and the scan that finds what is due."""
+"""Lifecycle: the rules that expire objects, versions and uploads, and the scan that finds what is due to expire."""

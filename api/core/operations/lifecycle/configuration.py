@@ -1,8 +1,9 @@
-"""The lifecycle configuration of a bucket, and S3's checks of it. Pure.
+"""The lifecycle configuration of a bucket, and its validation as in S3. Does no I/O.
 
-The structs have the shape and the names of S3's API, and keep the form in which a filter was written, because tools
-such as Terraform compare what they read with what they set. They are stored as they are, and are the JSON of the REST
-API. Source: S3, 'Lifecycle configuration elements', and the API reference of PutBucketLifecycleConfiguration.
+The structs have the shape and the names of S3's API. They preserve the form in which a filter was written, because
+tools such as Terraform compare what they read with what they set. The structs are stored unchanged, and are also the
+JSON of the REST API. Source: S3, 'Lifecycle configuration elements', and the API reference of
+PutBucketLifecycleConfiguration.
 """
 
 from collections import Counter
@@ -24,7 +25,8 @@ RULES_MAX = 1000
 ID_CHARACTERS_MAX = 255
 
 DOCUMENT_BYTES_MAX = 4 * MIB
-"""Of the XML or JSON of a configuration: indented, and with every rule as large as can be stored."""
+"""The maximum size of a configuration's XML or JSON. It allows for indentation, with every rule as large as can be
+stored."""
 
 _TARGETS = [name for name, coldness in COLDNESS.items() if coldness]
 _DAYS_MAX = 2**31 - 1
@@ -34,7 +36,7 @@ _DATE_MS_MAX = 253_402_214_400_000  # the last day of 9999
 
 
 class _Element(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True, rename="pascal"):
-    """A field that is None was not given."""
+    """The base class of the elements of a lifecycle configuration. A field is None if the client omitted it."""
 
 
 class Tag(_Element, frozen=True):
@@ -52,7 +54,7 @@ class And(_Element, frozen=True):
 
 
 class Filter(_Element, frozen=True):
-    """At most one condition."""
+    """The filter of a rule. At most one of its fields may be set."""
 
     prefix: str | None = None
     tag: Tag | None = None
@@ -89,7 +91,7 @@ class AbortUploads(_Element, frozen=True):
 
 
 class Rule(_Element, frozen=True, kw_only=True):
-    """One rule. `prefix` is the older form of a filter."""
+    """One lifecycle rule. `prefix` is the legacy form of `filter`."""
 
     id: str = msgspec.field(default="", name="ID")
     prefix: str | None = None
@@ -110,13 +112,14 @@ class Rule(_Element, frozen=True, kw_only=True):
 
     @property
     def classes(self) -> list[str]:
-        """The storage classes that the rule moves versions to."""
+        """The storage classes that the rule transitions versions to."""
         current = [one.storage_class for one in self.transitions]
         return current + [one.storage_class for one in self.noncurrent_version_transitions]
 
 
 class Configuration(_Element, frozen=True):
-    """The rules of a bucket. The second field says whether small objects move to GLACIER and DEEP_ARCHIVE."""
+    """The lifecycle rules of a bucket. `transition_default_minimum_object_size` controls whether small objects move to
+    GLACIER and DEEP_ARCHIVE."""
 
     rules: tuple[Rule, ...]
     transition_default_minimum_object_size: Literal["all_storage_classes_128K", "varies_by_storage_class"] = (
@@ -125,9 +128,10 @@ class Configuration(_Element, frozen=True):
 
 
 def parse(document: dict[str, object]) -> Configuration:
-    """The configuration in the values of a JSON or XML document; numbers and flags may be text. Each rule gets an id.
+    """Validate a decoded JSON or XML document, and return it as a configuration in which every rule has an id.
 
-    Raises Refused (MalformedXML, InvalidArgument, InvalidRequest, NotImplemented).
+    Numbers and booleans may be given as strings. Raises Refused (MalformedXML, InvalidArgument, InvalidRequest,
+    NotImplemented).
     """
     if isinstance(rules := document.get("Rules"), list):
         document = document | {"Rules": [in_s3_form(rule) if isinstance(rule, dict) else rule for rule in rules]}
@@ -135,9 +139,11 @@ def parse(document: dict[str, object]) -> Configuration:
         given = msgspec.convert(document, Configuration, strict=False)
         msgspec.msgpack.encode(given)
     except (msgspec.ValidationError, UnicodeError, OverflowError) as error:
-        raise Refused("MalformedXML", f"This is no valid lifecycle configuration: {str(error)[:300]}") from None
+        raise Refused("MalformedXML", f"The lifecycle configuration is not valid: {str(error)[:300]}") from None
     if not 0 < len(given.rules) <= RULES_MAX:
-        raise Refused("MalformedXML", f"A lifecycle configuration has 1 to {RULES_MAX} rules, not {len(given.rules)}")
+        raise Refused(
+            "MalformedXML", f"A lifecycle configuration must have 1 to {RULES_MAX} rules, not {len(given.rules)}"
+        )
     checked = tuple(_Check(number, rule).run() for number, rule in enumerate(given.rules, 1))
     [(name, count)] = Counter(rule.id for rule in checked).most_common(1)
     if count > 1:
@@ -146,14 +152,14 @@ def parse(document: dict[str, object]) -> Configuration:
 
 
 class _Check:
-    """The checks of one rule, with S3's codes."""
+    """Validates one lifecycle rule, with the same error codes as S3."""
 
     def __init__(self, number: int, rule: Rule) -> None:
         self._number = number
         self._rule = rule
 
     def run(self) -> Rule:
-        """The rule with an id, and with its dates in S3's form."""
+        """Validate the rule, and return it with an id and with its dates in S3's format."""
         rule = self._rule
         if len(rule.id) > ID_CHARACTERS_MAX:
             raise self._in_rule("InvalidArgument", f"ID length should not exceed allowed limit of {ID_CHARACTERS_MAX}")
@@ -170,15 +176,21 @@ class _Check:
     def _check_filter(self) -> None:
         rule, scope = self._rule, self._rule.scope
         if rule.prefix is not None and rule.filter is not None:
-            raise self._in_rule("MalformedXML", "It has both a Filter and a Prefix; put the prefix into the Filter")
+            raise self._in_rule(
+                "MalformedXML", "The rule has both a Filter and a Prefix; put the prefix into the Filter"
+            )
         if rule.filter is not None and sum(one is not None for one in astuple(rule.filter)) > 1:
-            raise self._in_rule("MalformedXML", "A Filter has one condition; put several into And")
+            raise self._in_rule(
+                "MalformedXML", "A Filter can have only one condition; combine several conditions with And"
+            )
         if len((scope.prefix or "").encode()) > KEY_BYTES_MAX:
             raise self._in_rule("InvalidRequest", f"The maximum size of a prefix is {KEY_BYTES_MAX}")
         if len({tag.key for tag in scope.tags}) < len(scope.tags):
             raise self._in_rule("InvalidRequest", "Duplicate Tag Keys are not allowed")
         if any(not 0 < len(tag.key) <= 128 or len(tag.value) > 256 for tag in scope.tags):
-            raise self._in_rule("InvalidRequest", "A Tag's Key has 1 to 128 characters, and its Value at most 256")
+            raise self._in_rule(
+                "InvalidRequest", "A Tag's Key must have 1 to 128 characters, and its Value at most 256"
+            )
         above, below = scope.object_size_greater_than, scope.object_size_less_than
         for name, size, least in (("ObjectSizeGreaterThan", above, 0), ("ObjectSizeLessThan", below, 1)):
             if size is not None and not least <= size <= _SIZE_MAX:
@@ -205,9 +217,11 @@ class _Check:
 
     def _expiration(self, expiration: Expiration) -> Expiration:
         date, days, markers = astuple(expiration)
-        # Some tools always send the flag, and set it to false beside Days or Date.
+        # Some tools always send ExpiredObjectDeleteMarker, and set it to false when Days or Date is given.
         if expiration == Expiration() or (date is not None) + (days is not None) + bool(markers) > 1:
-            raise self._in_rule("MalformedXML", "Expiration needs one of Days, Date and ExpiredObjectDeleteMarker")
+            raise self._in_rule(
+                "MalformedXML", "Expiration needs exactly one of Days, Date and ExpiredObjectDeleteMarker"
+            )
         self._check_count("Days", "Expiration", days)
         if markers:
             self._check_prefix_only("ExpiredObjectDeleteMarker")
@@ -215,7 +229,7 @@ class _Check:
 
     def _transition(self, transition: Transition) -> Transition:
         if (transition.date is None) == (transition.days is None):
-            raise self._in_rule("MalformedXML", "Transition needs one of Days and Date")
+            raise self._in_rule("MalformedXML", "Transition needs exactly one of Days and Date")
         return transition if transition.date is None else replace(transition, date=self._date(transition.date))
 
     def _check_transitions(self, rule: Rule) -> None:
@@ -243,16 +257,19 @@ class _Check:
             raise self._in_rule("InvalidArgument", message)
 
     def _check_order(self, name: str, action: str, moves: Sequence[tuple[str, int]], end: int | None) -> None:
-        """`moves` has the class and the time of each transition. Colder classes come later, and the `end` last."""
+        """Check that transitions to colder storage classes come later, and that the expiration time `end` comes last.
+
+        `moves` has the storage class and the time of each transition.
+        """
         if wrong := [to for to, _ in moves if to not in _TARGETS]:
             raise self._in_rule(
-                "MalformedXML", f"'StorageClass' is one of {', '.join(_TARGETS)}, not {wrong[0][:40]!r}"
+                "MalformedXML", f"'StorageClass' must be one of {', '.join(_TARGETS)}, not {wrong[0][:40]!r}"
             )
         for (warm, first), (cold, second) in pairwise(sorted(moves, key=lambda move: COLDNESS[move[0]])):
             if warm == cold:
                 raise self._in_rule("InvalidRequest", f"'StorageClass' must be different for '{action}' actions")
             if second <= first:
-                message = f"'{name}' in the '{action}' action for '{cold}' must be greater than that for '{warm}'"
+                message = f"'{name}' in the '{action}' action for '{cold}' must be greater than '{name}' for '{warm}'"
                 raise self._in_rule("InvalidArgument", message)
         if end is not None and any(end <= time for _, time in moves):
             message = f"'{name}' of the expiration must be greater than '{name}' in the '{action}' action"
@@ -263,7 +280,9 @@ class _Check:
         if date_ms is None:
             raise self._in_rule("MalformedXML", f"'Date' must be like 2030-01-31T00:00:00Z, not {date[:40]!r}")
         if date_ms % _DAY_MS or not 0 <= date_ms <= _DATE_MS_MAX:
-            raise self._in_rule("InvalidArgument", f"'Date' must be at midnight GMT, from 1970 on, not {date[:40]!r}")
+            raise self._in_rule(
+                "InvalidArgument", f"'Date' must be at midnight GMT and not before 1970, but is {date[:40]!r}"
+            )
         return iso_time(date_ms)
 
     def _check_count(self, name: str, action: str, count: int | None, most: int = _DAYS_MAX) -> None:

@@ -1,6 +1,6 @@
-"""Reads a lifecycle configuration in JSON, as the AWS CLI, boto3 and `mc ilm export` write it. Pure.
+"""Parses a lifecycle configuration in JSON, as written by the AWS CLI, boto3 and `mc ilm export`. Does no I/O.
 
-Whatever could be misread is refused, because a condition that is lost lets a rule delete more than was meant.
+Anything ambiguous is refused, because a rule that loses a condition would delete more than intended.
 """
 
 import json
@@ -12,27 +12,29 @@ from cluster.errors import Refused, refused_as
 from cluster.text import decode_text, unique_fields
 
 _WRAPPERS = ("LifecycleConfiguration", "config")
-"""The field with the configuration, in the input of `aws --cli-input-json` and in the output of `mc --json`."""
+"""The fields that wrap the configuration in the input of `aws --cli-input-json` and in the output of `mc --json`."""
 
 _IGNORED = ("ResponseMetadata", "ExpiryUpdatedAt")
-"""What boto3 and MinIO add beside the rules."""
+"""The fields that boto3 and MinIO add next to the rules, and that the parser ignores."""
 
 _LIMITING = (
     *("Prefix", "Key", "Value", "ObjectSizeGreaterThan", "ObjectSizeLessThan"),
     *("NoncurrentDays", "NewerNoncurrentVersions"),
 )
-"""The single values that limit what a rule deletes."""
+"""The scalar fields that restrict what a rule deletes."""
 
 _GROUPS = ("Filter", "And", "Tag", "Tags")
-"""What contains such values. Tools write an empty group for one that is not set."""
+"""The fields that group the conditions of a rule. Tools write an empty group if the group is not set."""
 
 _NOT_SET = (("Date", "0001-01-01T00:00:00Z"), ("DeleteMarker", False), ("NewerNoncurrentVersions", 0))
-"""What `mc` writes for fields that are not set."""
+"""The placeholder values that `mc` writes for fields that are not set."""
 
 
 def parse_json(raw: bytes) -> Configuration:
-    """The configuration in a document, which may also be a list of rules or one rule. Raises Refused (MalformedJSON,
-    and as `configuration.parse`)."""
+    """Parse a JSON document that holds a lifecycle configuration, a list of rules, or a single rule.
+
+    Raises Refused (MalformedJSON), and the errors of `configuration.parse`.
+    """
     try:
         found = _without_empty(json.loads(decode_text(raw), object_pairs_hook=unique_fields))
     except (ValueError, RecursionError) as error:
@@ -49,7 +51,7 @@ def parse_json(raw: bytes) -> Configuration:
 
 
 def _without_empty(value: Any) -> Any:
-    """The value without the fields that tools write for what is not set."""
+    """Return a JSON value without the empty or placeholder fields that tools write for unset options."""
     if isinstance(value, list):
         return [_without_empty(item) for item in value]
     if not isinstance(value, dict):
@@ -62,8 +64,11 @@ def _without_empty(value: Any) -> Any:
 
 
 def _completed(rule: dict[str, Any]) -> dict[str, Any]:
-    """`mc` leaves out an empty filter, has a single transition, and had a shorter name for the expiry of delete
-    markers up to 2022. The AWS CLI accepts a date in seconds since the epoch."""
+    """Convert the variants that client tools write into the standard form of a rule.
+
+    `mc` omits an empty filter, writes a single transition instead of a list, and until 2022 used a shorter name for the
+    expiry of delete markers. The AWS CLI accepts a date in seconds since the epoch.
+    """
     expiration, markers = rule.get("Expiration"), "ExpiredObjectDeleteMarker"
     if isinstance(expiration, dict) and "DeleteMarker" in expiration and markers not in expiration:
         expiration[markers] = expiration.pop("DeleteMarker")
@@ -73,6 +78,7 @@ def _completed(rule: dict[str, Any]) -> dict[str, Any]:
     transitions = rule.get("Transitions")
     for action in (expiration, *(transitions if isinstance(transitions, list) else ())):
         if isinstance(action, dict) and isinstance(date := action.get("Date"), int | float):
-            # Smaller numbers are more likely a year or digits such as 20300131, and would be a date in the past.
+            # A smaller number is more likely a year or digits such as 20300131. Read as epoch seconds, it would be a
+            # date in the past.
             action["Date"] = iso_time(int(date * 1000)) if 1e9 <= date < 1e11 else f"the number {date}"
     return rule if "Prefix" in rule else {"Filter": {}} | rule

@@ -1,4 +1,4 @@
-"""Rewrites a lifecycle rule of MinIO's clients as the rule of S3 that has the same effect. Pure."""
+"""Converts a lifecycle rule from a MinIO client into the equivalent S3 rule. Does no I/O."""
 
 from typing import Any
 
@@ -10,13 +10,16 @@ _INSTEAD = {
     ),
     **dict.fromkeys(("Compression", "NoncurrentVersionCompression"), "`trilith bucket set --compress`"),
 }
-"""What to use in place of each action that only MinIO has."""
+"""The recommended alternative for each lifecycle action that only MinIO has."""
 
 _OFF: tuple[object, ...] = ("false", False, "", {})
 
 
 def in_s3_form(rule: dict[str, Any]) -> dict[str, Any]:
-    """The fields of a rule, which are not checked yet. Raises Refused (NotImplemented)."""
+    """Convert the fields of a MinIO rule into the fields of the equivalent S3 rule, without validating them.
+
+    Raises Refused (NotImplemented) for an action that only MinIO has.
+    """
     rule = _without_own_actions(rule)
     if isinstance(expiration := rule.get("Expiration"), dict):
         rule["Expiration"] = _without_own_actions(expiration)

@@ -1,10 +1,10 @@
-"""What the lifecycle rules of a bucket end or move, and when. Pure.
+"""Computes what the lifecycle rules of a bucket expire or transition, and when. Does no I/O.
 
 * An age in days is added to a time, and the sum is rounded up to the next midnight UTC.
 * The age of a noncurrent version counts from the creation of its successor.
 * If several rules apply, the earliest wins.
-* A version only moves to a colder storage class, and to the coldest of those that are due.
-* A version below 128 KiB only moves by a rule that has a condition on the size.
+* A version only moves to a colder storage class. If several transitions are due, the coldest class wins.
+* A version smaller than 128 KiB is only moved by a rule that has a condition on the size.
 * A delete marker has no tags and no size, so only a rule without such conditions applies to it.
 
 Source: S3, 'Lifecycle configuration elements' and 'How Amazon S3 handles conflicts in lifecycle configurations'.
@@ -22,15 +22,18 @@ from metaraft.protocol.commands.lifecycle import COLDNESS, is_colder
 from metaraft.protocol.queries.lifecycle_filter import ALWAYS_MS, CONDITIONS_MAX, Condition
 
 MOVED_BYTES_MIN = 128 * KIB
-"""S3's default for the smallest version that a transition moves."""
+"""The minimum size of a version that a transition moves, which is S3's default."""
 
 _TAKE_SMALL = ("GLACIER", "DEEP_ARCHIVE")
-"""The classes that take versions of any size if the minimum `varies_by_storage_class`."""
+"""The storage classes that accept versions of any size if the minimum size is set to `varies_by_storage_class`."""
 
 
 class Ending(NamedTuple):
-    """The time at which the rule `rule_id` ends something, if that has the `tags` and `newer` noncurrent versions are
-    newer. With a `storage_class`, the rule moves the version there instead."""
+    """An expiration or transition that the rule `rule_id` schedules for the time `due_ms`.
+
+    The action only applies while the version still has the `tags`, and at least `newer` noncurrent versions are newer.
+    With a `storage_class`, the action is a transition to that class.
+    """
 
     due_ms: int
     rule_id: str
@@ -40,7 +43,7 @@ class Ending(NamedTuple):
 
 
 class _Enabled:
-    """An enabled rule, in the form that is quickest to match."""
+    """An enabled lifecycle rule, preprocessed for fast matching."""
 
     def __init__(self, rule: Rule) -> None:
         scope, expiration = rule.scope, rule.expiration or Expiration()
@@ -66,11 +69,11 @@ class _Enabled:
 
 
 class Rules:
-    """The enabled rules of a configuration, if a day has `day_ms`. The cost of a lookup does not grow with the number
-    of rules for other prefixes or other tags.
+    """The enabled rules of a lifecycle configuration, indexed for lookup. `day_ms` is the length of a day.
 
-    All keys that a rule can end or move begin with one of `version_prefixes` or `upload_prefixes`. These are in the
-    order of listings, and none begins with another.
+    The cost of a lookup does not grow with the number of rules for other prefixes or other tags. Every key that a rule
+    can expire or transition begins with one of `version_prefixes` or `upload_prefixes`. These prefixes are in listing
+    order, and none of them begins with another.
     """
 
     def __init__(self, configuration: Configuration, day_ms: int) -> None:
@@ -92,8 +95,11 @@ class Rules:
                 self._under[self.version_prefixes[bisect_right(self.version_prefixes, rule.prefix) - 1]].append(rule)
 
     def conditions(self, prefix: str, passed_ms: int) -> tuple[Condition, ...]:
-        """A key under one of the `version_prefixes` meets one of these conditions if anything is due at `passed_ms`.
-        Too many conditions are joined into wider ones."""
+        """Return filter conditions for listing the keys under `prefix`, which is one of the `version_prefixes`.
+
+        Every key with an action due at `passed_ms` meets at least one condition. If there are too many conditions, they
+        are merged into broader ones.
+        """
         found = [one for rule in self._under[prefix] for one in self._conditions_of(rule, passed_ms)]
         if len(found) <= CONDITIONS_MAX:
             return tuple(found)
@@ -105,7 +111,8 @@ class Rules:
         )
 
     def current(self, key: str, created_ms: int, size: int, tags: Mapping[str, str]) -> Ending | None:
-        """The end of a current version that is no delete marker."""
+        """Return when a current version expires, or None if no rule expires it. The version must not be a delete
+        marker."""
         return _earliest(
             Ending(due_ms, rule.id, rule.tags)
             for rule in self._matching(key, size, tags)
@@ -115,8 +122,11 @@ class Rules:
     def noncurrent(
         self, key: str, since_ms: int, newer: int, size: int | None, tags: Mapping[str, str]
     ) -> Ending | None:
-        """The end of a version that is noncurrent since `since_ms`, while `newer` noncurrent versions are newer. `size`
-        is None for a delete marker."""
+        """Return when a noncurrent version expires, or None if no rule expires it.
+
+        The version has been noncurrent since `since_ms`, and `newer` noncurrent versions are newer. `size` is None for
+        a delete marker.
+        """
         return _earliest(
             self._noncurrent(rule, rule.noncurrent, since_ms)
             for rule in self._matching(key, size, tags)
@@ -124,7 +134,7 @@ class Rules:
         )
 
     def current_moves(self, key: str, created_ms: int, size: int, tags: Mapping[str, str]) -> Iterator[Ending]:
-        """The transitions of a current version that is no delete marker."""
+        """Yield the scheduled transitions of a current version. The version must not be a delete marker."""
         for rule in self._matching(key, size, tags):
             for move, date_ms in rule.moves:
                 if self._is_large(rule, size, move.storage_class):
@@ -134,7 +144,8 @@ class Rules:
     def noncurrent_moves(
         self, key: str, since_ms: int, newer: int, size: int, tags: Mapping[str, str]
     ) -> Iterator[Ending]:
-        """The transitions of a version that is no delete marker, with the arguments of `noncurrent`."""
+        """Yield the scheduled transitions of a noncurrent version that is not a delete marker. The arguments are the
+        same as for `noncurrent`."""
         for rule in self._matching(key, size, tags):
             for move in rule.noncurrent_moves:
                 kept = move.newer_noncurrent_versions or 0
@@ -143,7 +154,7 @@ class Rules:
                     yield Ending(due_ms, rule.id, rule.tags, kept, move.storage_class)
 
     def marker(self, key: str, created_ms: int) -> Ending | None:
-        """The end of a delete marker that is the only version of its key."""
+        """Return when a delete marker that is the only version of its key expires, or None if no rule expires it."""
         return _earliest(
             Ending(self._after(created_ms, rule.days) if rule.days else 0, rule.id, {})
             for rule in self._matching(key, None, {})
@@ -151,7 +162,7 @@ class Rules:
         )
 
     def upload(self, key: str, created_ms: int) -> Ending | None:
-        """The end of a multipart upload."""
+        """Return when a multipart upload is aborted, or None if no rule aborts it."""
         return _earliest(
             Ending(self._after(created_ms, rule.upload_days), rule.id, {})
             for rule in self._matching(key, None, {})
@@ -160,7 +171,8 @@ class Rules:
 
     def _conditions_of(self, rule: _Enabled, passed_ms: int) -> Iterator[Condition]:
         def before_ms(days: int) -> int:
-            """The inverse of `_after`."""
+            """Return the time before which a version must have been created to be `days` days old. This is the inverse
+            of `_after`."""
             return max(-ALWAYS_MS, (passed_ms // self._day_ms - days) * self._day_ms)
 
         def above(storage_class: str = "") -> int:
@@ -209,7 +221,8 @@ class Rules:
 
 
 def coldest_due(moves: Iterable[Ending], storage_class: str, passed_ms: int) -> Ending | None:
-    """The transition that a version in `storage_class` makes at `passed_ms`."""
+    """Return the transition to the coldest class that is due at `passed_ms` for a version in `storage_class`, or
+    None."""
     due = (one for one in moves if one.due_ms <= passed_ms and is_colder(one.storage_class, storage_class))
     return max(due, key=lambda one: COLDNESS[one.storage_class], default=None)
 
@@ -220,7 +233,7 @@ def _earliest(endings: Iterable[Ending]) -> Ending | None:
 
 def _outermost(prefixes: Iterable[str]) -> list[str]:
     found: list[str] = []
-    for prefix in sorted(prefixes):  # the order of code points is that of their UTF-8
+    for prefix in sorted(prefixes):  # code points sort in the same order as their UTF-8 bytes
         if not found or not prefix.startswith(found[-1]):
             found.append(prefix)
     return found

@@ -1,13 +1,15 @@
-"""Scans a bucket for what its lifecycle rules end or move, a step at a time, for the steward and `lifecycle plan`.
+"""Scans a bucket, one step at a time, for what its lifecycle rules expire or transition. The steward and
+`lifecycle plan` use it.
 
 A scan lists the uploads and then the versions under the prefixes of the rules. All its state is in a cursor, so any
-process can continue it. The pages are read at different times, so a finding is only a proposal: each names the facts
-that it rests on, and apply checks them again (`metaraft.state.lifecycle`).
+process can continue it. The pages are read at different times, so a finding is only a proposal. Each finding includes
+the facts that it depends on, and the state machine checks them again (`metaraft.state.lifecycle`).
 
-The listing leaves out the keys for which nothing can be due (`metaraft.query.lifecycle_filter`). The rest of a scan can
-be divided into **ranges** of keys, each with a cursor of its own.
+The listing skips the keys for which nothing can be due (`metaraft.query.lifecycle_filter`). The remainder of a scan can
+be divided into **ranges** of keys, each with its own cursor.
 
-As in S3, a version that is removed does not move, and a version moves before a delete marker hides it.
+As in S3, a version that is removed is not also transitioned, and a version is transitioned before a delete marker hides
+it.
 """
 
 from bisect import bisect_right
@@ -28,23 +30,26 @@ from metaraft.protocol.queries.objects import ListedVersion, ListVersions
 from metaraft.protocol.queries.uploads import ListUploads
 
 STEP_ROWS = 500
-"""Rows that a step compares with the rules, which the leader reads in about 2 ms."""
+"""The number of rows that one step of a scan compares with the rules. The leader reads them in about 2 ms."""
 
 SKIPPED_PER_ROW = 4
-"""A query may also leave out this many times `STEP_ROWS`, which takes about as long (measured)."""
+"""How many rows a query may skip for each of the `STEP_ROWS` rows of a step. Skipping them takes about as long as
+reading the step's rows (measured)."""
 
 STEP_QUERIES_MAX = 20
-"""Queries of a step, if few rows can be due, or the rules have many prefixes with few rows each."""
+"""The maximum number of queries in one step. The limit matters if few rows can be due, or if the rules have many
+prefixes with few rows each."""
 
 
 class Read(Protocol):
-    """Answers a query, or raises the errors of the metadata client."""
+    """A function that runs a metadata query, and raises the errors of the metadata client."""
 
     def __call__[A](self, query: Query[A], /) -> Awaitable[A]: ...
 
 
 class Due(NamedTuple):
-    """An expiry that is due by the rule `rule_id`, with the size and the id of its version."""
+    """An expiration or transition that the rule `rule_id` has made due, with the size and the id of the affected
+    version."""
 
     expiry: Expiry
     rule_id: str
@@ -53,8 +58,11 @@ class Due(NamedTuple):
 
 
 class Step(NamedTuple):
-    """What one step found in `rows` rows. `cursor` is where to continue, None at the end. `locked` counts the
-    versions that would be due but for object lock."""
+    """The result of one step of a scan, which examined `rows` rows.
+
+    `cursor` is where the scan continues, or None at the end. `locked` counts the versions that would be due if object
+    lock did not protect them.
+    """
 
     due: list[Due]
     rows: int
@@ -63,7 +71,8 @@ class Step(NamedTuple):
 
 
 class _Kept(msgspec.Struct, array_like=True):
-    """The versions of a key that the scan has passed and that stay: their number, and the oldest of them."""
+    """A summary of the versions of one key that the scan has examined and that do not expire: their count, and the
+    attributes of the oldest."""
 
     count: int
     revision: int
@@ -73,19 +82,24 @@ class _Kept(msgspec.Struct, array_like=True):
     stored_id: str = ""
     arrived_ms: int = 0
     latest_ms: int = 0
-    """The latest date among the versions below it that are due."""
+    """The latest creation time among the older versions that are due to expire."""
 
     def noncurrent_since_ms(self, version: ListedVersion) -> int:
-        """A given date counts only for a version that has one too. So an import does not make the bucket's own
-        versions expire early. Given dates can be in any order."""
+        """Return the time since which `version` has been noncurrent.
+
+        An imported creation date only counts if `version` was imported too, so that an import does not make the
+        bucket's own versions expire early. Imported dates can be in any order.
+        """
         if version.arrived_ms:
             return max(self.created_ms, self.latest_ms, version.created_ms)
         return self.arrived_ms or self.created_ms
 
 
 class _ScanPosition(msgspec.Struct, array_like=True):
-    """The number of the prefix, and the last row that was examined under it. A cursor is stored in this form. Unless
-    `last_key` is empty, the range ends after that key."""
+    """The position of a scan: the index of the current prefix, and the last row examined under that prefix.
+
+    Cursors are stored in this form. If `last_key` is not empty, the range ends after that key.
+    """
 
     prefix: int = 0
     key: str = ""
@@ -98,15 +112,19 @@ class _ScanPosition(msgspec.Struct, array_like=True):
 async def next_step(
     read: Read, bucket: str, rules: Rules, cursor: bytes, passed_ms: int, locks_late_ms: int = 0
 ) -> Step:
-    """Find what is due at `passed_ms` in the rows after `cursor`, which is empty at the start. Retention ends
-    `locks_late_ms` after its date."""
+    """Run one step of a scan: find what is due at `passed_ms` in the rows after `cursor`, which is empty at the start.
+
+    An object lock's retention counts as expired `locks_late_ms` after its date.
+    """
     position = msgspec.msgpack.decode(cursor, type=_ScanPosition) if cursor else _ScanPosition()
     return await _Scan(read, bucket, rules, position, passed_ms, passed_ms - locks_late_ms).step()
 
 
 async def divide(read: Read, bucket: str, rules: Rules, cursor: bytes) -> tuple[bytes, ...]:
-    """The cursors of up to `RANGES_MAX` ranges of similar size, which together cover the rest of a scan. The first
-    range has the remaining uploads. Needs feature level 6."""
+    """Split the remainder of a scan into up to `RANGES_MAX` ranges of similar size, and return their cursors.
+
+    The first range includes the remaining uploads. Needs feature level 6.
+    """
     at, prefixes = msgspec.msgpack.decode(cursor, type=_ScanPosition), rules.version_prefixes
     if not prefixes:
         return (cursor,)
@@ -157,7 +175,7 @@ class _Scan:
         return max(1, STEP_ROWS - self._rows)
 
     async def _examine_uploads(self, prefix: str) -> bool:
-        """Examine a page. Returns whether more rows follow under the prefix."""
+        """Examine one page of uploads. Return whether more rows follow under the prefix."""
         at = self._at
         page = await self._read(ListUploads(self._bucket, prefix, "", at.key, at.upload_id, self._limit))
         for upload in page.uploads:
@@ -169,7 +187,7 @@ class _Scan:
         return page.next_after is not None
 
     async def _examine_versions(self, prefix: str) -> bool:
-        """As `_examine_uploads`."""
+        """Examine one page of versions. Return whether more rows follow under the prefix."""
         at = self._at
         query = ListVersions(self._bucket, prefix, "", at.key, at.revision, limit=self._limit, with_details=True)
         sieve = Sieve(self._rules.conditions(prefix, self._passed_ms), SKIPPED_PER_ROW * STEP_ROWS)
@@ -188,8 +206,11 @@ class _Scan:
         return page.next_after is not None
 
     def _examine(self, version: ListedVersion, versioning: Versioning) -> None:
-        """A version that is removed does not count as a successor or as a newer version, because it will be gone when
-        apply checks the next one."""
+        """Propose the expiration or transition of one version, if either is due.
+
+        A version that expires does not count as a successor or as a newer version, because it will be gone when the
+        state machine checks the next version.
+        """
         kept, size = self._at.kept, None if version.delete_marker else version.size
         if kept is not None:
             since_ms = kept.noncurrent_since_ms(version)
@@ -233,10 +254,12 @@ class _Scan:
                 self._due.append(Due(expiry, ending.rule_id, version_id=id_of(kept)))
 
     def _propose(self, action: Action, ending: Ending | None, version: ListedVersion, successor: int = 0) -> bool:
-        """Whether the version is due."""
+        """Add the action to the findings if it is due and object lock does not prevent it. Return whether it was
+        added."""
         if ending is None or ending.due_ms > self._passed_ms:
             return False
-        removes = action == "noncurrent" and not ending.storage_class  # no lock stops a move or a delete marker
+        # Object lock prevents neither a transition nor a new delete marker.
+        removes = action == "noncurrent" and not ending.storage_class
         if removes and _is_locked(version.lock, self._unlocked_ms):
             self._locked += 1
             return False
@@ -247,7 +270,10 @@ class _Scan:
 
 
 def _is_locked(lock: Lock | None, passed_ms: int) -> bool:
-    """Only spares the log proposals that apply would skip, and keeps them out of a plan."""
+    """Return whether a legal hold or a retention protects a version at `passed_ms`.
+
+    The state machine checks locks itself. This check only keeps useless proposals out of the log and out of a plan.
+    """
     return lock is not None and (
         bool(lock.hold) or (lock.retention is not None and lock.retention.until_ms > passed_ms)
     )

@@ -1,4 +1,4 @@
-"""The lifecycle rules in the metadata: their encoding, a cache of them, and the scans that are due."""
+"""Encodes, decodes and caches the lifecycle rules that the metadata stores, and lists the scans that are due."""
 
 import msgspec
 
@@ -13,20 +13,25 @@ from metaraft.protocol.commands.lifecycle import RULES_BYTES_MAX
 from metaraft.protocol.queries.lifecycle import GetLifecycle, LifecycleFound, LifecycleTotals, ListScans, ScansFound
 
 CACHE_BYTES_MAX = 8 * MIB
-"""Encoded rules in the cache of one process. Decoded, they take about ten times as much."""
+"""The maximum total size of the encoded rules in one process's cache. Decoded rules take about ten times as much
+memory."""
 
 
 def encode(configuration: Configuration) -> bytes:
-    """The configuration as it is stored. Raises Refused (InvalidRequest) if it is too large."""
+    """Encode a configuration for storage. Raises Refused (InvalidRequest) if it is too large."""
     encoded = msgspec.msgpack.encode(configuration)
     if len(encoded) > RULES_BYTES_MAX:
-        message = f"The rules take {len(encoded)} bytes; shorten their ids, prefixes and tags to {RULES_BYTES_MAX}"
+        message = (
+            f"The rules take {len(encoded)} bytes, but the limit is {RULES_BYTES_MAX}; shorten their ids, "
+            "prefixes and tags"
+        )
         raise Refused("InvalidRequest", message, limit={"rules_bytes_max": RULES_BYTES_MAX})
     return encoded
 
 
 def decode(found: LifecycleFound) -> Configuration | None:
-    """The configuration of a bucket, if it has one. Raises Corrupt (UnreadableSetting)."""
+    """Decode a bucket's lifecycle configuration, or return None if it has none. Raises Corrupt (UnreadableSetting) if
+    decoding fails."""
     try:
         return None if found.rules is None else msgspec.msgpack.decode(found.rules, type=Configuration)
     except UNDECODABLE as error:
@@ -35,7 +40,8 @@ def decode(found: LifecycleFound) -> Configuration | None:
 
 
 class RulesCache:
-    """Rules by the revision at which they were set, so an entry is never stale. A day has `day_s`."""
+    """A cache of lifecycle rules, keyed by the revision at which they were set, so an entry is never stale. `day_s` is
+    the length of a day."""
 
     def __init__(self, day_s: float) -> None:
         self.day_ms = max(1, round(day_s * 1000))
@@ -43,7 +49,8 @@ class RulesCache:
         self._bytes = 0
 
     async def get(self, read: Read, bucket: str, lifecycle: int) -> Rules | None:
-        """The rules that a bucket's `lifecycle` names; None if there are none, or if they have been replaced."""
+        """Return the bucket's rules that were set at the revision `lifecycle`, or None if there are no rules or they
+        have been replaced."""
         if lifecycle and lifecycle not in self._rules:
             found = await read(GetLifecycle(bucket))
             if (configuration := decode(found)) is not None:
@@ -55,7 +62,7 @@ class RulesCache:
 
 
 async def due_scans(meta: MetaCalls, day_ms: int) -> ScansFound:
-    """All pages of `ListScans` in one. Raises Unavailable."""
+    """Return the lifecycle scans that are due, with all pages of `ListScans` joined into one. Raises Unavailable."""
     pages = await meta.all_pages(ListScans(day_ms)) or [ScansFound((), 0, LifecycleTotals(), 0, None)]
     due = tuple(one for page in pages for one in page.due)
     return msgspec.structs.replace(pages[-1], due=due, buckets=sum(page.buckets for page in pages))

@@ -1,10 +1,10 @@
-"""Access modes: who may list and read a bucket, in one word. Pure.
+"""Access modes: one-word presets for who may list and read a bucket. Does no I/O.
 
-A mode is one statement of the bucket's policy, recognised by its whole content. All other statements of the policy are
-kept, byte for byte. Those statements and ACLs can make the bucket public in any mode, so a report of the mode also
-lists them. The two statements by which MinIO makes a bucket public count as the mode public-read.
+A mode is one statement of the bucket's policy, recognized by its exact content. All other statements of the policy are
+preserved byte for byte. Those statements and ACLs can make the bucket public in any mode, so a report of the mode also
+lists them. The two statements with which MinIO makes a bucket public count as the mode public-read.
 
-A **public folder** is one such statement too, and a second one if everybody may list the folder.
+A **public folder** is also one recognized statement, with a second statement if everybody may list the folder.
 """
 
 import re
@@ -34,7 +34,8 @@ _MINIO_READ_WRITE = (
 
 
 class Exposure(msgspec.Struct, frozen=True):
-    """A statement or ACL that makes a bucket public apart from its mode, and the remedy.
+    """A policy statement or ACL that makes a bucket public regardless of its access mode, and how to remove that
+    access.
 
     `certain` is false if the exposure depends on the ACLs of objects, which the report does not read.
     """
@@ -45,14 +46,15 @@ class Exposure(msgspec.Struct, frozen=True):
 
 
 class PublicFolder(msgspec.Struct, frozen=True):
-    """A folder whose objects everybody may read. It is empty for the whole bucket."""
+    """A folder whose objects everybody may read. `folder` is empty if the entire bucket is public."""
 
     folder: str
     listing: bool
 
 
 class AccessReport(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The access mode of a bucket. `other_statements` counts the policy's statements besides that of the mode."""
+    """The access mode of a bucket. `other_statements` counts the statements of its policy that do not belong to the
+    mode."""
 
     access: AccessMode
     other_statements: int
@@ -61,7 +63,7 @@ class AccessReport(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 def report(rules: Rules, bucket: str) -> AccessReport:
-    """The mode of a bucket, and all else that opens it to everybody or to every user."""
+    """Return the access mode of a bucket, and everything else that opens the bucket to everybody or to every user."""
     mode, others = split_policy(None if rules.policy is None else rules.policy.text, bucket)
     exposures = () if rules.restricted else (*_by_policy(rules, bucket), *_by_acls(rules, bucket))
     opened = [] if rules.restricted else [found for raw in others if (found := _folder_of(raw, bucket))]
@@ -74,7 +76,8 @@ def _by_policy(rules: Rules, bucket: str) -> Iterator[Exposure]:
         return
     remedy = f"`trilith policy set {bucket} FILE` without that statement, or `trilith policy remove {bucket}`"
     written = _statements(msgspec.json.decode(rules.policy.text, type=_Document))
-    reading = _minio_pair(written, bucket, _MINIO_READ)  # the pair that also allows writes is more than the mode
+    # MinIO's read-write pair grants more than the mode, so it is still reported.
+    reading = _minio_pair(written, bucket, _MINIO_READ)
     for statement, raw in zip(rules.policy.statements, written, strict=True):
         if (found := _folder_of(raw, bucket)) is not None:
             name = f"{bucket}/{found[0]}"
@@ -91,7 +94,7 @@ def _by_acls(rules: Rules, bucket: str) -> Iterator[Exposure]:
     if grants := public_grants(rules.acl):
         granted = ", ".join(f"{grant.permission} for {grant.grantee.rpartition('/')[2]}" for grant in grants)
         yield Exposure(f"its ACL ({granted})", f"`aws s3api put-bucket-acl --bucket {bucket} --acl private`")
-    flags = {  # put-public-access-block replaces all four flags
+    flags = {  # put-public-access-block replaces all four flags, so the command must repeat the others
         "BlockPublicAcls": True,
         "IgnorePublicAcls": True,
         "BlockPublicPolicy": rules.block.block_policy,
@@ -103,7 +106,7 @@ def _by_acls(rules: Rules, bucket: str) -> Iterator[Exposure]:
 
 
 class _Document(msgspec.Struct, omit_defaults=True):
-    """A policy whose statements are not decoded."""
+    """A policy document whose statements are kept as raw JSON."""
 
     version: str | None = msgspec.field(default=None, name="Version")
     id: str | None = msgspec.field(default=None, name="Id")
@@ -112,7 +115,7 @@ class _Document(msgspec.Struct, omit_defaults=True):
 
 
 def _statement(mode: AccessMode, bucket: str) -> dict[str, object]:
-    """The statement of a mode other than private."""
+    """Return the policy statement that implements an access mode other than private."""
     statement: dict[str, object] = {
         "Sid": _SIDS[mode],
         "Effect": "Allow",
@@ -126,7 +129,7 @@ def _statement(mode: AccessMode, bucket: str) -> dict[str, object]:
 
 
 def split_policy(policy: str | None, bucket: str) -> tuple[AccessMode, list[msgspec.Raw]]:
-    """The mode that a valid policy has, and its other statements."""
+    """Split a valid policy into its access mode and its other statements."""
     if policy is None:
         return "private", []
     mode: AccessMode = "private"
@@ -137,13 +140,13 @@ def split_policy(policy: str | None, bucket: str) -> tuple[AccessMode, list[msgs
         found = "public-read" if raw in of_minio else _mode_of(raw, bucket)
         if found is None:
             others.append(raw)
-        elif mode != "public-read":  # if the policy has both modes, the wider one counts
+        elif mode != "public-read":  # if the policy has both modes, the more permissive mode wins
             mode = found
     return mode, others
 
 
 def with_mode(policy: str | None, bucket: str, mode: AccessMode) -> str | None:
-    """The policy with another mode; None if it has no statement left."""
+    """Return the policy with its access mode replaced, or None if no statement is left."""
     _, statements = split_policy(policy, bucket)
     if mode != "private":
         statements.append(msgspec.Raw(msgspec.json.encode(_statement(mode, bucket))))
@@ -151,7 +154,8 @@ def with_mode(policy: str | None, bucket: str, mode: AccessMode) -> str | None:
 
 
 def with_folder(policy: str | None, bucket: str, folder: str, openness: Openness | None) -> str | None:
-    """The policy in which a folder has this openness, or no statement; None if the policy has no statement left."""
+    """Return the policy with the public access to a folder replaced, or removed if `openness` is None. Returns None if
+    no statement is left."""
     written = [] if policy is None else _statements(msgspec.json.decode(policy, type=_Document))
     kept = [raw for raw in written if _folder_of(raw, bucket) not in ((folder, "readable"), (folder, "listed"))]
     kinds: tuple[Openness, ...] = () if openness is None else tuple(dict.fromkeys(("readable", openness)))
@@ -169,7 +173,8 @@ def _folder_statement(bucket: str, folder: str, kind: Openness) -> dict[str, obj
 
 
 def _folder_of(statement: msgspec.Raw, bucket: str) -> tuple[str, Openness] | None:
-    """What a statement opens, if it is one of `_folder_statement`."""
+    """Return the folder that a statement makes public, and in which way. Returns None if `_folder_statement` did not
+    generate the statement."""
     kind: Openness = "listed"
     match found := msgspec.json.decode(statement):
         case {"Condition": {"StringLike": {"s3:prefix": str(pattern)}}}:
@@ -200,7 +205,8 @@ def _mode_of(statement: msgspec.Raw, bucket: str) -> AccessMode | None:
 
 
 def _minio_pair(statements: list[msgspec.Raw], bucket: str, actions: tuple[list[str], list[str]]) -> list[msgspec.Raw]:
-    """The statements in MinIO's form that allow everybody these actions; none unless the policy has both."""
+    """Return the two statements in MinIO's format that allow everybody these actions, or an empty list unless the
+    policy has both."""
     pair = [
         {"Effect": "Allow", "Principal": {"AWS": ["*"]}, "Action": allowed, "Resource": [f"arn:aws:s3:::{resource}"]}
         for allowed, resource in zip(actions, (bucket, f"{bucket}/*"), strict=True)
@@ -210,7 +216,7 @@ def _minio_pair(statements: list[msgspec.Raw], bucket: str, actions: tuple[list[
         if statement.get("Sid") == "":
             del statement["Sid"]
         if isinstance(statement.get("Action"), list):
-            statement["Action"].sort(key=str)  # MinIO writes them in any order
+            statement["Action"].sort(key=str)  # MinIO writes the actions in any order
     if not all(each in decoded for each in pair):
         return []
     return [raw for raw, statement in zip(statements, decoded, strict=True) if statement in pair]

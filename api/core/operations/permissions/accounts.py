@@ -1,4 +1,4 @@
-"""Finds the accounts, users and roles that policies and ACLs name.
+"""Looks up the accounts, users and roles that policies and ACLs refer to.
 
 A grant to a principal that does not exist must be refused, because somebody else could take that name later.
 """
@@ -22,25 +22,27 @@ from metaraft.protocol.queries.users import GetUser, ListUsers
 
 @dataclass(frozen=True, slots=True)
 class Accounts:
-    """Finds accounts. `root` is the canonical id of the operator's account."""
+    """Looks up accounts, users and roles. `root` is the canonical id of the operator's account."""
 
     meta: AccessMetadata
     root: str
 
     async def exists(self, canonical_id: str, call: Call) -> bool:
-        """Whether an account has this canonical id."""
+        """Return whether an account with this canonical id exists."""
         if canonical_id == self.root:
             return True
         found = await self._find(GetUser(canonical_id), call)
         return found is not None and not found.user.account
 
     async def by_email(self, email: str, call: Call) -> str | None:
-        """Canonical id of the account of the user with this email address; None if there is none."""
+        """Return the canonical id of the account of the user with this email address, or None if there is no such
+        user."""
         found = await self._find(GetUser(email=email), call)
         return None if found is None else found.user.owner
 
     async def bind(self, policy: Policy, call: Call) -> Policy:
-        """Bind a policy to the users and roles that have the names of its principals now.
+        """Bind a policy to the users and roles that currently have the names of its principals, so that later owners of
+        those names gain nothing.
 
         Raises Refused (MalformedPolicy) if a principal does not exist. Services, identity providers and federated users
         are not looked up.
@@ -67,7 +69,7 @@ class Accounts:
         return policy.bind(tuple(incarnations[name] for name in policy.reusable_names))
 
     async def _named(self, account: str, arn: str, call: Call) -> User | Role | None:
-        """The user or role in an ARN, if the account has it."""
+        """Return the user or role that an ARN refers to, or None if the account does not have it."""
         kind, _, path = arn.split(":", 5)[5].partition("/")
         if kind == "assumed-role":
             role = await self._entity("role", account, path.partition("/")[0], call)
@@ -86,7 +88,8 @@ class Accounts:
 
 
 async def all_accounts(meta: AccessMetadata, call: Call) -> dict[str, str]:
-    """The canonical ids of the users that are accounts of their own, by their 12 digits, which are a hash."""
+    """Return the canonical ids of all users that are separate accounts, keyed by their 12-digit account id (a hash of
+    the canonical id)."""
     found: dict[str, str] = {}
     after, more = "", True
     while more:
@@ -97,7 +100,7 @@ async def all_accounts(meta: AccessMetadata, call: Call) -> dict[str, str]:
 
 
 def _account_in(principal: str) -> str:
-    """The 12 digits of the account in the name of a principal, '' if it has none."""
+    """Return the 12-digit account id in the name of a principal, or an empty string if the name has none."""
     if principal.startswith("arn:"):
         return principal.split(":")[4]
     return principal if principal.isdigit() else ""

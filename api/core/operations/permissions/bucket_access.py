@@ -51,18 +51,20 @@ from metaraft.protocol.iam.model import (
 from metaraft.protocol.queries.buckets import BucketAccessFound
 
 CONFIRM_REMOVAL = "x-amz-confirm-remove-self-bucket-access"
-"""The header by which a client confirms a policy that would keep the client from changing the policy again."""
+"""The header with which a client confirms a policy that would prevent the client from changing the policy again."""
 
 WITH_ACLS = 'Buckets that are created with `new_buckets = "acls"` in [s3] of cluster.toml accept such an ACL.'
-"""Ends the errors for an ACL that the default rules of a bucket refuse."""
+"""A hint that is appended to the error when a bucket's default rules refuse an ACL."""
 
 POLICY_BODY_BYTES_MAX = 4 * TEXT_BYTES_MAX
-"""Four bytes for each character, because a policy may be sent in UTF-32."""
+"""The maximum size of a request body with a policy. It allows four bytes per character, because a policy may be sent in
+UTF-32."""
 
 
 @dataclass(frozen=True, slots=True)
 class BucketAccess:
-    """Operations on the rules of a bucket. `new_with_acls`: new buckets accept ACLs, also public ones."""
+    """Operations on the access rules of a bucket. With `new_with_acls`, new buckets accept ACLs, including public
+    ACLs."""
 
     buckets: Buckets
     authorizer: Authorizer
@@ -70,15 +72,17 @@ class BucketAccess:
     new_with_acls: bool = False
 
     def first_settings(self, ownership: Ownership | None = None) -> dict[str, bytes]:
-        """The rules that a new bucket starts with, where they are not the defaults. `ownership`: the requested one."""
+        """Return the access settings of a new bucket that differ from the defaults. `ownership` is the object ownership
+        that the client requested."""
         return settings_with_acls(ownership) if self.new_with_acls else {}
 
     async def rules(self, bucket: str, call: Call) -> Rules:
-        """The rules in force. Raises Refused (NoSuchBucket)."""
+        """Return the current access rules of a bucket. Raises Refused (NoSuchBucket)."""
         return bucket_rules(await self._read(bucket, call))
 
     async def _read(self, bucket: str, call: Call) -> BucketAccessFound:
-        """Read the bucket and its rules. A cluster at level 1 has no rules, and its members may not know the query."""
+        """Read a bucket and its access settings. A cluster at feature level 1 has no such settings, and its members may
+        not support the query."""
         if self.authorizer.has_rules:
             return await self.buckets.access(bucket, call)
         return BucketAccessFound((await self.buckets.find(bucket, call)).bucket, {}, 0)
@@ -86,7 +90,8 @@ class BucketAccess:
     # ---- policy
 
     async def policy(self, bucket: str, call: Call) -> bytes:
-        """The policy as it was set. Raises Refused (NoSuchBucketPolicy)."""
+        """Return a bucket's policy exactly as it was set. Raises Refused (NoSuchBucketPolicy) if the bucket has
+        none."""
         found = (await self.buckets.setting(bucket, BUCKET_POLICY, call)).value
         if found is None:
             raise Refused("NoSuchBucketPolicy", "The bucket policy does not exist", detail={"bucket": bucket})
@@ -95,7 +100,7 @@ class BucketAccess:
     async def set_policy(
         self, bucket: str, document: bytes, call: Call, context: Context, *, confirmed: bool = False
     ) -> None:
-        """Replace the policy. Raises Refused as `check_policy`, and LevelTooLow."""
+        """Replace a bucket's policy. Raises Refused (LevelTooLow), and the errors of `check_policy`."""
         policy = await self.check_policy(bucket, document, call, context, confirmed=confirmed)
         stored = stored_policy(_as_sent(document, policy).decode(), policy.incarnations)
         await self._set(bucket, BUCKET_POLICY, stored.encode(), call)
@@ -108,14 +113,16 @@ class BucketAccess:
         Raises Refused: MalformedPolicy; AccessDenied if the policy is public and the bucket blocks public policies, or
         if the caller could not change the policy again. `confirmed` turns that last check off.
         """
-        await self.buckets.find(bucket, call)  # a mere check has no commit that would detect stale rules
+        # Refreshes the cached rules, because no commit follows that would detect stale rules.
+        await self.buckets.find(bucket, call)
         policy = await self.accounts.bind(await parse_new(self.accounts.meta, document, "bucket", bucket), call)
 
         def accept(rules: Rules) -> None:
             accept_policy(policy, rules)
             if not (confirmed or _may_change(policy, bucket, rules, call, context)):
                 message = (
-                    f"this policy would not allow you to change it again; to set it anyway: {CONFIRM_REMOVAL}: true"
+                    "this policy would not allow you to change it again; to set it anyway, "
+                    f"send the header {CONFIRM_REMOVAL}: true"
                 )
                 raise Refused("AccessDenied", message)
 
@@ -127,7 +134,7 @@ class BucketAccess:
         await self._set(bucket, BUCKET_POLICY, None, call)
 
     async def mode(self, bucket: str, call: Call) -> AccessReport:
-        """The access mode, and what else makes the bucket public."""
+        """Return the access mode of a bucket, and whatever else makes the bucket public."""
         return report(await self.rules(bucket, call), bucket)
 
     async def set_mode(self, bucket: str, mode: AccessMode, call: Call) -> AccessReport:
@@ -136,7 +143,7 @@ class BucketAccess:
         return await self._edit(bucket, partial(with_mode, bucket=bucket, mode=mode), call, opens=mode != "private")
 
     async def set_folder(self, bucket: str, folder: str, openness: Openness | None, call: Call) -> AccessReport:
-        """Make a folder public, or undo that (None). Raises as `set_mode`."""
+        """Make a folder public, or private again if `openness` is None. Raises the same errors as `set_mode`."""
         edit = partial(with_folder, bucket=bucket, folder=folder, openness=openness)
         return await self._edit(bucket, edit, call, opens=openness is not None)
 
@@ -152,7 +159,9 @@ class BucketAccess:
 
         def accept(rules: Rules) -> None:
             if _stored(before) != _stored(rules.policy):
-                raise Unavailable("AccessChanged", f"the policy of {bucket!r} has just been changed; try again")
+                raise Unavailable(
+                    "AccessChanged", f"the policy of the bucket {bucket!r} has just been changed; try again"
+                )
             if policy is not None and opens:
                 accept_policy(policy, rules)
                 if rules.block.restrict_buckets:
@@ -168,14 +177,14 @@ class BucketAccess:
     async def set_acl(self, bucket: str, acl: Acl, call: Call) -> None:
         """Replace the ACL of the bucket. Under BucketOwnerEnforced an ACL has no effect, and is not stored.
 
-        Raises Refused as `accept_acl` does, and LevelTooLow.
+        Raises Refused (LevelTooLow), and the errors of `accept_acl`.
         """
         rules = await self.authorizer.check(bucket, call, partial(accept_acl, acl=acl))
         if rules.ownership != "BucketOwnerEnforced":
             await self._set(bucket, BUCKET_ACL, encode_setting(acl), call)
 
     async def ownership(self, bucket: str, call: Call) -> Ownership | None:
-        """Who owns the objects in the bucket; None if that setting was removed."""
+        """Return the object ownership setting of a bucket, or None if the setting was removed."""
         settings = (await self._read(bucket, call)).settings
         return None if settings.get(BUCKET_OWNERSHIP) == REMOVED else ownership_of(settings)
 
@@ -194,7 +203,7 @@ class BucketAccess:
         await self._set(bucket, BUCKET_OWNERSHIP, REMOVED if ownership is None else encode_setting(ownership), call)
 
     async def block(self, bucket: str, call: Call) -> PublicAccessBlock | None:
-        """The public access block; None if it was removed."""
+        """Return the public access block of a bucket, or None if it was removed."""
         settings = (await self._read(bucket, call)).settings
         return None if settings.get(BUCKET_PUBLIC_ACCESS_BLOCK) == REMOVED else block_of(settings)
 
@@ -204,18 +213,21 @@ class BucketAccess:
         await self._set(bucket, BUCKET_PUBLIC_ACCESS_BLOCK, value, call)
 
     async def _set(self, bucket: str, setting: str, value: bytes | None, call: Call) -> None:
-        """Store or remove a rule.
+        """Store or remove one access setting of a bucket.
 
-        Storing is refused at level 1, where members would keep the rule but not enforce it.
+        Storing is refused at feature level 1, where members would keep the setting but not enforce it.
         """
         if value is not None and not self.authorizer.has_rules:
-            message = "access rules can be set from feature level 2 on; `trilith level --raise` raises it"
+            message = (
+                "policies, ACLs and other access rules need feature level 2; raise the level with `trilith level "
+                "--raise`"
+            )
             raise Refused("LevelTooLow", message)
         await self.buckets.set_setting(bucket, setting, value, call)
 
 
 def settings_with_acls(ownership: Ownership | None = None) -> dict[str, bytes]:
-    """The first settings of a bucket that accepts ACLs."""
+    """Return the initial settings of a bucket that accepts ACLs."""
     return {BUCKET_OWNERSHIP: encode_setting(ownership or "ObjectWriter"), BUCKET_PUBLIC_ACCESS_BLOCK: REMOVED}
 
 
@@ -236,7 +248,8 @@ def accept_acl(rules: Rules, acl: Acl) -> None:
 
 
 def accept_policy(policy: Policy, rules: Rules) -> None:
-    """Raises Refused (AccessDenied) if the policy is public and the bucket blocks public policies."""
+    """Check that a bucket accepts a policy. Raises Refused (AccessDenied) if the policy is public and the bucket blocks
+    public policies."""
     if blocks_policy(rules.block, policy):
         raise _blocked("refuses public policies")
 
@@ -246,7 +259,7 @@ def _blocked(how: str) -> Refused:
 
 
 def _may_change(policy: Policy, bucket: str, rules: Rules, call: Call, context: Context) -> bool:
-    """Whether the caller could still replace the policy once it is in force."""
+    """Return whether the caller could still replace the policy after it takes effect."""
     changed = replace(rules, policy=policy)
     arn = f"arn:aws:s3:::{bucket}"
     return decide(call.principal.caller, "s3:PutBucketPolicy", arn, context.facts(), changed).allowed
@@ -257,7 +270,7 @@ def _stored(policy: Policy | None) -> str | None:
 
 
 def _as_sent(document: bytes, policy: Policy) -> bytes:
-    """The document as it was sent, but without a byte-order mark, which JSON parsers refuse.
+    """Return the policy document as it was sent, but without a byte-order mark, which JSON parsers refuse.
 
     Returns `policy.text` instead if the document is not UTF-8, or is padded beyond the size limit.
     """

@@ -1,8 +1,9 @@
-"""Creates, lists, revokes and opens links.
+"""Creates, lists, revokes and opens share links.
 
 A link is a record in a setting of its bucket, so backups and `trilith check` treat it like the bucket's other settings.
-The record has no secret. The token in the URL is the link's id and a hash of the record, keyed by the secret of the
-access key that made the link. So a link ends with that secret, and each use has that key's permissions of the moment.
+The record contains no secret. The token in the URL is the link's id plus a hash of the record, keyed with the secret of
+the access key that created the link. So a link stops working when that secret does, and each use of the link has that
+key's current permissions.
 """
 
 import base64
@@ -29,20 +30,25 @@ from cluster.errors import Refused, suppress_refused
 from metaraft.protocol.envelope import ObjectName
 
 PARAMETER = "trilith-link"
-"""The query parameter with the token. No log has the query of a request."""
+"""The query parameter that carries a link's token. The query string of a request is never logged."""
 
 LINK_SETTINGS = "links-"
-"""Begins the names of the settings with the links."""
+"""The prefix of the names of the bucket settings that store links."""
 
 OWN_LINKS_MAX = 1000
-"""The links of one user in one bucket, so that a reader cannot take all of the bucket's room."""
+"""The maximum number of links of one user in one bucket, so that one reader cannot use up the bucket's capacity for
+links."""
 
 _TOKEN = re.compile(r"([0-9a-f]{12})[A-Za-z0-9_-]{24}")
 
 
 class Link(msgspec.Struct, frozen=True, array_like=True):
-    """A stored link. `key` is a folder if it is empty or ends with a slash. Times are Unix seconds, and an `expires_s`
-    of 0 means never. `owner` is the ARN of the key's user. The `salt` keeps the token from testing guessed secrets."""
+    """A stored share link.
+
+    `key` is a folder if it is empty or ends with a slash. Times are Unix seconds, and an `expires_s` of 0 means that
+    the link never expires. `owner` is the ARN of the access key's user. The `salt` prevents using a token to test
+    guesses of the secret.
+    """
 
     id: str
     key: str
@@ -58,29 +64,34 @@ class Link(msgspec.Struct, frozen=True, array_like=True):
         return self.key[-1:] in ("", "/")
 
     def covers(self, key: str) -> bool:
-        """Whether a key is the link's object, or is in its folder."""
+        """Return whether a key is the link's object, or is in the link's folder."""
         return key.startswith(self.key) if self.is_folder else key == self.key
 
     def token(self, bucket: str, secret: str) -> str:
-        """The value of `PARAMETER`."""
+        """Compute the link's URL token, which is the value of the query parameter `PARAMETER`."""
         key = blake3(secret.encode(), derive_key_context="trilith 2026 link v1").digest()
         signed = (bucket, self.id, self.key, self.version, self.expires_s, self.salt)
         return self.id + base64.urlsafe_b64encode(blake3(msgspec.msgpack.encode(signed), key=key).digest(18)).decode()
 
 
 _SHARDS = {digit: Setting(LINK_SETTINGS + digit, tuple[Link, ...]) for digit in "0123456789abcdef"}
-"""By the first digit of the id. A setting has room for about 400 links."""
+"""The bucket settings that store links, keyed by the first hex digit of the link id. One setting holds about 400
+links."""
 
 
 def link_path(bucket: str, key: str, token: str) -> str:
-    """Path and query of a link. Browsers remove the segments `.` and `..` unless their slashes are encoded."""
+    """Return the path and query of a link's URL.
+
+    Slashes are percent-encoded if the key has a segment `.` or `..`, because browsers would otherwise remove that
+    segment.
+    """
     safe = "/" if {".", ".."}.isdisjoint(key.split("/")) else ""
     return f"/{bucket}/{quote(key, safe=safe)}?{PARAMETER}={token}"
 
 
 @dataclass(frozen=True, slots=True)
 class Links:
-    """The operations on links. `now` is the wall clock."""
+    """Operations on share links. `now` is the wall clock."""
 
     operations: Operations
     authorizer: Authorizer
@@ -90,16 +101,21 @@ class Links:
     async def create(
         self, bucket: str, key: str, version: str | None, lasts_s: int, call: Call, context: Context
     ) -> Link:
-        """Store a link that lasts `lasts_s`, or forever for 0. The caller must be able to read what it shares.
+        """Store a link that is valid for `lasts_s` seconds, or forever if that is 0. The caller must be allowed to read
+        what the link shares.
 
-        Raises Refused (AccessDenied, NoSuchKey, InvalidArgument; TooManyLinks if the caller or the bucket has no room).
+        Raises Refused (AccessDenied, NoSuchKey, InvalidArgument; TooManyLinks if the caller or the bucket has reached
+        its limit).
         """
         principal, now_s = call.principal, int(self.now())
         if principal.kind == "anonymous" or principal.session is not None:
-            raise Refused("AccessDenied", "a link that can be withdrawn needs an access key, not temporary credentials")
+            raise Refused("AccessDenied", "a revocable link needs an access key, not temporary credentials")
         if key.startswith("/") or key in (".", ".."):
-            raise Refused("InvalidArgument", "the key of such a link cannot begin with a slash, or be . or ..")
-        seed = call.commit_key("CreateLink", bucket, key, (version, lasts_s)) or os.urandom(16)  # a retry gets its link
+            raise Refused(
+                "InvalidArgument", "the object key of a revocable link cannot begin with a slash, or be . or .."
+            )
+        # Derived from the idempotency key, so that a retry gets the same link.
+        seed = call.commit_key("CreateLink", bucket, key, (version, lasts_s)) or os.urandom(16)
         owner = self._key_of(principal), principal.caller.arn
         link = Link(seed[:6].hex(), key, version, *owner, now_s, lasts_s and now_s + lasts_s, seed[6:])
         await self._require_readable(bucket, link, call, context)
@@ -110,13 +126,16 @@ class Links:
             with suppress_refused("BadSetting"):
                 await self._replace(bucket, link.id, (link,), call)
                 return link
-        message = f"a user has at most {OWN_LINKS_MAX} links in a bucket, and a bucket about 6,000; withdraw some"
+        message = (
+            f"too many links: a user can have at most {OWN_LINKS_MAX} links in a bucket, "
+            "and a bucket about 6,000 in total; revoke some"
+        )
         raise Refused("TooManyLinks", message)
 
     async def _require_readable(self, bucket: str, link: Link, call: Call, context: Context) -> None:
         if link.is_folder:
             if link.version is not None:
-                raise Refused("InvalidArgument", "a folder has no versions")
+                raise Refused("InvalidArgument", "a link to a folder cannot specify a version")
             listing = context.with_facts({"s3:prefix": link.key and decode_key(link.key.encode()), "s3:delimiter": "/"})
             await self.authorizer.require("s3:ListBucket", bucket, "", call, listing)
             return
@@ -131,25 +150,27 @@ class Links:
             raise
 
     async def visible(self, bucket: str, call: Call, context: Context) -> list[Link]:
-        """The caller's links that have not expired, oldest first. Whoever may change the bucket's policy gets all."""
+        """Return the caller's unexpired links, oldest first. A caller who may change the bucket's policy gets the links
+        of all users."""
         is_manager = await self.authorizer.allows("s3:PutBucketPolicy", ObjectName(bucket, ""), call, context)
         found = [one for one in await self._all(bucket, call) if is_manager or self._owns(call.principal, one)]
         return sorted(found, key=lambda one: (one.created_s, one.id))
 
     async def withdraw(self, bucket: str, link_id: str, call: Call, context: Context) -> None:
-        """End one of the `visible` links. Raises Refused (NoSuchLink)."""
+        """Revoke a link that is visible to the caller. Raises Refused (NoSuchLink) if there is no such link."""
         if not any(one.id == link_id for one in await self.visible(bucket, call, context)):
             raise Refused("NoSuchLink", f"you have no link {link_id[:12]!r} in the bucket {bucket!r}")
         await self._replace(bucket, link_id, (), call)
 
     def own_path(self, bucket: str, link: Link, principal: Principal) -> str | None:
-        """Path and query of a link, which only the access key that has made it can compute."""
+        """Return the path and query of a link's URL, or None unless the principal's access key created the link. Only
+        that key can compute the token."""
         is_own = principal.session is None and link.access_key == self._key_of(principal)
         return link_path(bucket, link.key, link.token(bucket, principal.secret)) if is_own else None
 
     async def open(self, bucket: str, token: str, call: Call) -> tuple[Link, Principal] | None:
-        """The link of a token, and the principal whose permissions it has. None if the link has ended or never
-        existed."""
+        """Verify a token, and return its link and the principal whose permissions the link has. Returns None if the
+        link has expired, was revoked or never existed."""
         if (parsed := _TOKEN.fullmatch(token)) is None:
             return None
         stored: tuple[Link, ...] = ()
@@ -169,7 +190,8 @@ class Links:
         return principal.access_key or self.keyring.root_key
 
     def _owns(self, principal: Principal, link: Link) -> bool:
-        """A key with limits of its own does not see the links of its user's other keys."""
+        """Return whether a link belongs to the principal. An access key with its own policy does not own the links of
+        its user's other keys."""
         if principal.kind == "anonymous" or principal.session is not None:
             return False
         caller = principal.caller
@@ -183,7 +205,8 @@ class Links:
         return [link for shard in shards for link in self._alive(shard or ())]
 
     async def _replace(self, bucket: str, link_id: str, new: tuple[Link, ...], call: Call) -> None:
-        """Each change also drops the expired links of its setting."""
+        """Replace the link with this id by the links in `new`, and drop the expired links from the same bucket
+        setting."""
 
         def changed(before: tuple[Link, ...] | None) -> tuple[Link, ...] | None:
             return (*(one for one in self._alive(before or ()) if one.id != link_id), *new) or None

@@ -1,1 +1,1 @@
-"""The replication of buckets as the API sees it: the rules, the lag, and the status of a version."""
+"""The API's view of bucket replication: the rules, the lag, and the replication status of a version."""

@@ -1,8 +1,8 @@
-"""The replication configuration of a bucket, S3's checks of it, and the routes that it means. Pure.
+"""The replication configuration of a bucket, its validation as in S3, and its translation into routes. Does no I/O.
 
-The structs have the shape and the names of S3's API, and keep the form in which a rule was written, because tools such
-as Terraform compare what they read with what they set. They are stored as they are, and are the JSON of the REST API.
-Source: S3, 'Replication configuration file elements', and the API reference of PutBucketReplication.
+The structs have the shape and the names of S3's API. They preserve the form in which a rule was written, because tools
+such as Terraform compare what they read with what they set. The structs are stored unchanged, and are also the JSON of
+the REST API. Source: S3, 'Replication configuration file elements', and the API reference of PutBucketReplication.
 """
 
 from collections import Counter
@@ -21,18 +21,18 @@ RULES_MAX = 1000
 ID_CHARACTERS_MAX = 255
 
 DOCUMENT_BYTES_MAX = 2 * MIB
-"""Of the XML or JSON of a configuration, as in S3."""
+"""The maximum size of a configuration's XML or JSON, the same as in S3."""
 
 ARN_PREFIX = "arn:aws:s3:::"
 
 _NAME_CHARACTERS_MAX = 2048
-"""Of a storage class or a key, which become headers."""
+"""The maximum combined length of a rule's storage class and KMS key id, which are sent as HTTP headers."""
 
 type Status = Literal["Enabled", "Disabled"]
 
 
 class _Element(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True, rename="pascal"):
-    """A field that is None was not given."""
+    """The base class of the elements of a replication configuration. A field is None if the client omitted it."""
 
 
 class Switch(_Element, frozen=True):
@@ -52,7 +52,7 @@ class And(_Element, frozen=True):
 
 
 class Filter(_Element, frozen=True):
-    """At most one condition."""
+    """The filter of a rule. At most one of its fields may be set."""
 
     prefix: str | None = None
     tag: Tag | None = None
@@ -87,8 +87,11 @@ class Encryption(_Element, frozen=True):
 
 
 class Destination(_Element, frozen=True):
-    """`bucket` is the ARN of a target. `account`, `access_control_translation` and `metrics` are only kept to be read
-    back: a replica always belongs to the target's account, and a link always has metrics."""
+    """The destination of a replication rule. `bucket` is the ARN of a target.
+
+    `account`, `access_control_translation` and `metrics` have no effect, and are only stored so that clients can read
+    them back. A replica always belongs to the target's account, and replication always has metrics.
+    """
 
     bucket: str
     account: str | None = None
@@ -100,7 +103,8 @@ class Destination(_Element, frozen=True):
 
 
 class Rule(_Element, frozen=True, kw_only=True):
-    """A rule has a `filter` in S3's second schema, and a `prefix` in the first. `delete_replication` is MinIO's."""
+    """One replication rule. It has a `filter` in version 2 of S3's schema, and a `prefix` in version 1.
+    `delete_replication` is an extension of MinIO."""
 
     id: str = msgspec.field(default="", name="ID")
     priority: int | None = None
@@ -125,7 +129,7 @@ class Rule(_Element, frozen=True, kw_only=True):
 
     @property
     def asks_for_kms(self) -> bool:
-        """Whether the rule itself says that objects with SSE-KMS are to be sent."""
+        """Whether the rule explicitly enables the replication of SSE-KMS objects."""
         return _is_on((self.source_selection_criteria or Criteria()).sse_kms_encrypted_objects)
 
     @property
@@ -144,24 +148,27 @@ class Rule(_Element, frozen=True, kw_only=True):
 
 
 class Configuration(_Element, frozen=True, kw_only=True):
-    """The rules of a bucket. `role` is only kept to be read back, because each target has its own credentials."""
+    """The replication rules of a bucket. `role` is only stored so that clients can read it back, because each target
+    has its own credentials."""
 
     role: str | None = None
     rules: tuple[Rule, ...]
 
 
 def parse(document: dict[str, object]) -> Configuration:
-    """The configuration in the values of a JSON or XML document; numbers may be text. Each rule gets an id.
+    """Validate a decoded JSON or XML document, and return it as a configuration in which every rule has an id.
 
-    Raises Refused (MalformedXML, InvalidArgument, InvalidRequest, NotImplemented).
+    Numbers may be given as strings. Raises Refused (MalformedXML, InvalidArgument, InvalidRequest, NotImplemented).
     """
     try:
         given = msgspec.convert(document, Configuration, strict=False)
         msgspec.msgpack.encode(given)
     except (msgspec.ValidationError, UnicodeError, OverflowError) as error:
-        raise Refused("MalformedXML", f"This is no valid replication configuration: {str(error)[:300]}") from None
+        raise Refused("MalformedXML", f"The replication configuration is not valid: {str(error)[:300]}") from None
     if not 0 < len(given.rules) <= RULES_MAX:
-        raise Refused("MalformedXML", f"A replication configuration has 1 to {RULES_MAX} rules, not {len(given.rules)}")
+        raise Refused(
+            "MalformedXML", f"A replication configuration must have 1 to {RULES_MAX} rules, not {len(given.rules)}"
+        )
     rules = []
     for number, rule in enumerate(given.rules, 1):
         if (fault := _fault_of_filter(rule) or _fault_of_options(rule)) is not None:
@@ -173,7 +180,7 @@ def parse(document: dict[str, object]) -> Configuration:
 
 
 def encode(configuration: Configuration) -> Rules:
-    """The configuration as it is stored."""
+    """Encode a configuration for storage, together with its targets and the routes of its enabled rules."""
     rules = sorted(configuration.rules, key=lambda rule: -(rule.priority or 0))
     targets = tuple(sorted({rule.target for rule in rules}))
     routes = tuple(rule.route for rule in rules if rule.status == "Enabled")
@@ -181,7 +188,7 @@ def encode(configuration: Configuration) -> Rules:
 
 
 def decode(rules: Rules) -> Configuration:
-    """The inverse of `encode`. Raises Corrupt (UnreadableSetting)."""
+    """Decode the configuration from the stored rules. Raises Corrupt (UnreadableSetting) if decoding fails."""
     try:
         return msgspec.msgpack.decode(rules.document, type=Configuration)
     except UNDECODABLE as error:
@@ -189,7 +196,7 @@ def decode(rules: Rules) -> Configuration:
 
 
 def default_id(target: str, prefix: str) -> str:
-    """The id that the commands of `trilith` give a rule."""
+    """Return the id that the `trilith` command gives to a rule for this target and prefix."""
     return f"{target}/{prefix}"[:ID_CHARACTERS_MAX] if prefix else target
 
 
@@ -202,14 +209,14 @@ def _is_on(switch: Switch | ReplicationTime | None) -> bool:
 
 
 def _fault_of_filter(rule: Rule) -> tuple[str, str] | None:
-    """The code and the message of an error, if there is one."""
+    """Validate the filter of a rule. Return the error code and message, or None if the filter is valid."""
     scope = rule.scope
     if (rule.prefix is None) == (rule.filter is None):
-        return "MalformedXML", "It needs either a Filter, which may be empty, or a Prefix"
+        return "MalformedXML", "The rule needs either a Filter, which may be empty, or a Prefix"
     if rule.filter is None and (rule.priority or rule.delete_marker_replication):
         return "InvalidRequest", "Priority and DeleteMarkerReplication need a Filter instead of a Prefix"
     if rule.filter is not None and sum(one is not None for one in astuple(rule.filter)) > 1:
-        return "MalformedXML", "A Filter has one condition; put several into And"
+        return "MalformedXML", "A Filter can have only one condition; combine several conditions with And"
     if rule.filter is not None and rule.delete_marker_replication is None:
         return "InvalidRequest", "DeleteMarkerReplication must be specified in a rule with a Filter"
     if len((scope.prefix or "").encode()) > KEY_BYTES_MAX:
@@ -217,27 +224,31 @@ def _fault_of_filter(rule: Rule) -> tuple[str, str] | None:
     if len({tag.key for tag in scope.tags}) < len(scope.tags):
         return "InvalidRequest", "Duplicate Tag Keys are not allowed"
     if any(not 0 < len(tag.key) <= 128 or len(tag.value) > 256 for tag in scope.tags):
-        return "InvalidRequest", "A Tag's Key has 1 to 128 characters, and its Value at most 256"
+        return "InvalidRequest", "A Tag's Key must have 1 to 128 characters, and its Value at most 256"
     if scope.tags and _is_on(rule.delete_marker_replication):
         return "InvalidRequest", "Delete marker replication is not supported if any Tag filter is specified"
     return None
 
 
 def _fault_of_options(rule: Rule) -> tuple[str, str] | None:
-    """As `_fault_of_filter`."""
+    """Validate the id, priority, destination and options of a rule. Return the error code and message, or None if they
+    are valid."""
     if len(rule.id) > ID_CHARACTERS_MAX:
         return "InvalidArgument", f"ID length should not exceed allowed limit of {ID_CHARACTERS_MAX}"
     if not 0 <= (rule.priority or 0) < 2**31:
         return "InvalidRequest", f"Priority must be between 0 and {2**31 - 1}"
     if not rule.destination.bucket.startswith(ARN_PREFIX) or not rule.target:
-        return "InvalidArgument", f"Invalid bucket ARN: a destination is {ARN_PREFIX}NAME, with the name of a target"
+        return (
+            "InvalidArgument",
+            f"Invalid bucket ARN: the destination must be {ARN_PREFIX}NAME, where NAME is the name of a target",
+        )
     names = rule.route.storage_class + rule.route.kms_key
     if not (names.isascii() and names.isprintable() and len(names) <= _NAME_CHARACTERS_MAX):
         return "InvalidArgument", "StorageClass and ReplicaKmsKeyID must be short names in ASCII"
     lacking = {
-        "ReplicationTime, a guaranteed time,": rule.destination.replication_time,
+        "ReplicationTime (a guaranteed replication time)": rule.destination.replication_time,
         "ReplicaModifications": (rule.source_selection_criteria or Criteria()).replica_modifications,
-        "DeleteReplication, which repeats permanent deletions at the target,": rule.delete_replication,
+        "DeleteReplication (repeating permanent deletions at the target)": rule.delete_replication,
     }
     return next(
         (("NotImplemented", f"{name} is not implemented") for name, one in lacking.items() if _is_on(one)), None
@@ -249,7 +260,7 @@ def _check_together(rules: list[Rule]) -> None:
     if count > 1:
         raise Refused("InvalidArgument", f"Rule Id must be unique: {name!r}")
     if len({rule.filter is None for rule in rules}) > 1:
-        raise Refused("MalformedXML", "Either all rules have a Filter, or all have a Prefix")
+        raise Refused("MalformedXML", "Either all rules must have a Filter, or all must have a Prefix")
     if rules[0].filter is not None:
         [(priority, count)] = Counter(rule.priority or 0 for rule in rules).most_common(1)
         if count > 1:

@@ -1,4 +1,5 @@
-"""How far versions and links are replicated, as clients and operators see it."""
+"""The replication progress of versions and of links (a bucket and one of its targets), as clients and operators see
+it."""
 
 import time
 
@@ -13,11 +14,12 @@ from metaraft.protocol.replication import REMARKS, Link, Verification
 
 
 class VerificationState(msgspec.Struct, frozen=True):
-    """The latest comparison of a bucket with its target. `time` is the start time while the comparison is
-    `running`, and afterwards the end time. `cause` is set if the cluster began the comparison by itself.
+    """The latest verification, which compares a bucket with its replication target.
 
-    `found` counts the findings of each kind, and `differences` those that are faults of replicas. After it has
-    `repaired` versions it compares again, so at its end the counts are those that remain.
+    `time` is the start time while the verification is `running`, and afterwards the end time. `cause` is set if the
+    cluster started the verification automatically. `found` counts the findings of each kind, and `differences` counts
+    the findings that are faulty replicas. After a verification has `repaired` versions, it compares again, so the final
+    counts show what remains.
     """
 
     running: bool
@@ -33,12 +35,13 @@ class VerificationState(msgspec.Struct, frozen=True):
 
 
 class LinkState(msgspec.Struct, frozen=True):
-    """The replication of one bucket to one target.
+    """The state of the replication of one bucket to one target.
 
-    `waiting` versions with `waiting_bytes` are not at the target yet, the oldest for `lag_s`. `failed` of them have
-    failed and are retried. More may be found while it is `searching` for existing versions. `unsendable` versions
-    could not be sent because of their encryption, and `left_out` of them still exist without a replica. `error` says
-    why the target cannot be used. While it is `checking`, `error` and `failed` may be outdated.
+    `waiting` versions with a total of `waiting_bytes` have not reached the target yet, and the oldest has waited for
+    `lag_s` seconds. `failed` of them have failed and will be retried. More may be found while `searching` for existing
+    versions is true. `unsendable` versions could not be sent because of their encryption, and `left_out` of them still
+    exist without a replica. `error` explains why the target cannot be used. While `checking` is true, `error` and
+    `failed` may be outdated.
     """
 
     bucket: str
@@ -66,13 +69,13 @@ class LinkState(msgspec.Struct, frozen=True):
 
     @property
     def is_in_doubt(self) -> bool:
-        """Whether a verification runs because replicas may be missing or wrong."""
+        """Whether a verification is running because replicas may be missing or wrong."""
         one = self.verification
         return one is not None and one.running and bool(one.cause or one.repair or one.repaired)
 
     @property
     def shortfalls(self) -> list[str]:
-        """Phrases for what keeps the target from being up to date, besides its lag."""
+        """Short descriptions of the problems, other than lag, that keep the target from being up to date."""
         phrases = [f"{self.failed:,} failed"] if self.failed else []
         if self.left_out:
             phrases.append(f"{plural(self.left_out, 'encrypted version')} left out")
@@ -83,13 +86,13 @@ class LinkState(msgspec.Struct, frozen=True):
 
 
 def link_states(found: LinksFound) -> list[LinkState]:
-    """The links that rules use, by bucket and target."""
+    """Return the state of each link that a rule still uses, sorted by bucket and target."""
     states = [link_state(link, since_ms) for link, since_ms in found.links if not link.removed]
     return sorted(states, key=lambda state: (state.bucket, state.target))
 
 
 def link_state(link: Link, since_ms: int | None) -> LinkState:
-    """The state of a link whose oldest version has waited since that date."""
+    """Return the state of a link. `since_ms` is the time since which its oldest pending version has been waiting."""
     return LinkState(
         bucket=link.bucket,
         target=link.target,
@@ -124,12 +127,13 @@ def _verification_state(one: Verification) -> VerificationState:
 
 
 async def read_links(meta: MetaCalls) -> LinksFound:
-    """All links. Raises Unavailable."""
+    """Return all replication links of the cluster. Raises Unavailable if the metadata cannot be read."""
     return await meta.read_or(ListLinks(), LinksFound(()))
 
 
 def replication_status(bucket: Bucket, version: Version) -> str | None:
-    """S3's word for the state of a version on all its links together, or None if it is not replicated."""
+    """Return S3's replication status of a version, combined over all its targets, or None if the version is not
+    replicated."""
     if version.replicas is None:
         return None
     if version.origin.source:

@@ -6,7 +6,7 @@ from api.core.operations.settings.setting import Setting
 
 
 class CorsRule(msgspec.Struct, frozen=True, array_like=True):
-    """One rule, as it is stored. Each of `origins` and `headers` is a pattern with at most one `*`."""
+    """One CORS rule in its stored form. Each item of `origins` and `headers` is a pattern with at most one `*`."""
 
     methods: tuple[str, ...]
     origins: tuple[str, ...]

@@ -13,14 +13,15 @@ from cluster.errors import UNDECODABLE, Corrupt, suppress_unavailable
 
 
 class Setting[T]:
-    """One setting. Its name and type are part of the storage format."""
+    """A typed bucket setting. Its name and type are part of the storage format."""
 
     def __init__(self, name: str, kind: type[T]) -> None:
         self._name = name
         self._decode = msgspec.msgpack.Decoder(kind).decode
 
     async def get(self, buckets: Buckets, bucket: str, call: Call) -> T | None:
-        """The value, None if it is not set. Raises Refused (NoSuchBucket), Corrupt (UnreadableSetting)."""
+        """Return the setting's value, or None if it is not set. Raises Refused (NoSuchBucket), Corrupt
+        (UnreadableSetting)."""
         return self._decoded(bucket, (await buckets.setting(bucket, self._name, call)).value)
 
     async def put(self, buckets: Buckets, bucket: str, value: T | None, call: Call) -> None:
@@ -30,9 +31,12 @@ class Setting[T]:
     async def update(
         self, buckets: Buckets, bucket: str, changed: Callable[[T | None], T | None], call: Call, change: object
     ) -> None:
-        """Replace the value by what `changed` returns for it, without losing a concurrent change. `change` identifies
-        the request among its retries. Raises as `get` and `put`, and Refused (LevelTooLow)."""
-        while True:  # ends at the deadline of the call
+        """Replace the value with the result of `changed`, and retry if a concurrent request modifies the setting.
+
+        `change` identifies the request across its retries. Raises Refused (LevelTooLow), and the errors of `get` and
+        `put`.
+        """
+        while True:  # the call's deadline ends this loop
             before = (await buckets.setting(bucket, self._name, call)).value
             after = _encoded(changed(self._decoded(bucket, before)))
             with suppress_unavailable("SettingChanged"):

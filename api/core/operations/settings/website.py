@@ -1,7 +1,8 @@
-"""The website of a bucket: its index and error pages, and its redirects. `api.protocols.s3.website` serves it.
+"""The static website of a bucket: its index and error pages, and its redirects. `api.protocols.s3.website` serves it.
 
-The operator lists the host names of websites in `s3.websites`. In `*.DOMAIN` the star is the name of a bucket, and any
-other entry is the name of a bucket itself. Without that list, any user could take over a name of the cluster.
+The operator lists the host names of websites in `s3.websites`. In `*.DOMAIN` the star stands for the name of a bucket,
+and any other entry is itself the name of a bucket. Without that list, any user could take over one of the cluster's
+host names.
 
 Source: S3, the API reference of PutBucketWebsite, and 'Configuring a webpage redirect'.
 """
@@ -21,8 +22,10 @@ _HOST = re.compile(r"[^\x00-\x20\x7f]{1,255}")
 
 
 class Redirect(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
-    """Where a request is sent instead. What is None stays as in the request, and `status` is 301 by default. `key`
-    replaces the whole key, and `prefix` the prefix of the rule."""
+    """The target of a redirect. A field that is None keeps the value from the request, and `status` defaults to 301.
+
+    `key` replaces the entire key, and `prefix` replaces the prefix that the rule matched.
+    """
 
     host: str | None = None
     protocol: Literal["http", "https"] | None = None
@@ -32,7 +35,8 @@ class Redirect(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_f
 
 
 class Rule(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
-    """Redirects the keys that begin with `prefix`; with an `error`, only if reading them has that status."""
+    """A routing rule that redirects the keys beginning with `prefix`. If `error` is set, the rule only applies when
+    reading the key fails with that HTTP status."""
 
     redirect: Redirect
     prefix: str | None = None
@@ -40,7 +44,8 @@ class Rule(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_field
 
 
 class Website(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
-    """`index` is the page of each folder, and `error` the key of the page for errors. `redirect_all` stands alone."""
+    """The website configuration of a bucket. `index` is the index page of each folder, and `error` is the key of the
+    error page. `redirect_all` excludes all other fields."""
 
     index: str | None = None
     error: str | None = None
@@ -52,28 +57,35 @@ WEBSITE = Setting("website", Website)
 
 
 def hosts_of(bucket: str, websites: tuple[str, ...]) -> list[str]:
-    """The host names of a bucket's website: its own name first, then the others in the operator's order."""
+    """Return the host names of a bucket's website: the bucket's own name first, then the others in the order of
+    `s3.websites`."""
     below = [bucket + entry[1:] for entry in websites if entry.startswith("*.")]
     return [bucket, *below] if bucket in websites else below
 
 
 def checked(website: Website) -> Website:
-    """The website, if it is valid. Raises Refused (InvalidArgument, InvalidRequest)."""
+    """Validate a website configuration, and return it. Raises Refused (InvalidArgument, InvalidRequest) if it is
+    invalid."""
     if (everything := website.redirect_all) is not None:
         if website != Website(redirect_all=everything):
             raise _argument("RedirectAllRequestsTo cannot be provided in conjunction with other Routing Rules.")
         if everything.host is None or everything != Redirect(everything.host, everything.protocol):
-            raise _argument("a redirect of all requests has a host name, and at most a protocol besides")
+            raise _argument(
+                "a redirect of all requests needs a host name, and the only other field that it may have is the "
+                "protocol"
+            )
         _check_redirect(everything)
         return website
     if website.index is None:
         raise _argument("A value for IndexDocument Suffix must be provided if RedirectAllRequestsTo is empty")
     if "/" in website.index or not _is_key(website.index):
-        raise _argument("The IndexDocument Suffix is not well formed: it is a name without a slash, like index.html")
+        raise _argument(
+            "The IndexDocument Suffix is not well formed: it must be a name without a slash, like index.html"
+        )
     if website.error is not None and not _is_key(website.error):
-        raise _argument("The ErrorDocument Key is not well formed: it is the key of an object, like 404.html")
+        raise _argument("The ErrorDocument Key is not well formed: it must be the key of an object, like 404.html")
     if len(website.rules) > RULES_MAX:
-        raise _request(f"{len(website.rules)} routing rules provided; a website has at most {RULES_MAX}")
+        raise _request(f"{len(website.rules)} routing rules provided; a website can have at most {RULES_MAX}")
     for rule in website.rules:
         if rule.error is not None and not 400 <= rule.error <= 599:
             raise _request(f"The provided HTTP error code ({rule.error}) is not valid. Valid codes are 4XX or 5XX.")

@@ -1,1 +1,2 @@
-"""Transactions: operations on several objects that happen together or not at all. A rename is one with one step."""
+"""Transactions: operations on several objects that take effect together or not at all. A rename is a transaction with
+one step."""

@@ -1,6 +1,6 @@
-"""Authorizes each step of a transaction as if it were a request of its own, with the condition keys of that request.
+"""Authorizes each step of a transaction as if it were a separate request, with the condition keys of that request.
 
-All decisions belong to one call, so the commit has no effect if the rules behind any of them have changed.
+All decisions belong to one call, so the commit has no effect if the rules behind any decision have changed.
 """
 
 from copy import replace
@@ -25,21 +25,23 @@ from metaraft.protocol.envelope import ObjectName
 from metaraft.protocol.iam.model import Acl
 
 _OF_HEADERS = ("s3:x-amz-", "s3:if-", "s3:requestobjecttag", "s3:object-lock-")
-"""Condition keys that come from headers. Steps do not inherit them, because those headers have no effect on a step."""
+"""The prefixes of the condition keys that come from request headers. Steps do not inherit these keys, because the
+headers have no effect on a step."""
 
 _OF_SIGNATURE = "s3:x-amz-content-sha256"
-"""The exception: this header describes the signature of the whole request."""
+"""The one header-derived condition key that steps do inherit, because it describes the signature of the entire
+request."""
 
 
 @dataclass(frozen=True, slots=True)
 class Rights:
-    """Decisions about the steps of one request. The methods raise the errors of `Authorizer.require`."""
+    """Authorizes the steps of one transaction. The methods raise the errors of `Authorizer.require`."""
 
     authorizer: Authorizer
     context: Context
 
     async def require(self, step: Step, call: Call) -> None:
-        """Authorize a step, as far as that does not depend on its source."""
+        """Authorize a step, except for the checks that depend on the properties of its source object."""
         match step:
             case Put(new=new):
                 await self._write(step, _new_facts(new), call)
@@ -72,7 +74,8 @@ class Rights:
                 await self._read(step.name, call)
 
     async def require_source(self, step: Copy | Rename, source: NewObject, call: Call) -> None:
-        """Authorize the tags that a step takes from its source, and for a rename the write with all its properties."""
+        """Authorize the tags that a step copies from its source. For a rename, also authorize the write with all
+        properties of the source."""
         if isinstance(step, Rename):
             of_acl = await self._require_acl(step, source.acl or (), call)
             await self._write(step, {**_new_facts(source), **of_acl}, call)
@@ -80,11 +83,11 @@ class Rights:
             await self.authorizer.require_tags(step.source, step.name, call, self._with({}), source.description.tags)
 
     async def hide_missing(self, error: Refused, source: ObjectName, call: Call) -> None:
-        """As `Authorizer.hide_missing`."""
+        """Raise an access error in place of a missing-object error if the caller may not list the source's key."""
         await self.authorizer.hide_missing(error, source.bucket, source.key, call, self._with({}))
 
     async def may_bypass(self, name: ObjectName, call: Call) -> bool:
-        """Whether the caller may bypass a retention of the mode GOVERNANCE."""
+        """Return whether the caller may bypass a retention in GOVERNANCE mode."""
         return await may_bypass(self.authorizer, name, call, self._with({}))
 
     async def _write(self, step: Step, facts: Facts, call: Call, upload_id: bytes | None = None) -> None:
@@ -101,7 +104,7 @@ class Rights:
             await self._require("PutObjectTagging", step.name, call, tag_facts(description.tags))
 
     async def _require_acl(self, step: Rename, acl: Acl, call: Call) -> Facts:
-        """Require the right to set the grants that a rename brings to its new key. Returns their condition keys."""
+        """Authorize the ACL that a rename carries over to the new key, and return the ACL's condition keys."""
 
         def accept(rules: Rules) -> None:
             if rules.ownership != "BucketOwnerEnforced" and blocks_acl(rules.block, acl):
@@ -121,7 +124,8 @@ class Rights:
         await self.authorizer.require(action, name.bucket, name.key, call, self._with(facts or {}), name.which)
 
     def _with(self, facts: Facts) -> Context:
-        """The context of one decision: the request without the keys from its headers, and these facts."""
+        """Return the context for one decision: the request's condition keys without those from headers, plus
+        `facts`."""
 
         def of_request() -> Facts:
             given = self.context.facts().items()
@@ -136,7 +140,7 @@ def _new_facts(new: NewObject | NewObject[Changes]) -> Facts:
 
 
 def _match_facts(if_match: tuple[str, ...] | None) -> Facts:
-    """The condition key as the header If-Match would give it."""
+    """Return the `s3:if-match` condition key as an equivalent If-Match header would set it."""
     if if_match is None:
         return {}
     return {"s3:if-match": ", ".join(etag if etag == "*" else f'"{etag}"' for etag in if_match)}

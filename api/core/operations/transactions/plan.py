@@ -26,14 +26,15 @@ from metaraft.protocol.commands.objects import CopyObject, DeleteObject, SetTags
 from metaraft.protocol.commands.transactions import CheckObject, Operation, RenameObject, Transact
 
 CONCURRENT_STORES = 8
-"""Contents of one transaction that are stored at once (few, so that other requests do not wait)."""
+"""The maximum number of object bodies that one transaction stores concurrently. It is small so that other requests need
+not wait."""
 
 
 @dataclass(slots=True)
 class Plan:
-    """One attempt at a transaction. Its contents can be committed while `stack` is open.
+    """The plan of one attempt at a transaction. The stored object bodies can be committed while `stack` is open.
 
-    `unshared` has the numbers of the copies that must not share the chunks of their sources.
+    `unshared` has the step numbers of the copies that must not share the chunks of their sources.
     """
 
     operations: Operations
@@ -47,13 +48,15 @@ class Plan:
     _copies: dict[int, CheckObject] = field(default_factory=dict)
 
     async def add(self, number: int, step: Step, call: Call) -> None:
-        """Plan the next step, for which `Rights.require` has passed. Raises the errors of that operation."""
+        """Add the next step to the plan. `Rights.require` must already have authorized the step. Raises the errors of
+        the step's operation."""
         command = await self._command(number, step, call)
         if command is not None:
             self._builders[number] = lambda: command
 
     async def store(self) -> None:
-        """Store all contents. Raises the errors of `Writer.store`, with the number of their step."""
+        """Store the object bodies of all steps. Raises the errors of `Writer.store`, annotated with the number of the
+        step."""
         waiting, errors = iter(self._stores.items()), list[TrilithError]()
 
         async def work() -> None:
@@ -72,11 +75,12 @@ class Plan:
             raise errors[0]
 
     def command(self, request: str) -> Transact:
-        """The command of the whole transaction. It has the acknowledgements of chunks that have arrived so far."""
+        """Build the command for the entire transaction, with the chunk acknowledgements that have arrived so far."""
         return Transact(tuple(self._builders[number]() for number in sorted(self._builders)), self._copies, request)
 
     async def _command(self, number: int, step: Step, call: Call) -> Operation | None:
-        """The command of a step. None if the step has a content to store: `_store` then provides its command."""
+        """Return the command for one step, or None if the step has a body to store; `_store` then provides the
+        command."""
         name, condition = step.name, step.condition
         match step:
             case Put(new=new, content=content):
@@ -123,7 +127,8 @@ class Plan:
         return RenameObject(bucket, old, new, step.source_condition, step.condition, source.revision, owner)
 
     async def _copy(self, number: int, step: Copy, source: Predicted, call: Call) -> CopyObject | None:
-        """A command that shares the chunks of the source; None if the copy has to store its bytes again."""
+        """Return a copy command that shares the chunks of the source, or None if the copy has to store its bytes
+        again."""
         name, old, changes = step.name, step.source, step.new.description
         kept = source.properties.description
         described = replace(changes.metadata or kept, tags=kept.tags if changes.tags is None else changes.tags)
@@ -167,7 +172,7 @@ class Plan:
         return await self.operations.objects.unlock(found, found.key, None, call)
 
     async def _write(self, number: int, step: Step, new: NewObject, content: Unlocked | bytes, call: Call) -> None:
-        """Plan to store a content as a new object."""
+        """Add a body to the plan, to be stored later as a new object."""
         name = step.name
         key = None
         if new.encryption is not None:
@@ -179,7 +184,7 @@ class Plan:
         self, number: int, step: Step, new: NewObject, key: NewKey | None, content: Unlocked | bytes, call: Call
     ) -> None:
         operations, expected = self.operations, ExpectedDigests()
-        call = operations.commits.renewed(call)  # the contents before this one may have taken long
+        call = operations.commits.renewed(call)  # storing the earlier bodies may have taken a long time
         row = await operations.buckets.for_writing(step.name.bucket, call)
         if isinstance(content, bytes):
             size, body = len(content), opened(content)

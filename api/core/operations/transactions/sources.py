@@ -16,11 +16,11 @@ from metaraft.protocol.queries.objects import ObjectFound
 
 @dataclass(frozen=True, slots=True)
 class Predicted:
-    """The source of a step.
+    """The predicted source object of a copy or rename step.
 
-    `content` is a stored version, which may have another key, or the bytes that came with the request. `revision` is
-    None if an earlier step writes the source. The ACL in `properties` omits the grants to the owners of the object and
-    of its bucket.
+    `content` is a stored version, which may have a different key, or the bytes that came with the request. `revision`
+    is None if an earlier step writes the source. The ACL in `properties` omits the grants to the owners of the object
+    and of its bucket.
     """
 
     properties: NewObject
@@ -30,14 +30,15 @@ class Predicted:
 
 @dataclass(slots=True)
 class Sources:
-    """Finds sources, and remembers what the steps that are already planned do to their objects."""
+    """Finds the sources of copies and renames, and tracks what the steps planned so far do to their objects."""
 
     reads: Reads
     _written: dict[ObjectName, Predicted | Refused] = field(default_factory=dict)
     _tags: dict[ObjectName, dict[str, str]] = field(default_factory=dict)
 
     async def find(self, name: ObjectName, call: Call) -> Predicted:
-        """The source of the next step. Raises Refused (NoSuchBucket, NoSuchKey, NoSuchVersion, InvalidRequest)."""
+        """Return the source object as the next step will find it. Raises Refused (NoSuchBucket, NoSuchKey,
+        NoSuchVersion, InvalidRequest)."""
         self.require_unambiguous(name)
         found = self._written[name] if name in self._written else await self._stored(name, call)
         if isinstance(found, Refused):
@@ -48,10 +49,16 @@ class Sources:
         return replace(found, properties=replace(found.properties, description=description))
 
     def require_unambiguous(self, name: ObjectName) -> None:
-        """Raises Refused (InvalidRequest) if an earlier step may have changed this version under another name."""
+        """Check that no earlier step changes the same key with a version id while this step has none, or vice versa.
+
+        Raises Refused (InvalidRequest) otherwise, because both steps might refer to the same version.
+        """
         for other in (*self._written, *self._tags):
             if (other.bucket, other.key) == (name.bucket, name.key) and (other.which is None) != (name.which is None):
-                message = f"an earlier operation changes {name.key[:200]!r}; give a version id in both, or in neither"
+                message = (
+                    f"an earlier operation changes {name.key[:200]!r}; specify a version id in both operations, "
+                    "or in neither"
+                )
                 raise Refused("InvalidRequest", message)
 
     def note_written(self, name: ObjectName, properties: NewObject, content: ObjectFound | bytes) -> None:
@@ -59,7 +66,11 @@ class Sources:
 
     def note_completed(self, name: ObjectName) -> None:
         self._note(
-            name, Refused("InvalidRequest", "an upload that this transaction completes cannot be a source in it")
+            name,
+            Refused(
+                "InvalidRequest",
+                "an upload that this transaction completes cannot be copied or renamed in the same transaction",
+            ),
         )
 
     def note_deleted(self, name: ObjectName) -> None:
@@ -78,8 +89,9 @@ class Sources:
             found = await self.reads.find(name.bucket, name.key, call, with_holders=True, version=name.which)
         except Refused as error:
             if error.code == "MethodNotAllowed":
-                raise Refused("InvalidRequest", "the source is a delete marker; it has no bytes") from error
-            raise Refused(error.code, error.message) from error  # without details, which would become headers
+                raise Refused("InvalidRequest", "the source is a delete marker, which has no content") from error
+            # Drop the error's details, which would become response headers.
+            raise Refused(error.code, error.message) from error
         version = found.version
         properties = NewObject(
             Description(version.content_type, version.headers, version.user_metadata, version.tags),

@@ -1,4 +1,5 @@
-"""The operations that a client may put into a transaction, and how an error names one of them. Pure."""
+"""The steps that a client may put into a transaction, and the way in which an error identifies its step. Does no
+I/O."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -12,7 +13,7 @@ from metaraft.protocol.envelope import ObjectName
 
 @dataclass(frozen=True, slots=True)
 class OnObject:
-    """What all steps have: the object that they write or check, and the condition on that object."""
+    """The base class of all steps: the object that the step writes or checks, and the condition on that object."""
 
     name: ObjectName
     condition: Condition
@@ -20,7 +21,7 @@ class OnObject:
 
 @dataclass(frozen=True, slots=True)
 class Put(OnObject):
-    """Write an object whose content came with the request."""
+    """A step that writes an object whose content came with the request."""
 
     new: NewObject
     content: bytes
@@ -28,7 +29,7 @@ class Put(OnObject):
 
 @dataclass(frozen=True, slots=True)
 class Complete(OnObject):
-    """Write an object from the parts of a multipart upload. None means all parts."""
+    """A step that completes a multipart upload. If `parts` is None, all uploaded parts are used."""
 
     upload_id: bytes
     parts: tuple[NamedPart, ...] | None
@@ -36,7 +37,7 @@ class Complete(OnObject):
 
 @dataclass(frozen=True, slots=True)
 class Copy(OnObject):
-    """Write an object with the content of another."""
+    """A step that writes an object with the content of another object."""
 
     source: ObjectName
     source_condition: Condition
@@ -45,7 +46,7 @@ class Copy(OnObject):
 
 @dataclass(frozen=True, slots=True)
 class Rename(OnObject):
-    """Move the current version of another key of the bucket here."""
+    """A step that moves the current version of `source` to the key `name` in the same bucket."""
 
     source: ObjectName
     source_condition: Condition
@@ -53,35 +54,35 @@ class Rename(OnObject):
 
 @dataclass(frozen=True, slots=True)
 class Delete(OnObject):
-    """Delete an object or a version. `bypass` asks to override a retention of the mode GOVERNANCE."""
+    """A step that deletes an object or a version. `bypass` requests overriding a retention in GOVERNANCE mode."""
 
     bypass: bool
 
 
 @dataclass(frozen=True, slots=True)
 class Tag(OnObject):
-    """Replace the tags of an object."""
+    """A step that replaces the tags of an object."""
 
     tags: dict[str, str]
 
 
 @dataclass(frozen=True, slots=True)
 class Check(OnObject):
-    """Only evaluate the condition."""
+    """A step that only evaluates its condition, and changes nothing."""
 
 
 type Step = Put | Complete | Copy | Rename | Delete | Tag | Check
 
 
 def operation_of(error: TrilithError) -> int | None:
-    """The number of the step that caused an error, if one did."""
+    """Return the number of the transaction step that caused an error, or None if no step caused it."""
     number = (error.detail or {}).get("operation")
     return None if number is None else int(number)
 
 
 @contextmanager
 def numbered(number: int) -> Iterator[None]:
-    """Give the errors inside the number of their step."""
+    """Annotate any TrilithError that is raised in the block with the number of its step."""
     try:
         yield
     except TrilithError as error:

@@ -26,24 +26,26 @@ from metaraft.protocol.commands.transactions import Transact
 from metaraft.protocol.results import Transacted
 
 _OUTDATED = frozenset({"SourceChanged", "UploadChanged", "EncryptionChanged", "NamedKeyChanged"})
-"""Codes of Unavailable after which the steps are planned again, because the plan has used outdated metadata."""
+"""The Unavailable codes that mean that the plan used outdated metadata, so the steps must be planned again."""
 
 
 @dataclass(frozen=True, slots=True)
 class Transactions:
-    """The operation that runs a transaction."""
+    """Runs transactions on top of the single-object operations."""
 
     operations: Operations
 
     async def run(
         self, steps: Sequence[Step], rights: Rights, call: Call, notes: Sequence[Notes], *, is_token: bool = False
     ) -> Transacted:
-        """Apply all steps or none. `notes` has one item for each step, which gets the decision about that step.
+        """Apply all steps or none. `notes` has one log record for each step, which receives the step's authorization
+        decision.
 
-        A retry with the call's idempotency key gets the first result. Other steps under the same key count as a new
-        transaction. With `is_token` they are refused instead (IdempotencyParameterMismatch), as S3's client token asks.
+        A retry with the call's idempotency key gets the first result. Different steps under the same key count as a new
+        transaction. With `is_token` they are refused instead (IdempotencyParameterMismatch), as S3 requires for a
+        client token.
 
-        Raises the errors of the single operations, which name their step (`operation_of`). After Refused and
+        Raises the errors of the individual operations, which identify their step (`operation_of`). After Refused and
         Unavailable nothing has changed. May also raise OutcomeUnknown.
         """
         request = ""
@@ -52,7 +54,8 @@ class Transactions:
                 [(type(step).__name__, in_commit_key(step)) for step in steps], order="sorted"
             )
             request = self.operations.keys.hidden(blake3(asked).digest()).hex()
-        # Even a retry that is denied gets the first result. So the key names the user or role, not only the account.
+        # Even a retry that is denied gets the first result. So the idempotency key includes the user or role, not only
+        # the account.
         caller = call.principal.caller
         key = call.commit_key("Transact", "", "", (caller.parent_arn or caller.arn, None if is_token else request))
         try:
@@ -68,7 +71,8 @@ class Transactions:
 
 @dataclass(slots=True)
 class _Run:
-    """The attempts of one request. `key` is their idempotency key, and `request` a digest of the steps."""
+    """Runs the attempts of one transaction request. `key` is their idempotency key, and `request` is a digest of the
+    steps."""
 
     operations: Operations
     steps: Sequence[Step]
@@ -86,7 +90,8 @@ class _Run:
             if not is_of_commit and (earlier := await self._earlier_result(call)) is not None:
                 return earlier
             if operation_of(error) is None and error.code in ("AccessDenied", "NoSuchBucket"):
-                await self._authorize(call)  # a rule has changed before the commit; this error names the step
+                # A rule changed before the commit; authorize again to find the step that is denied.
+                await self._authorize(call)
             raise
 
     async def _authorize(self, call: Call) -> None:
@@ -96,7 +101,7 @@ class _Run:
 
     @contextmanager
     def _at(self, number: int, call: Call) -> Iterator[None]:
-        """Attribute the decisions and errors inside to a step."""
+        """Attribute the authorization decisions and errors in the block to the step with this number."""
         own, call.notes = call.notes, self.notes[number]
         try:
             with numbered(number):
@@ -148,9 +153,11 @@ class _Run:
                 return done
 
     async def _earlier_result(self, call: Call) -> Transacted | None:
-        """The result of an earlier request with the same idempotency key, if there was one. Raises its refusal.
+        """Return the result of an earlier request with the same idempotency key, or None. If that request was refused,
+        raise its error.
 
-        The effects of that request may be why this one was refused before its commit: a renamed source is gone.
+        The effects of the earlier request may be the reason why this request was refused before its commit; for
+        example, a renamed source is gone.
         """
         if self.key is None:
             return None
@@ -165,5 +172,6 @@ class _Run:
 def _require_same(request: str, first: str) -> None:
     if request != first:
         raise Refused(
-            "IdempotencyParameterMismatch", "this client token has been used for a request with other parameters"
+            "IdempotencyParameterMismatch",
+            "this client token has already been used for a request with different parameters",
         )
