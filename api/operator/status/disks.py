@@ -1,4 +1,4 @@
-"""The chunk daemons and their disks in the status, their scrub, and whether they are enough for a write."""
+"""The status section for chunk daemons and disks: their state, their scrub, and whether writes have enough disks."""
 
 import math
 import os
@@ -25,22 +25,34 @@ from metaraft.protocol.model import Disk, Replicated, SpaceInfo
 from metaraft.protocol.zones import Zones
 
 _LOOK_S = 1.0
-"""The wait for the folder of a daemon that is down."""
+"""The timeout for inspecting the folder of a daemon that is down."""
 
 _STATES = ("ok", "starting", "down", "new_disk", "full", "failed", "read_only")
 
 _CAPACITY: tuple[Row[Capacity], ...] = (
-    ("trilith_size_bytes", "Size of all disks that respond, each file system once.", lambda one: one.bytes_total),
-    ("trilith_free_bytes", "Free space on these disks.", lambda one: one.bytes_free),
+    (
+        "trilith_size_bytes",
+        "Size of all disks that respond, counting each file system once.",
+        lambda one: one.bytes_total,
+    ),
+    ("trilith_free_bytes", "Free space on all disks that respond.", lambda one: one.bytes_free),
 )
 _UP: Row[ChunkdFacts] = ("trilith_disk_up", "Whether the chunk daemon responds.", lambda disk: disk.up)
-_DRAINING: Row[ChunkdFacts] = ("trilith_disk_draining", "Whether it is being emptied.", lambda disk: disk.is_draining)
+_DRAINING: Row[ChunkdFacts] = (
+    "trilith_disk_draining",
+    "Whether the disk is being drained.",
+    lambda disk: disk.is_draining,
+)
 _RUNNING_DISKS: tuple[Row[ChunkdFacts], ...] = (
     ("trilith_disk_size_bytes", "Size of the disk.", lambda disk: disk.bytes_total),
     ("trilith_disk_free_bytes", "Free space on the disk.", lambda disk: disk.bytes_free),
     ("trilith_disk_chunks", "Replicas on the disk.", lambda disk: None if disk.loading else disk.chunks),
-    ("trilith_disk_corrupt_replicas", "Corrupt replicas that are not restored yet.", lambda disk: disk.bad),
-    ("trilith_disk_scrub_progress_ratio", "Share of the present scrub.", lambda disk: disk.scrub_percent / 100),
+    ("trilith_disk_corrupt_replicas", "Corrupt replicas that are not repaired yet.", lambda disk: disk.bad),
+    (
+        "trilith_disk_scrub_progress_ratio",
+        "Share of the current scrub that is done.",
+        lambda disk: disk.scrub_percent / 100,
+    ),
     (
         "trilith_disk_scrubbed_timestamp_seconds",
         "End of the last complete scrub, Unix time.",
@@ -48,19 +60,41 @@ _RUNNING_DISKS: tuple[Row[ChunkdFacts], ...] = (
     ),
 )
 _VERIFIER: tuple[Row[VerifierStatus], ...] = (
-    ("trilith_disk_verified_replicas_total", "Verified by scrub, check or after a read.", lambda one: one.verified),
-    ("trilith_disk_verified_corrupt_replicas_total", "Of these, the corrupt ones.", lambda one: one.corrupt),
-    ("trilith_disk_read_verified_replicas_total", "Verified after a read of the chunk.", lambda one: one.after_read),
-    ("trilith_disk_read_waiting_replicas", "To be verified after a read of the chunk.", lambda one: one.waiting),
-    ("trilith_disk_read_skipped_replicas_total", "Not verified: over the daily limit.", lambda one: one.skipped),
+    (
+        "trilith_disk_verified_replicas_total",
+        "Replicas verified by a scrub, by a check or after a read.",
+        lambda one: one.verified,
+    ),
+    (
+        "trilith_disk_verified_corrupt_replicas_total",
+        "Verified replicas that were found corrupt.",
+        lambda one: one.corrupt,
+    ),
+    (
+        "trilith_disk_read_verified_replicas_total",
+        "Replicas verified after a read of their chunk.",
+        lambda one: one.after_read,
+    ),
+    (
+        "trilith_disk_read_waiting_replicas",
+        "Replicas waiting to be verified after a read of their chunk.",
+        lambda one: one.waiting,
+    ),
+    (
+        "trilith_disk_read_skipped_replicas_total",
+        "Replicas not verified after a read, because of the daily limit.",
+        lambda one: one.skipped,
+    ),
 )
 
 _REPAIR = "unmount the drive, repair it with fsck, mount it again"
-"""`mount -o remount` does not bring back a file system that has stopped."""
+"""The advice for a failed file system. `mount -o remount` does not bring back a file system that has shut down."""
 
 LATE_SHARE = 0.1
-"""A scrub that is behind by this share of its period does not keep that period. A smaller delay comes from a
-busy day or from a repair."""
+"""The share of its period by which a scrub must be behind before it is reported as late.
+
+A smaller delay comes from a busy day or from a repair.
+"""
 
 _LATE: Row[NodeStatus] = (
     "trilith_disk_scrub_late_seconds",
@@ -70,7 +104,7 @@ _LATE: Row[NodeStatus] = (
 
 
 def read(survey: Survey, report: Report) -> None:
-    """Report the disks."""
+    """Report each faulty disk, a shortage of disks for writes, the scrub, and the disk metrics."""
     facts, space, disks = survey.facts, survey.space, survey.facts.chunkds
     of_classes = {disk.disk_id.hex() for disk in (() if space is None else space.disks) if disk.pool}
     if lack := too_few_disks([one for one in disks if one.disk_id not in of_classes], space, survey.config.copies):
@@ -78,8 +112,8 @@ def read(survey: Survey, report: Report) -> None:
     awaited = sorted((one.node for one in awaited_disks(space, survey.config)), key=name_order) if space else []
     for name in awaited:
         text = (
-            f"{name} is missing since the restore. Bring it back by `trilith disk add /FOLDER`, or with its host by "
-            "`trilith host add`. If it is lost, remove it"
+            f"{name} has been missing since the restore. Bring it back with `trilith disk add /FOLDER`, "
+            "or together with its host with `trilith host add`. If it is lost, remove it"
         )
         report.add("degraded", text, "disk", "remove", name)
     covered, before = survey.covered.union(awaited), survey.memory.disks_when_full
@@ -90,11 +124,14 @@ def read(survey: Survey, report: Report) -> None:
         if disk.state != "ok" and disk.name not in covered:
             _report_fault(survey, disk, report, writes_fail=lack is not None and lack[0] == "unavailable")
         if disk.loading and report.is_failing("loading", disk.name, age_s=0):
-            report.add("advice", f"{disk.name} is still listing its chunks", host=disk.host, node=disk.name)
+            report.add("advice", f"{disk.name} is still loading the list of its chunks", host=disk.host, node=disk.name)
     for name, steward in sorted(survey.workers.removed_disks.items()):
-        if all(disk.name != name for disk in disks):  # it may have been added again since the report
+        if all(disk.name != name for disk in disks):  # the disk may have been added again since the steward's report
             host = next((one.host for one in facts.services if one.name == steward), "")
-            text = f"{name} is removed, but its host keeps its process; end that before you unmount the drive"
+            text = (
+                f"{name} was removed, but its chunk daemon is still set up on its host; "
+                "remove the daemon before you unmount the drive"
+            )
             report.add("advice", text, "disk", "remove", name, host=host)
     present = [(disk.name, disk.state) for disk in disks]
     report.measure_states(
@@ -109,9 +146,9 @@ def read(survey: Survey, report: Report) -> None:
 
 def _report_fault(survey: Survey, disk: ChunkdFacts, report: Report, *, writes_fail: bool) -> None:
     name, add = disk.name, partial(report.add, "degraded", host=disk.host, node=disk.name, since_ms=disk.down_since_ms)
-    details = (disk.reason and f": {disk.reason}") + "; its replicas are made on other disks" * disk.absent
-    is_only = len(survey.facts.chunkds) == 1  # nothing could fill its replacement
-    force = ["--force"] * writes_fail  # the commands otherwise refuse, because too few disks would be left
+    details = (disk.reason and f": {disk.reason}") + "; its replicas are being recreated on other disks" * disk.absent
+    is_only = len(survey.facts.chunkds) == 1  # with a single disk, no other replica could fill a replacement
+    force = ["--force"] * writes_fail  # without --force, the commands refuse because too few disks would be left
     members = _failed_members(survey, disk) if disk.reason else []
     place = (disk.folder or name) + f" on {disk.host}" * (len(survey.facts.hosts) > 1 and bool(disk.host))
 
@@ -122,9 +159,12 @@ def _report_fault(survey: Survey, disk: ChunkdFacts, report: Report, *, writes_f
             mend = f"Stop Trilith on its host, {_REPAIR}, and start Trilith. If the drive is broken, {if_lost}"
             add(f"the drive of {place} has failed ({name}{details})", cause=cause(mend))
         case "failed":
-            mend = f"Stop the daemon by the command, then {_REPAIR}. If the drive is broken, mount an empty one"
+            mend = (
+                f"Stop the daemon with the following command, then {_REPAIR}. If the drive is broken, "
+                "mount an empty one"
+            )
             text = f"the drive of {place} has failed ({name}{details})"
-            add(text, "process", "stop", name, *force, cause=cause(f"{mend}. The status then has the next step"))
+            add(text, "process", "stop", name, *force, cause=cause(f"{mend}. The status then shows the next step"))
         case "down" if disk.reason and is_only:
             mend = "Mount the drive again. If it is lost, restore a backup"
             add(f"the drive of {place} is gone ({name}{details})", cause=cause(mend))
@@ -135,13 +175,15 @@ def _report_fault(survey: Survey, disk: ChunkdFacts, report: Report, *, writes_f
             is_passing = disk.host in survey.restarting
             add(f"{name} is down{details}", "process", "restart", name, *force, passing=is_passing, cause=cause())
         case "read_only":
-            hint = "It takes writes again once its drive does; `dmesg` shows whether an error has caused this"
+            hint = (
+                "The disk accepts writes again once its drive does; `dmesg` shows whether an I/O error has caused this"
+            )
             add(f"the drive of {place} is read only ({name}{details})", cause=cause(hint))
         case "new_disk":
-            add(f"{name} is new disk{details}", "disk", "replace", name, cause=cause())
+            add(f"{name} has a new disk that is not in use yet{details}", "disk", "replace", name, cause=cause())
         case "full" if added := _added_since_full(survey, disk, report):
-            wait = "Wait until the steward has moved chunks there, and their space here is freed"
-            add(f"{name} is full{details}. The cluster has gained {listed(added)} since. {wait}", passing=True)
+            wait = "Wait until the steward has moved chunks to the new disks and has freed their space on this disk"
+            add(f"{name} is full{details}. The cluster has gained {listed(added)} since then. {wait}", passing=True)
         case "full":
             add(f"{name} is full{details}", "disk", "add", "NEW_FOLDER")
         case state:
@@ -149,28 +191,34 @@ def _report_fault(survey: Survey, disk: ChunkdFacts, report: Report, *, writes_f
 
 
 def _added_since_full(survey: Survey, full: ChunkdFacts, report: Report) -> list[str]:
-    """The disks that were added after a disk became full, and that can take chunks from it. The list is empty once
-    the steward has moved nothing for so long that these disks cannot be enough."""
+    """Return the disks that were added after the disk `full` became full, and that can accept its chunks.
+
+    The list is empty once the steward has moved nothing for so long that these disks cannot be enough.
+    """
     disks, earlier = survey.facts.chunkds, survey.memory.disks_when_full[full.name]
-    other_zones = {one.zone for one in disks if one.name in earlier} - {full.zone}  # they have the other replicas
+    # These zones already store the other replicas.
+    other_zones = {one.zone for one in disks if one.name in earlier} - {full.zone}
     added = [one.name for one in disks if one.name not in earlier and one.state == "ok" and one.zone not in other_zones]
     moved = survey.space.repair.made if survey.space and survey.space.repair else 0
     return [] if added and report.is_stalled("relieved", full.name, moved, *added) else added
 
 
 def _failed_members(survey: Survey, disk: ChunkdFacts) -> list[str]:
-    """The members on the drive of a disk that take no writes either. They keep that drive from being unmounted."""
+    """Return the members on the disk's drive that also reject writes. They prevent unmounting that drive."""
     drives = {node.status.volume.drive for node in survey.daemons if node.name == disk.name and node.status}
     return [one.name for one in survey.members if one.refusal == "DriveReadOnly" and one.drive in drives]
 
 
 def _is_server_folder(survey: Survey) -> bool:
-    """Whether a supervisor has a lock on each drive. It lets go only of a drive whose failure it has seen itself."""
+    """Return whether this is a `trilith server` whose supervisor holds a lock on each drive.
+
+    The supervisor releases only a drive whose failure it has detected itself.
+    """
     return is_work_folder(survey.config.base) and len(survey.facts.hosts) == 1 and survey.config.is_server
 
 
 async def explain_down(chunkds: list[ChunkdFacts], config: Config, memory: Memory) -> None:
-    """Give a reason to each daemon of this host that is down and whose drive is gone."""
+    """Set the `reason` of each daemon on this host that is down because its folder is missing or unreadable."""
     down = {disk.name: disk for disk in chunkds if disk.state == "down"}
 
     async def explain(node: ChunkdConfig) -> None:
@@ -187,7 +235,7 @@ async def explain_down(chunkds: list[ChunkdFacts], config: Config, memory: Memor
 
 def _folder_fault(config: Config, node: ChunkdConfig) -> str:
     if node.directory.startswith(f"{MISSING}/"):
-        return "its folder hangs, or was not given to the server"
+        return "its folder does not respond, or was not passed to `trilith server`"
     if not node.listen.startswith("unix:") and not os.path.exists(config.log_file(node.name)):
         return ""  # the daemon may run in another container, with other mounts
     folder = os.path.realpath(config.path(node.directory))
@@ -197,11 +245,11 @@ def _folder_fault(config: Config, node: ChunkdConfig) -> str:
         return f"{folder} is missing"
     except OSError as error:
         return f"{folder} cannot be read ({error.strerror})"
-    return "" if has_format(folder) else f"{folder} is emptied or not mounted"
+    return "" if has_format(folder) else f"{folder} is empty or not mounted"
 
 
 def too_few_disks(chunkds: list[ChunkdFacts], space: SpaceInfo | None, copies: int) -> tuple[Severity, str] | None:
-    """Why writes fail for lack of disks, or why they get too few replicas."""
+    """Return the severity and text of a finding if writes fail or get too few replicas for lack of disks, else None."""
     scheme = Replicated(copies)
     up, needed = sum(chunkd.up for chunkd in chunkds), scheme.write_quorum
     if up < needed:
@@ -214,7 +262,7 @@ def too_few_disks(chunkds: list[ChunkdFacts], space: SpaceInfo | None, copies: i
     closed = {disk.disk_id.hex() for disk in disks if not disk.pool and (disk.state == "draining" or not disk.weight)}
     taking = [chunkd for chunkd in working if chunkd.disk_id not in closed]
     are_closed = plural(len(closed), "is draining or has", "are draining or have")
-    text = f"{plural(len(taking), 'disk takes', 'disks take')} new chunks, and {are_closed} weight 0"
+    text = f"{plural(len(taking), 'disk accepts', 'disks accept')} new chunks, and {are_closed} weight 0"
     if len(taking) < needed:
         return "unavailable", f"{text}; a write needs {needed}"
     writable = [chunkd for chunkd in taking if chunkd.state not in ("full", "read_only")]
@@ -223,12 +271,13 @@ def too_few_disks(chunkds: list[ChunkdFacts], space: SpaceInfo | None, copies: i
         return "unavailable", f"{are} neither full nor read-only; a write needs {needed}"
     zones, ids = Zones.of(disks), {bytes.fromhex(chunkd.disk_id) for chunkd in writable}
     if ids <= zones.by_disk.keys() and not zones.is_durable(scheme, ids):
-        return "unavailable", f"only disks of the zone {writable[0].zone} take new chunks; a write needs two zones"
+        return "unavailable", f"only disks of the zone {writable[0].zone} accept new chunks; a write needs two zones"
     return ("degraded", f"{text}; chunks need {plural(copies, 'replica')}") if closed and len(taking) < copies else None
 
 
 def daemons(nodes: Nodes, space: SpaceInfo | None) -> list[NodeState]:
-    """The daemons by name. A disk in use whose daemon this process does not know counts as down."""
+    """Return the chunk daemons, sorted by name. A disk in use whose daemon this process does not know counts as
+    down."""
     found = [node for node in nodes.status() if space is None or not was_removed(space, node.name, node.disk_id)]
     known = {node.name for node in found} | {node.disk_id for node in found}
     found += [
@@ -240,7 +289,7 @@ def daemons(nodes: Nodes, space: SpaceInfo | None) -> list[NodeState]:
 
 
 def chunkd_facts(node: NodeState, space: SpaceInfo | None, config: Config, now_ms: int) -> ChunkdFacts:
-    """A daemon's own status, with what the metadata knows about its disk."""
+    """Combine a daemon's own status with what the metadata records about its disk."""
     up = node.connected and not node.silent  # a stopped (SIGSTOP) process keeps its connection
     status = node.status if up else None
     state, reason = _state(node, status, config.base, up=up)
@@ -279,31 +328,37 @@ def chunkd_facts(node: NodeState, space: SpaceInfo | None, config: Config, now_m
 def _chunkd_host(name: str, disk: Disk | None, config: Config) -> str:
     configured = next((node.dial or node.listen for node in config.chunkd if node.name == name), "")
     if disk is not None and host_of_disk(disk) and not (configured and host_of(address(configured, config.base))):
-        return host_of_disk(disk)  # the cluster may have opened to other hosts since this process started
+        # Prefer the metadata: the cluster may have become multi-host since this process started.
+        return host_of_disk(disk)
     place = configured or ("" if disk is None else disk.address)
     return tcp_host(address(place)) if place.startswith("tcp:") else ""
 
 
 def _state(node: NodeState, status: NodeStatus | None, folder: str, *, up: bool) -> tuple[str, str]:
-    """The state of a daemon, and the reason."""
+    """Return the state of a chunk daemon, and the reason for that state."""
     if status is None:
         return ("starting" if up else "down"), ""
     if not node.unused:
-        if status.disk_id != node.disk_id:  # the daemon has another disk, not yet looked up in the metadata
+        # The daemon has a different disk, which is not looked up in the metadata yet.
+        if status.disk_id != node.disk_id:
             return "starting", ""
         return status.state, status.reason
     command = replace_disk(node.name, folder)
-    return "new_disk", f"it has the new disk {status.disk_id.hex()}; {command} replaces the old one by it"
+    return (
+        "new_disk",
+        f"it has the new disk {status.disk_id.hex()}; {command} registers it as the replacement of the old disk",
+    )
 
 
 def report_scrub(survey: Survey, report: Report) -> None:
-    """Report what the present scrubs have left, and the disks whose scrub is late."""
+    """Report the backlog of the current scrubs, and the disks whose scrub is late."""
     period_s = survey.config.timings.chunk_scrub_s
     if disks := [scrub_backlog(status, period_s) for status in survey.statuses]:
         times = [one.seconds_left for one in disks if one.seconds_left is not None]
         left, per_s = sum(one.left for one in disks), sum(one.per_s or 0 for one in disks)
         total = BacklogFacts.of("scrub", "replica", left, per_s)
-        total.seconds_left = max(times) if len(times) == len(disks) else None  # no disk can scrub for another
+        # The slowest disk decides, because each disk scrubs only itself.
+        total.seconds_left = max(times) if len(times) == len(disks) else None
         report.backlogs.append(total)
     behind = {one.name: one.verifier.scrub_late_s for one in survey.statuses if one.verifier.scrub_per_s is not None}
     if late := [name for name, late_s in behind.items() if late_s >= LATE_SHARE * period_s]:
@@ -316,6 +371,6 @@ def report_scrub(survey: Survey, report: Report) -> None:
 
 
 def scrub_backlog(status: NodeStatus, period_s: float) -> BacklogFacts:
-    """What the present scrub of one disk has left."""
+    """Return the number of replicas that the current scrub of one disk has yet to verify, with its rate."""
     left, measured = math.ceil((1 - status.scrub_share) * status.chunks), status.verifier.scrub_per_s
     return BacklogFacts.of("scrub", "replica", left, status.chunks / max(1, period_s) if measured is None else measured)

@@ -1,4 +1,4 @@
-"""The edges in the status, by their last reports."""
+"""The status section for edge caches, based on their latest reports."""
 
 from api.operator.status.report import STALLED_S, Report, Survey
 from api.protocols.origin.facts import edge_facts
@@ -10,23 +10,33 @@ from metaraft.protocol.model import SpaceInfo
 
 _EDGES: tuple[Row[EdgeFacts], ...] = (
     ("trilith_edges_up", "1 if the edge reports to the cluster.", lambda one: one.state == "up"),
-    ("trilith_edges_hits_total", "Reads whose bytes were all in its cache.", lambda one: one.hits),
-    ("trilith_edges_misses_total", "Other reads that it could cache.", lambda one: one.misses),
-    ("trilith_edges_local_total", "Reads that it answered without the origin.", lambda one: one.local),
-    ("trilith_edges_served_bytes_total", "Bytes that it served through its cache.", lambda one: one.served_bytes),
-    ("trilith_edges_fetched_bytes_total", "Bytes that it fetched for its cache.", lambda one: one.fetched_bytes),
-    ("trilith_edges_cached_bytes", "Bytes in its cache.", lambda one: one.cached_bytes),
+    ("trilith_edges_hits_total", "Reads that the edge served entirely from its cache.", lambda one: one.hits),
+    (
+        "trilith_edges_misses_total",
+        "Cacheable reads that the edge could not serve entirely from its cache.",
+        lambda one: one.misses,
+    ),
+    ("trilith_edges_local_total", "Reads that the edge answered without contacting the origin.", lambda one: one.local),
+    ("trilith_edges_served_bytes_total", "Bytes that the edge served through its cache.", lambda one: one.served_bytes),
+    (
+        "trilith_edges_fetched_bytes_total",
+        "Bytes that the edge fetched from the origin for its cache.",
+        lambda one: one.fetched_bytes,
+    ),
+    ("trilith_edges_cached_bytes", "Bytes in the cache of the edge.", lambda one: one.cached_bytes),
 )
 
 
 async def read(survey: Survey, _space: SpaceInfo, report: Report) -> None:
-    """Report each edge that does not report, and the hit rate of the others."""
+    """Add a finding for each edge that sends no reports, and report the hit rate of the other edges."""
     found = await read_edges(survey.calls)
     survey.facts.edges = edges = edge_facts(found)
     for edge, one in zip(found.edges, edges, strict=True):
         if one.state != "up":
             fault, since_ms = (
-                ("has never reported", edge.created_ms) if one.state == "new" else ("is silent", edge.seen_ms)
+                ("has never reported", edge.created_ms)
+                if one.state == "new"
+                else ("has stopped reporting", edge.seen_ms)
             )
             is_expected = one.state == "new" and found.now_ms - since_ms < 1000 * STALLED_S
             text = f"the edge {one.name} {fault}: start it on its host with `trilith edge run FOLDER`, or remove it"

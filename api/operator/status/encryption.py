@@ -1,4 +1,4 @@
-"""The state of named keys in the status, and whether the cluster key is kept apart from the data."""
+"""The status section for encryption: the named keys, and whether the cluster key is stored apart from the data."""
 
 import time
 
@@ -16,20 +16,24 @@ from cluster.work_folder import is_work_folder
 from metaraft.protocol.model import SpaceInfo
 
 ENDING_S = 24 * 3600
-"""Credentials for Vault that end within this time make the cluster degraded."""
+"""The remaining lifetime of Vault credentials below which the cluster is reported as degraded."""
 
 _ENCRYPTION: tuple[Row[EncryptionFacts], ...] = (
-    ("trilith_kms_keys", "Named keys.", lambda one: one.keys),
-    ("trilith_kms_disabled_keys", "Of these, the disabled ones.", lambda one: one.disabled),
+    ("trilith_kms_keys", "Named encryption keys.", lambda one: one.keys),
+    ("trilith_kms_disabled_keys", "Named keys that are disabled.", lambda one: one.disabled),
     ("trilith_kms_unusable_keys", "Enabled keys that this process cannot use.", lambda one: len(one.problems)),
-    ("trilith_kms_objects", "Versions and uploads under named keys.", lambda one: one.encrypted),
-    ("trilith_kms_outdated_objects", "Of these, those to be rewrapped after a rotation.", lambda one: one.outdated),
+    ("trilith_kms_objects", "Versions and uploads that are encrypted with named keys.", lambda one: one.encrypted),
+    (
+        "trilith_kms_outdated_objects",
+        "Versions and uploads that must be rewrapped after a key rotation.",
+        lambda one: one.outdated,
+    ),
     ("trilith_kms_unreadable_objects", "Versions and uploads whose key was removed.", lambda one: one.unreadable),
 )
 
 
 async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
-    """Report the keys, as this process sees them."""
+    """Report the named keys, and those that this process cannot use."""
     found, file = await read_keys(survey.calls), survey.config.path(survey.config.identity.cluster_key)
     is_in_each_folder = is_work_folder(file.parent) and survey.config.is_server
     keys = [one.key for one in found if one.key is not None]
@@ -49,7 +53,7 @@ async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
     for name, problem in facts.problems.items():
         report.add("degraded", f"the key {name} cannot be used: {problem}", "kms", "list")
     if (due := sum(one.outdated for one in found if one.key and one.key.enabled)) and report.is_stalled(due):
-        report.add_stalled(f"rewrapping does not advance, with {plural(due, 'object')} left")
+        report.add_stalled(f"rewrapping after a key rotation is making no progress, with {plural(due, 'object')} left")
     _report_vault(states, report)
     _report_notes(facts, report)
     report.measure(_ENCRYPTION, [facts])
@@ -60,7 +64,7 @@ def _report_vault(states: KeyStates, report: Report) -> None:
         is_near = expiry.at_s is not None and expiry.at_s < time.time() + ENDING_S
         report.add("degraded" if is_near else "advice", expiry_text(name, expiry), "kms", "list")
     if states.unprobed:
-        report.add("advice", f"not probed yet: {plural(states.unprobed, 'key')} in Vault", "status")
+        report.add("advice", f"not checked yet: {plural(states.unprobed, 'key')} in Vault", "status")
 
 
 def _report_notes(facts: EncryptionFacts, report: Report) -> None:
@@ -73,4 +77,4 @@ def _report_notes(facts: EncryptionFacts, report: Report) -> None:
         text = "cluster.key is on a drive with data, so whoever gets that drive can decrypt it: see docs/encryption.md"
         report.add("advice", text)
     if facts.unreadable:
-        report.add("advice", f"the key of {plural(facts.unreadable, 'object')} was removed", "check")
+        report.add("advice", f"the encryption key of {plural(facts.unreadable, 'object')} was removed", "check")

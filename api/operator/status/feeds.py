@@ -1,4 +1,4 @@
-"""The change feeds in the status: how much of their cap they take."""
+"""The status section for change feeds: how much of their size limit they use."""
 
 from api.core.feed.watch import read_feeds
 from api.operator.schema import FeedFacts
@@ -11,15 +11,23 @@ from metaraft.protocol.queries.feeds import FeedState
 
 _FEEDS: tuple[Row[FeedFacts], ...] = (
     ("trilith_feed_buckets", "Buckets whose change feed is on.", lambda one: one.buckets),
-    ("trilith_feed_full_buckets", "Of these, those that refuse changes at the cap.", lambda one: len(one.full)),
+    (
+        "trilith_feed_full_buckets",
+        "Buckets that reject writes because their change feed is full.",
+        lambda one: len(one.full),
+    ),
     ("trilith_feed_bytes", "Size of all change feeds.", lambda one: one.bytes),
-    ("trilith_feed_backlog_bytes", "Of that, the changes that a target still needs.", lambda one: one.backlog_bytes),
+    (
+        "trilith_feed_backlog_bytes",
+        "Bytes in change feeds that are not yet delivered to a target.",
+        lambda one: one.backlog_bytes,
+    ),
     ("trilith_feed_cap_bytes", "The size at which the largest feeds are trimmed.", lambda one: one.bytes_max),
 )
 
 
 async def read(survey: Survey, _space: SpaceInfo, report: Report) -> None:
-    """Report the size of all feeds, and the buckets that refuse changes."""
+    """Report the size of all change feeds, and the buckets that reject writes because their feed is full."""
     feeds = await survey.shared(all_feeds)
     survey.facts.feeds = facts = FeedFacts(
         buckets=sum(state.feed.state == "on" for state in feeds),
@@ -29,10 +37,10 @@ async def read(survey: Survey, _space: SpaceInfo, report: Report) -> None:
         full=[state.feed.bucket for state in feeds if state.feed.full and state.feed.state == "on"],
     )
     for name in facts.full:
-        text = f"the bucket {name} refuses changes: its feed is full, and a target lags"
+        text = f"the bucket {name} rejects writes: its change feed is full, because a target is behind"
         report.add("degraded", text, "target", "list")
     if (share := 100 * facts.backlog_bytes // max(1, facts.bytes_max)) >= 50:
-        report.add("advice", f"undelivered changes take {share} % of the cap of change feeds", "target", "list")
+        report.add("advice", f"undelivered changes use {share} % of the size limit of change feeds", "target", "list")
     if facts.buckets or facts.bytes:
         size = f"{facts.bytes / MIB:,.1f} of {facts.bytes_max / MIB:,.1f} MiB"
         report.add("fact", f"change feeds: {plural(facts.buckets, 'bucket')}, {size}")
@@ -40,5 +48,5 @@ async def read(survey: Survey, _space: SpaceInfo, report: Report) -> None:
 
 
 async def all_feeds(survey: Survey) -> list[FeedState]:
-    """The feeds with their subscriptions."""
+    """Read all change feeds with their subscriptions."""
     return await read_feeds(survey.calls)

@@ -1,4 +1,4 @@
-"""The folders of this host in the status, as its supervisor sees them (`api.host.folders`)."""
+"""The status section for this host's folders, as its supervisor reports them (`api.host.folders`)."""
 
 from api.operator.status.report import Cause, Report, Survey
 from cluster.work_folder import read_findings

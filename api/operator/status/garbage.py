@@ -8,14 +8,20 @@ from api.runtime.http.counters import Row
 from cluster.text import human_seconds, plural
 
 BEHIND_S = 900.0
-"""Collection is behind when garbage has been due for this time plus `timings.horizon_s`. A restarted daemon
-deletes nothing for `horizon_s`, which needs no operator."""
+"""The time, in addition to `timings.horizon_s`, for which garbage must be overdue before collection is behind.
 
-_OLDEST: Row[int] = ("trilith_garbage_oldest_due_seconds", "How long the oldest garbage has been due.", float)
+A restarted daemon deletes nothing for `horizon_s`, which needs no action by an administrator.
+"""
+
+_OLDEST: Row[int] = (
+    "trilith_garbage_oldest_due_seconds",
+    "How long the oldest garbage has been due for deletion.",
+    float,
+)
 
 
 def read(survey: Survey, report: Report) -> None:
-    """Report the backlog. Falling behind is a problem only if a disk needs the space."""
+    """Report the backlog of garbage collection. Falling behind is a problem only if a disk needs the space."""
     if (state := survey.workers.garbage) is None:
         return
     age_s = 0 if state.due_at is None or not state.chunks else max(0, int(time.time() - state.due_at))
@@ -27,8 +33,8 @@ def read(survey: Survey, report: Report) -> None:
     report.measure([_OLDEST], [age_s])
     if state.chunks and age_s >= BEHIND_S + survey.config.timings.horizon_s:
         left = plural(state.chunks, "chunk is", "chunks are")
-        text = f"garbage collection is behind: {left} due, the oldest for {human_seconds(age_s)}"
+        text = f"garbage collection is behind: {left} due for deletion, the oldest for {human_seconds(age_s)}"
         if names := [node.name for node in survey.daemons if node.disk_id in state.skipped_disks]:
-            text += f"; it waits for {listed(names)}"
+            text += f"; it is waiting for {listed(names)}"
         severity: Severity = "degraded" if any(node.nearly_full for node in survey.daemons) else "advice"
         report.add(severity, text, "disk", "list")

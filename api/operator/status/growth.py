@@ -1,4 +1,4 @@
-"""In the status: when the drives will be full at the recent rate, and which buckets grow (`api.operator.growth`)."""
+"""The status section that forecasts when the drives will be full, and lists growing buckets (`api.operator.growth`)."""
 
 from api.operator.growth import Growth
 from api.operator.schema import GrowthFacts, StatusFacts
@@ -7,28 +7,35 @@ from api.runtime.http.counters import Row
 from cluster.text import human_seconds
 
 WARNING_S = 14 * 86400
-"""Chosen: the time to get a drive."""
+"""How long before the drives are full the status starts to warn. This leaves time to buy a drive."""
 
 AHEAD_MAX = 24
-"""A warning looks ahead at most this multiple of the measured time, so that one large upload causes none."""
+"""The longest forecast that causes a warning, as a multiple of the measured time.
+
+The limit keeps a single large upload from causing a warning.
+"""
 
 _GROWTH: tuple[Row[GrowthFacts], ...] = (
     ("trilith_growth_bytes_per_day", "The recent growth of the used space.", lambda one: one.bytes_per_day),
-    ("trilith_full_in_seconds", "The time until the drives are full at that rate.", lambda one: one.full_in_s),
+    (
+        "trilith_full_in_seconds",
+        "The time until the drives are full at the recent growth rate.",
+        lambda one: one.full_in_s,
+    ),
 )
 
 
 def report_growth(growth: Growth, facts: StatusFacts, report: Report) -> None:
-    """The facts must already have the usable space."""
+    """Report the growth rate, and warn if the drives will be full soon. `facts` must already have the usable space."""
     facts.growth = found = growth.facts(_room_bytes(facts))
     if found and found.full_in_s and found.full_in_s < min(WARNING_S, AHEAD_MAX * found.measured_s):
-        text = f"the drives are full in about {human_seconds(found.full_in_s)} at the rate of the last"
+        text = f"the drives will be full in about {human_seconds(found.full_in_s)} at the rate of the last"
         report.add("advice", f"{text} {human_seconds(found.measured_s)}", "disk", "add", "NEW_FOLDER")
     report.measure(_GROWTH, [found] if found else [])
 
 
 def _room_bytes(facts: StatusFacts) -> int | None:
-    """The free space that replicas can use. Zones of different sizes leave some of it unused."""
+    """Return the free space that replicas can use, or None. Zones of different sizes leave some space unusable."""
     if facts.capacity is None or not all(one.state in ("ok", "full") for one in facts.chunkds):
         return None
     if facts.usable_bytes is None or not all(one.shares_disks for one in facts.classes[1:]):

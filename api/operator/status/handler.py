@@ -1,7 +1,8 @@
-"""`GET /status`: the state of the cluster as JSON, as this API process sees it.
+"""`GET /status`: the state of the cluster as JSON, from the point of view of this API process.
 
-All members are queried at once and each reports its own state, so this works without a quorum and is not linearizable.
-Then all subjects are read concurrently. The worst finding decides the state.
+All members are queried concurrently and each reports its own state, so this works without a quorum and is not
+linearizable. Then all sections of the status, which the code calls subjects, are read concurrently. The worst finding
+decides the state.
 """
 
 from collections import Counter
@@ -86,7 +87,10 @@ OF_NODES = {
     "speed": speed.read,
     "proxies": proxies.read,
 }
-"""The subjects that need no quorum. The first two name the nodes that the others leave out."""
+"""The readers of the status sections that need no quorum.
+
+The first two mark the nodes whose faults they explain, so that the other sections skip these nodes.
+"""
 
 OF_METADATA = {
     "replicas": replicas.read,
@@ -116,34 +120,39 @@ OF_METADATA = {
 SUBJECTS = (*OF_NODES, *OF_METADATA)
 
 FINDINGS_MAX = 10
-"""Findings of one subject and severity in the response. Additional ones are only counted."""
+"""The maximum number of findings per section and severity in the response. Additional findings are only counted."""
 
 _NOT_NULLABLE = {"crowded": "protection", "wrong_zones": "protection", "clock_unconfirmed_s": "lifecycle"} | {
     name: name for name in ("codings", "classes", "notifications", "edges")
 }
-"""Fields that are left out while their subject is unknown, because commands of release 0.1.0 refuse null in them."""
+"""The fields that are omitted while their section is unknown, because the command of release 0.1.0 rejects null
+there."""
 
 _SEVERITIES: tuple[Severity, ...] = get_args(Severity.__value__)
 _STATES = ("ok", "degraded", "unavailable")
-_KNOWN: Row[bool] = ("trilith_subject_known", "Whether this subject of the status could be read.", float)
-_FINDINGS: Row[int] = ("trilith_findings", "Findings that `trilith status` shows, but for progress.", float)
+_KNOWN: Row[bool] = ("trilith_subject_known", "Whether this section of the status could be read.", float)
+_FINDINGS: Row[int] = ("trilith_findings", "Findings that `trilith status` shows, excluding progress reports.", float)
 _FAILED: Row[int] = ("trilith_failed", "A drive that has failed, or a host that is down.", float)
 _BACKLOGS: tuple[Row[BacklogFacts], ...] = (
     ("trilith_backlog_items", "Replicas or chunks that background work has left.", lambda one: one.left),
-    ("trilith_backlog_bytes", "Bytes of these items.", lambda one: one.left_bytes),
-    ("trilith_backlog_items_per_second", "The rate of the work.", lambda one: one.per_s),
-    ("trilith_backlog_left_seconds", "The time left at this rate.", lambda one: one.seconds_left),
+    ("trilith_backlog_bytes", "Bytes that background work has left to process.", lambda one: one.left_bytes),
+    ("trilith_backlog_items_per_second", "Items per second that background work processes.", lambda one: one.per_s),
+    (
+        "trilith_backlog_left_seconds",
+        "Time until the backlog is done at the current rate.",
+        lambda one: one.seconds_left,
+    ),
 )
 
 
 def status_blueprint(status: "Status") -> Blueprint:
-    """The route of the status."""
+    """Return the route `/status`."""
     blueprint = Blueprint("status", __name__)
 
     @blueprint.route("/status", methods=["GET", "HEAD"])
     @described(action="trilith:ReadStatus", returns=StatusFacts)
     async def get_status() -> ResponseReturnValue:
-        """The state of the cluster."""
+        """Return the state of the cluster, with its problems and recommendations."""
         facts = await status.read()
         known = {name: one for name, one in asdict(facts).items() if _NOT_NULLABLE.get(name) not in facts.unknown}
         return jsonify(known), NO_STORE
@@ -170,28 +179,30 @@ class Status:
         self._is_timing = False
 
     async def read(self) -> StatusFacts:
-        """The state of the cluster."""
+        """Return the current status of the cluster."""
         return (await self.measure())[0]
 
     async def sample(self) -> StatusFacts:
-        """As `read`, for the periodic reading of this process. It also measures pressure and growth."""
+        """Return the status like `read`, and also sample the resource pressure and the growth. For periodic polling."""
         self._nodes.workers.pressure = self._pressure.read()
         await self._growth.maybe_sample(facts := await self.read())
         return facts
 
     def is_settled(self) -> bool:
-        """Whether the periodic reading may be left out, because no subject times a problem, and this host has joined.
-        Measures the pressure."""
+        """Return whether the periodic status poll can be skipped, and sample the resource pressure.
+
+        The poll can be skipped if this host has joined, and no section is measuring how long a problem has lasted.
+        """
         self._nodes.workers.pressure = self._pressure.read()
         return not (self._is_timing or self._nodes.workers.joining)
 
     @property
     def has_caught_up(self) -> bool:
-        """Whether any reading has found that the cluster lacks nothing after the start of this host."""
+        """Whether any status poll has found that the cluster has fully recovered since this host started."""
         return self._memory.has_caught_up
 
     async def measure(self) -> tuple[StatusFacts, list[Table]]:
-        """The state of the cluster, and its metrics. A subject that is unknown has none."""
+        """Return the status of the cluster, and its metrics. A section that could not be read has no metrics."""
         survey = await self.survey()
         reports = {name: Report(name, survey, self._seen.get(name)) for name in ("status", *SUBJECTS)}
         causes = await _read_subjects(survey, reports)
@@ -201,7 +212,11 @@ class Status:
             host.needed = "" if host.state == "down" else stopping.why_needed(survey, host)
         report_growth(self._growth, facts, reports["disks"])
         for cause, names in grouped(facts.unknown, causes.__getitem__).items():
-            whole.add("unknown", f"not known: {', '.join(names)} ({cause})", is_effect=survey.space is None)
+            whole.add(
+                "unknown",
+                f"the state of these sections is not known: {', '.join(names)} ({cause})",
+                is_effect=survey.space is None,
+            )
         known = {name: report for name, report in reports.items() if name not in causes}
         self._seen |= {name: report.seen for name, report in known.items()}
         self._is_timing = any(report.is_timing for report in reports.values())
@@ -209,18 +224,24 @@ class Status:
         _conclude(facts, findings)
         facts.backlogs = [one for report in known.values() for one in report.backlogs]
         whole.measure(_BACKLOGS, facts.backlogs, work="work")
-        whole.measure_states("trilith_cluster_state", "As in `trilith status`.", ("state",), _STATES, [(facts.state,)])
+        whole.measure_states(
+            "trilith_cluster_state",
+            "The state of the cluster, as in `trilith status`.",
+            ("state",),
+            _STATES,
+            [(facts.state,)],
+        )
         return facts, [*_counts(findings, known), *(table for report in known.values() for table in report.tables)]
 
     async def survey_for_stop(self) -> Survey:
-        """A reading with only the subjects that `api.operator.status.stopping` needs."""
+        """Return a survey with only the sections that `api.operator.status.stopping` needs."""
         survey = await self.survey()
         reports = {name: Report(name, survey, None) for name in SUBJECTS}
         survey.facts.unknown = [*await _read_subjects(survey, reports, stopping.SUBJECTS)]
         return survey
 
     async def survey(self) -> Survey:
-        """What the nodes report, without any subject."""
+        """Collect the reports of all nodes, without reading any section of the status."""
         config, meta, nodes, memory = self._config, self._meta, self._nodes, self._memory
         pems = await trio.to_thread.run_sync(certificates.load, config)
         address = await hosts.own_address(config, memory)
@@ -232,9 +253,9 @@ class Status:
         leader = max((one for one in statuses if one.role == "leader"), key=lambda one: one.term, default=None)
         space = None
         if leader is not None:
-            with suppress(TrilithError):  # a leader without a majority
+            with suppress(TrilithError):  # the leader may have lost its majority
                 space = await nodes.space.read(since=trio.current_time())
-        slots = {member.slot for member in meta.config.member}  # one may have been removed meanwhile
+        slots = {member.slot for member in meta.config.member}  # a member may have been removed in the meantime
         statuses = [one for one in statuses if one.slot in slots]
         now_ms = max((one.state_time_ms for one in statuses), default=0)
         daemons = disks.daemons(nodes, space)
@@ -260,7 +281,7 @@ class Status:
             api=self._process.facts(),
             level=max((one.level for one in statuses), default=0),
             level_max=0 if leader is None else leader.level_max,
-            under_replicated=UnderReplicatedFacts(None, 0, at_least=True),  # until the replicas have been read
+            under_replicated=UnderReplicatedFacts(None, 0, at_least=True),  # unknown until the replicas section is read
             services=services.services(config, self._process.name, polled),
             capacity=capacity_of(nodes),
             copies=config.copies,
@@ -294,7 +315,7 @@ class Status:
 async def _read_subjects(
     survey: Survey, reports: Mapping[str, Report], of_metadata: Collection[str] = OF_METADATA
 ) -> dict[str, str]:
-    """Fill the reports. Returns the subjects that could not be read, each with the cause."""
+    """Read the status sections into `reports`. Return the sections that could not be read, each with the cause."""
     for name, read_nodes in OF_NODES.items():
         read_nodes(survey, reports[name])
     if (space := survey.space) is None:
@@ -321,7 +342,7 @@ async def _read_subjects(
 
 
 def _conclude(facts: StatusFacts, findings: list[Finding]) -> None:
-    """Add the findings, the worst first, and the fields that follow from them."""
+    """Add the findings to `facts`, worst first, and derive the state, the reasons and the notes from them."""
     for severity in _SEVERITIES:
         for subject, some in grouped(
             [one for one in findings if one.severity == severity], lambda one: one.subject
@@ -330,7 +351,7 @@ def _conclude(facts: StatusFacts, findings: list[Finding]) -> None:
             if more := some[FINDINGS_MAX:]:
                 facts.findings.append(Finding(severity, f"{subject}: {plural(len(more), 'more finding')}", subject))
     if facts.protection is not None and any(NOT_YET in one.text for one in findings):
-        later = ", once the work in progress has ended"
+        later = ", once the work in progress has finished"
         facts.protection.summary = [line + later * line.startswith("survives") for line in facts.protection.summary]
     problems = [one for one in facts.findings if one.is_problem]
     facts.reasons = [one.line + f" ({'; '.join(one.details)})" * bool(one.details) for one in problems]

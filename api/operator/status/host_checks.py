@@ -1,4 +1,4 @@
-"""The health checks that need the status. Two of them lead a restart of all hosts (`api.operator.status.stopping`)."""
+"""The health checks that need the status. Two of them pace a rolling restart (`api.operator.status.stopping`)."""
 
 import os
 from pathlib import Path
@@ -13,11 +13,14 @@ from cluster.config import Config
 from cluster.local.restored import JOINING_FILE
 
 CAUGHT_UP_S = 6.0
-"""How long `caught-up` waits for a survey. The whole check then ends within the 10 s of the chart's probe."""
+"""How long the `caught-up` check waits for the status. The check then finishes within the Helm chart's 10 s timeout."""
 
 
 class SurveyedHost:
-    """Decides the checks for this host. Anybody may send them, so surveys begin at least `CACHE_S` apart."""
+    """Evaluates the health checks of this host that need the status.
+
+    These checks need no key, so the status is read at most once per `CACHE_S`.
+    """
 
     def __init__(self, config: Config, status: Status) -> None:
         self._joining = Path(config.base, JOINING_FILE)
@@ -29,8 +32,10 @@ class SurveyedHost:
         self._trouble: tuple[float, str | None] = float("-inf"), None
 
     async def trouble(self) -> str | None:
-        """The state and the subjects with problems, unless the state is `ok`. A finding may name a bucket, which a
-        request without a key must not learn."""
+        """Return the cluster state and the names of the sections with problems, or None if the state is `ok`.
+
+        The findings themselves are omitted, because they may contain bucket names, and the request is unauthenticated.
+        """
         async with self._status_lock:
             if trio.current_time() > self._trouble[0] + CACHE_S:
                 facts = await self._status.read()
@@ -39,22 +44,24 @@ class SurveyedHost:
             return self._trouble[1]
 
     async def may_stop(self) -> bool:
-        """Whether the cluster can spare this host."""
+        """Return whether this host can be stopped without affecting clients or endangering data."""
         survey = await self._survey()
         host = survey.facts.own_host
         return host is not None and not stopping.why_needed(survey, host)
 
     async def catching_up(self) -> str | None:
-        """Why this host, which can serve, is not to count as ready yet.
+        """Return the reason why this host must not count as ready yet although it can serve, or None.
 
-        Kubernetes stops a pod when all others are ready. So one host stays unready until the cluster has recovered
-        from its absence. A host that has caught up once always passes, or else a later failure would cost two hosts.
+        Kubernetes stops a pod when all others are ready. So one host stays unready until the cluster has recovered from
+        its absence. A host that has caught up once always passes, or else a later failure would take two hosts out of
+        service.
         """
         if self._status.has_caught_up:
             return None
-        if os.path.exists(self._joining):  # noqa: ASYNC240 - the kernel has the folder cached
+        if os.path.exists(self._joining):  # noqa: ASYNC240 - the directory is cached, so this does not block
             return "this host is joining the cluster"
-        with trio.move_on_after(CAUGHT_UP_S):  # a hanging host must not make all others unready
+        # On a timeout the check passes: one hanging host must not make all others unready.
+        with trio.move_on_after(CAUGHT_UP_S):
             survey = await self._survey()
             if (host := survey.facts.own_host) is None:
                 return "no disk of this host responds"
@@ -63,7 +70,10 @@ class SurveyedHost:
         return None
 
     async def _survey(self) -> Survey:
-        """A survey that has begun after this call, because a host may have just stopped. Waiting calls share one."""
+        """Return a survey that started after this call, because a host may have just stopped.
+
+        Concurrent callers share one survey.
+        """
         called_at = trio.current_time()
         async with self._survey_lock:
             if self._surveyed is None or self._surveyed_at <= called_at:

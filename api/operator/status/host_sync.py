@@ -1,4 +1,4 @@
-"""The registry of node keys, and the files that all hosts share, in the status."""
+"""The status section for the registry of node keys, and for the files that are synchronized between hosts."""
 
 from collections.abc import Collection
 from functools import partial
@@ -11,11 +11,11 @@ from cluster.node_keys.host_keys import reloaded
 from metaraft.protocol.model import SpaceInfo
 from metaraft.protocol.node_keys import NODE_KEYS_LEVEL, HostState
 
-_NOT_LOCKED_OUT = "a host that is removed is not locked out"
+_NOT_LOCKED_OUT = "a removed host cannot be locked out of the cluster"
 
 
 async def read(survey: Survey, _space: SpaceInfo, report: Report) -> None:
-    """Report on a cluster of several hosts."""
+    """Report the synchronization between hosts, if the cluster has several hosts."""
     facts = survey.facts
     if len(facts.hosts) > 1 or len(own_gate(survey.config).current().recipients) > 1:
         names = [node.name for nodes in (facts.members, facts.chunkds, facts.services) for node in nodes]
@@ -23,7 +23,10 @@ async def read(survey: Survey, _space: SpaceInfo, report: Report) -> None:
 
 
 def report_hosts(synced: SyncState | None, nodes: Collection[str], report: Report) -> None:
-    """Report what each host lacks. `nodes` names the processes of the cluster. `synced` is None below level 3."""
+    """Report each host whose keys or shared files are out of date.
+
+    `nodes` are the names of the cluster's processes. `synced` is None below feature level 3.
+    """
     if synced is None:
         report.add("advice", f"{_NOT_LOCKED_OUT} below feature level {NODE_KEYS_LEVEL}", "level", "--raise")
         return
@@ -40,12 +43,16 @@ def report_hosts(synced: SyncState | None, nodes: Collection[str], report: Repor
             add("degraded", f"{host} cannot apply the {state.problem}", "settings", "list")
         elif lacking := ", ".join(sorted(name for name, hosts in late.items() if host in hosts)):
             severity: Severity = "degraded" if report.is_failing(host, lacking, age_s=0) else "advice"
-            add(severity, f"{host} has not received the present {lacking}; it gets that when it runs", passing=True)
+            add(
+                severity,
+                f"{host} has not received the current {lacking}; it will be updated when it is running",
+                passing=True,
+            )
         if state.differing:
-            remedy = f"to undo its own change, delete {APPLIED_FILE} in its cluster folder"
+            remedy = f"to discard the local change, delete {APPLIED_FILE} in its cluster folder"
             add("advice", f"{host} differs from the other hosts in the {', '.join(state.differing)}; {remedy}")
         if names := ", ".join(state.foreign_keys):
             remedy = "delete them, or run `trilith process cert NAME --renew` there if the process has moved to it"
             add("advice", f"{host} has the private keys of {names}, which belong to other hosts; {remedy}")
         if state.needs_restart:
-            add("advice", f"{host} needs a restart to use the present settings: `trilith down`, then `trilith up`")
+            add("advice", f"{host} needs a restart to use the current settings: `trilith down`, then `trilith up`")

@@ -1,4 +1,4 @@
-"""The nodes of the status by host, and the hosts that are down or have not joined."""
+"""The status section for hosts: groups the nodes by host, and reports the hosts that are down or have not joined."""
 
 import os
 import time
@@ -27,11 +27,11 @@ type _CapacityOf = Callable[[list[bytes]], Capacity]
 _LOOK_S = 1.0
 
 _NODES_START_S = 20.0
-"""The other nodes of a host are expected within this time after its API processes."""
+"""The time after the start of a host's API processes within which its other nodes are expected to be up."""
 
 
 async def own_address(config: Config, memory: Memory) -> OwnAddress:
-    """What is wrong with this host's address; nothing if a name server or a member's drive fails or hangs."""
+    """Check whether this host has lost or changed its address. Reports no problem if the check fails or times out."""
 
     def look() -> OwnAddress:
         lost = lost_address(config)
@@ -43,7 +43,7 @@ async def own_address(config: Config, memory: Memory) -> OwnAddress:
 
 
 async def read_listed(memory: Memory) -> None:
-    """Read the list of autojoin again, because a file may grow."""
+    """Reread autojoin's list of hosts into `memory`, because hosts may have been added to the file."""
     if hosts := os.environ.get(LISTED_VARIABLE):
         try:
             with trio.move_on_after(_LOOK_S):
@@ -54,9 +54,11 @@ async def read_listed(memory: Memory) -> None:
 
 
 def read(survey: Survey, report: Report) -> None:
-    """Report each host that is down or joining. The other subjects leave out its nodes."""
+    """Report each host that is down or joining. The other sections then skip the nodes of these hosts."""
     if (own := survey.address).lost:
-        text = f"this host does not have the address {own.lost}, at which the others look for its members and disks"
+        text = (
+            f"this host does not have the address {own.lost}, which the other hosts use to reach its members and disks"
+        )
         report.add("degraded", text, "up", "--detach", "--address", own.likely)
     elif own.is_pending:
         report.add("degraded", PENDING)
@@ -76,7 +78,8 @@ def read(survey: Survey, report: Report) -> None:
             since_ms = max(filter(None, times), default=None) if all(times) else None
             likely = "autojoin" if host.name in survey.memory.listed_hosts else "up"
             runs = survey.memory.commands.get(host.name, likely)
-            words = ("up", "--detach") if runs == "up" else ()  # only the operator knows the options of the others
+            # Only the administrator knows the options of `server` and `autojoin`.
+            words = ("up", "--detach") if runs == "up" else ()
             remedy = _remedy(host, "" if words else f", with the same `{runs}` command as before")
             report.add(
                 "degraded",
@@ -90,49 +93,52 @@ def read(survey: Survey, report: Report) -> None:
 
 
 def _report_joining(host: str, report: Report) -> None:
-    text = f"the host {host} is joining; if the command that joins it has ended, run it again"
+    text = f"the host {host} is joining; if the join command has exited, run it again"
     report.add("degraded", text, host=host, passing=True)
 
 
 def _report_listed(survey: Survey, report: Report) -> None:
-    """Report the hosts of autojoin that were not removed, and have no node or an unfinished join."""
-    if (error := survey.memory.listing_error) and report.is_failing("listing", age_s=0):  # it may be being written
-        report.add("degraded", f"this host lets no other host join: {error}")
+    """Report the hosts in autojoin's list that have not joined, or are still joining. Removed hosts are skipped."""
+    # Tolerate a brief error: the file may be being written.
+    if (error := survey.memory.listing_error) and report.is_failing("listing", age_s=0):
+        report.add("degraded", f"this host cannot let other hosts join: {error}")
     listed, states = survey.memory.listed_hosts, {one.name: one.state for one in survey.facts.hosts}
-    if survey.space is None or states.keys().isdisjoint(listed):  # the cluster may know its hosts by other names
+    if survey.space is None or states.keys().isdisjoint(listed):  # the cluster may use other names for the listed hosts
         return
     removed = own_gate(survey.config).current().withdrawn_hosts
     known = {*states, *removed, *(one.host for one in survey.facts.services)}
     for name in listed:
         if name in survey.workers.joining:
-            if states.get(name, "up") == "up":  # `read` reports the others
+            if states.get(name, "up") == "up":  # `read` reports the joining hosts that are not up
                 _report_joining(name, report)
         elif name not in known:
-            start = "Start autojoin there, whose output says what it waits for"
-            text = f"the host {name} has not joined. {start}, or take it out of --hosts on the host that reports this"
+            start = "Start autojoin there, and check its output for what it is waiting for"
+            text = f"the host {name} has not joined. {start}, or remove it from --hosts on the host that reports this"
             report.add("degraded", text, host=name, passing=True)
 
 
 def describe_down(host: HostFacts) -> str:
-    """What to do about a host that is down."""
+    """Return a message that says that a host is down, and what to do about it."""
     return f"the host {host.name} is down. {_remedy(host)}"
 
 
 def _remedy(host: HostFacts, how: str = "") -> str:
-    replace = f". If it is lost for good, invite a new host by `{host.remedy}` on a host that is up"
+    replace = f". If it is permanently lost, invite a new host with `{host.remedy}` on a host that is up"
     return f"Start the machine, and Trilith on it{how}{replace * bool(host.remedy)}"
 
 
 def joining_address(config: Config) -> str:
-    """The address of this host while it joins the cluster; otherwise empty."""
+    """Return the address of this host while it is joining the cluster, and otherwise the empty string."""
     with suppress(OSError, KeyError, *UNDECODABLE):
         return str(msgspec.json.decode(Path(config.base, JOINING_FILE).read_bytes())["address"])
     return ""
 
 
 def restarting(facts: StatusFacts, started_s: Mapping[str, float], stopped: Container[str]) -> set[str]:
-    """The hosts whose API processes were all `stopped` in order or have just started. Soon after its own start, this
-    process also expects the hosts that it has never heard."""
+    """Return the hosts that appear to be restarting: all their API processes were `stopped` cleanly or just started.
+
+    Shortly after this process has started, hosts from which it has not heard yet count as restarting too.
+    """
     found, now = set(), time.time()
     for host in facts.hosts:
         apis = [one.name for one in facts.services if one.role == "api" and one.name in host.services]
@@ -143,13 +149,16 @@ def restarting(facts: StatusFacts, started_s: Mapping[str, float], stopped: Cont
 
 
 def tcp_host(place: Address) -> str:
-    """The host in an address; empty for a Unix socket."""
+    """Return the host of a TCP address, or the empty string for a Unix socket."""
     return place.host if isinstance(place, TcpAddress) else ""
 
 
 def host_facts(facts: StatusFacts, folder: str, capacity_of: _CapacityOf) -> list[HostFacts]:
-    """All hosts, sorted by name. `capacity_of` gets the ids of disks. With several hosts, a node whose host is not
-    known belongs to none."""
+    """Group the nodes by host, and return the hosts sorted by name.
+
+    `capacity_of` returns the capacity for a list of disk ids. With several hosts, a node whose host is unknown is
+    omitted.
+    """
     names = {member.host for member in facts.members} | {chunkd.host for chunkd in facts.chunkds}
     named = sorted(names - {""}, key=name_order) or [""]
     return [_host(name, facts, folder, capacity_of, is_alone=len(named) == 1) for name in named]

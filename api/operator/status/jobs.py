@@ -1,4 +1,4 @@
-"""The running restores, clones and renames in the status."""
+"""The status section for running restore, clone and rename jobs."""
 
 import time
 
@@ -10,15 +10,23 @@ from cluster.text import plural
 from metaraft.protocol.model import SpaceInfo
 
 STALLED_S = 60
-"""A job that has not advanced for this long is stuck (a new steward takes over in seconds)."""
+"""The time without progress after which a job counts as stuck. A new steward takes over within seconds."""
 
 _JOBS: tuple[Row[list[JobFacts]], ...] = (
     ("trilith_jobs", "Running restores, clones and renames.", len),
-    ("trilith_jobs_changed_keys", "Keys that they have changed.", lambda jobs: sum(one.changed for one in jobs)),
-    ("trilith_jobs_skipped_keys", "Keys that they have skipped.", lambda jobs: sum(one.skipped for one in jobs)),
+    (
+        "trilith_jobs_changed_keys",
+        "Object keys that the running jobs have changed.",
+        lambda jobs: sum(one.changed for one in jobs),
+    ),
+    (
+        "trilith_jobs_skipped_keys",
+        "Object keys that the running jobs have skipped.",
+        lambda jobs: sum(one.skipped for one in jobs),
+    ),
     (
         "trilith_jobs_stalled_seconds",
-        "The longest time that one of them has not advanced.",
+        "The longest time for which a running job has made no progress.",
         lambda jobs: max((one.stalled_s for one in jobs), default=0),
     ),
 )
@@ -35,9 +43,9 @@ async def read(survey: Survey, _space: SpaceInfo, report: Report) -> None:
         if job.error:
             severity: Severity = "degraded" if idle_s >= FAILING_S else "advice"
             words = ("job", "show", scope.bucket, str(job.job_id))
-            report.add(severity, f"{text}; it waits: {job.error!r}", *words, since_ms=job.changed_ms)
+            report.add(severity, f"{text}; it is blocked: {job.error!r}", *words, since_ms=job.changed_ms)
         elif idle_s >= STALLED_S:
-            report.add_stalled(f"{text}; it does not advance", job.changed_ms)
+            report.add_stalled(f"{text}; it is making no progress", job.changed_ms)
         else:
             report.add("fact", text)
     survey.facts.jobs = found

@@ -1,4 +1,4 @@
-"""The servers of the LDAP directory, and the policies of its groups, in the status."""
+"""The status section for LDAP: unreachable servers, and group policies that do not exist."""
 
 import trio
 
@@ -9,13 +9,13 @@ from cluster.errors import Unavailable
 from metaraft.protocol.model import SpaceInfo
 
 FRESH_S = 60.0
-"""How long the result of a check is used."""
+"""How long the result of checking the LDAP servers is cached."""
 
 _WAIT_S = 2.0
 
 
 async def read(survey: Survey, _space: SpaceInfo, report: Report) -> None:
-    """Report what keeps users from signing in at this host."""
+    """Report the LDAP problems that prevent users from signing in on this host."""
     ldap, memory = survey.config.ldap, survey.memory
     if not ldap.urls:
         return
@@ -23,7 +23,7 @@ async def read(survey: Survey, _space: SpaceInfo, report: Report) -> None:
         memory.ldap = trio.current_time() + FRESH_S, await _missing_policies(survey), await _failures(survey)
     _, missing, failures = memory.ldap
     for name in missing:
-        report.add("degraded", f"ldap.policies names the policy {name}, which does not exist", "policy", "list")
+        report.add("degraded", f"ldap.policies refers to the policy {name}, which does not exist", "policy", "list")
     for reason in dict.fromkeys(failures):
         report.add("degraded" if len(failures) == len({*ldap.urls}) else "advice", reason, "ldap", "test")
 
@@ -34,7 +34,7 @@ async def _missing_policies(survey: Survey) -> list[str]:
 
 
 async def _failures(survey: Survey) -> list[str]:
-    """A reason for each server that cannot be used."""
+    """Check each LDAP server, and return the reason for each server that cannot be used."""
     directory, urls = Directory(survey.config), {*survey.config.ldap.urls}
     reasons = {url: f"the LDAP server {url} did not respond within {_WAIT_S:g} s" for url in sorted(urls)}
 

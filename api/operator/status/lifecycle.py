@@ -1,4 +1,4 @@
-"""The state of lifecycle in the status: how far the scans are behind, and whether the clock delays expiry."""
+"""The status section for lifecycle rules: how far the scans are behind, and whether the clock delays expiry."""
 
 from api.core.operations.lifecycle.stored import due_scans
 from api.operator.schema import LifecycleFacts
@@ -10,19 +10,51 @@ from metaraft.protocol.queries.lifecycle import ScansFound
 
 _LIFECYCLE: tuple[Row[LifecycleFacts], ...] = (
     ("trilith_lifecycle_buckets", "Buckets with lifecycle rules.", lambda one: one.buckets),
-    ("trilith_lifecycle_backlog_buckets", "Of these, those whose scan is due or in progress.", lambda one: one.backlog),
-    ("trilith_lifecycle_backlog_seconds", "How long the oldest such scan has been due.", lambda one: one.backlog_s),
-    ("trilith_lifecycle_stalled_seconds", "How long none of them has advanced.", lambda one: one.stalled_s),
-    ("trilith_lifecycle_examined_total", "Versions and uploads that scans have examined.", lambda one: one.examined),
-    ("trilith_lifecycle_expired_total", "Of these, the expired ones.", lambda one: one.expired),
-    ("trilith_lifecycle_moved_total", "Of these, those moved to another storage class.", lambda one: one.moved),
-    ("trilith_lifecycle_skipped_total", "Due, but locked or changed meanwhile.", lambda one: one.skipped),
+    (
+        "trilith_lifecycle_backlog_buckets",
+        "Buckets whose lifecycle scan is due or in progress.",
+        lambda one: one.backlog,
+    ),
+    (
+        "trilith_lifecycle_backlog_seconds",
+        "How long the oldest unfinished lifecycle scan has been due.",
+        lambda one: one.backlog_s,
+    ),
+    (
+        "trilith_lifecycle_stalled_seconds",
+        "How long no due lifecycle scan has made progress.",
+        lambda one: one.stalled_s,
+    ),
+    (
+        "trilith_lifecycle_examined_total",
+        "Versions and uploads that lifecycle scans have examined.",
+        lambda one: one.examined,
+    ),
+    (
+        "trilith_lifecycle_expired_total",
+        "Versions and uploads that lifecycle rules have expired.",
+        lambda one: one.expired,
+    ),
+    (
+        "trilith_lifecycle_moved_total",
+        "Versions that lifecycle rules have moved to another storage class.",
+        lambda one: one.moved,
+    ),
+    (
+        "trilith_lifecycle_skipped_total",
+        "Due versions that were skipped because they were locked or had changed.",
+        lambda one: one.skipped,
+    ),
 )
-_CLOCK: Row[int] = ("trilith_clock_unconfirmed_seconds", "The leader's clock minus the counted time, or 0.", float)
+_CLOCK: Row[int] = (
+    "trilith_clock_unconfirmed_seconds",
+    "How far the leader's clock is ahead of the cluster's confirmed time, or 0.",
+    float,
+)
 
 
 async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
-    """Report the scans and the clock."""
+    """Report the progress of the lifecycle scans, and an unconfirmed jump of the clock."""
     day_s = survey.config.timings.lifecycle_day_s
     found = await due_scans(survey.calls, round(day_s * 1000))
     survey.facts.lifecycle = facts = lifecycle_facts(found, round(day_s * 1000))
@@ -38,7 +70,7 @@ async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
 
 
 def lifecycle_facts(found: ScansFound, day_ms: int) -> LifecycleFacts:
-    """The facts of the scans that are due."""
+    """Compute the backlog and the totals of the lifecycle scans."""
     totals, now_ms = found.totals, found.passed_ms
     due_ms = [
         scan.began_ms if scan.cursor is not None else (scan.began_ms // day_ms + 1) * day_ms for _, scan in found.due
@@ -57,7 +89,7 @@ def lifecycle_facts(found: ScansFound, day_ms: int) -> LifecycleFacts:
 
 
 def lifecycle_note(facts: LifecycleFacts, day_s: float) -> str:
-    """The line of the status, if some bucket has rules."""
+    """Return the status line about lifecycle scans, for a cluster in which a bucket has lifecycle rules."""
     state = "all scans are done"
     if facts.stalled_s >= STALLED_S:
         minutes = facts.stalled_s // 60
@@ -66,7 +98,7 @@ def lifecycle_note(facts: LifecycleFacts, day_s: float) -> str:
         state = f"{facts.backlog} being scanned"
         if facts.backlog_s > max(day_s, STALLED_S):
             state += f", the oldest for {human_seconds(facts.backlog_s)}"
-    short = "" if day_s == 86400 else f"; a day has only {day_s:g} s (lifecycle_day_s)"
+    short = "" if day_s == 86400 else f"; a lifecycle day lasts only {day_s:g} s (lifecycle_day_s)"
     moved = f" and {facts.moved:,} moved" if facts.moved else ""
     buckets = plural(facts.buckets, "bucket")
     return f"lifecycle: {buckets} with rules, {state}; {facts.expired:,} expired{moved} so far{short}"

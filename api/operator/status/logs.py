@@ -1,4 +1,4 @@
-"""`GET /logs`: the logs of all hosts. Any chunk daemon or member of a host reads them, so this needs no quorum."""
+"""`GET /logs`: the logs of all hosts. Any chunk daemon or member of a host can read them, so this needs no quorum."""
 
 from collections.abc import Awaitable, Callable
 from functools import partial
@@ -23,13 +23,13 @@ type _Ends = dict[str, dict[str, int]]
 
 
 def logs_blueprint(survey: Callable[[], Awaitable[Survey]]) -> Blueprint:
-    """The route of the logs."""
+    """Return the route `/logs`."""
     blueprint = Blueprint("logs", __name__)
 
     @blueprint.get("/logs")
     @described(action="trilith:TraceRequests", returns=LogPage, query=PARAMETERS)
     async def read_logs() -> ResponseReturnValue:
-        """The last lines in the logs of all hosts."""
+        """Return the latest lines from the logs of all hosts."""
         query = request.parameters(*PARAMETERS)
         wanted, ends = _parse(query)
         return jsonify(await _read_page(await survey(), query.get("host"), wanted, ends)), NO_STORE
@@ -38,21 +38,27 @@ def logs_blueprint(survey: Callable[[], Awaitable[Survey]]) -> Blueprint:
 
 
 def _parse(query: dict[str, str]) -> tuple[LogFilter, _Ends]:
-    """Raises Refused (InvalidArgument)."""
+    """Parse the query into a log filter and the cursor's position in each log.
+
+    Raises Refused (InvalidArgument) if a parameter is invalid.
+    """
     if (since_ms := parse_iso_ms(query.get("written_after", iso_time(0)))) is None or not 0 <= since_ms < 2**47:
         raise Refused("InvalidArgument", "written_after must be a time such as 2026-03-01T09:30:00Z")
     try:
         wanted = msgspec.convert(query | {"since": iso_time(since_ms).removesuffix("Z")}, LogFilter, strict=False)
         return wanted, msgspec.json.decode(query.get("cursor", "{}"), type=dict[str, dict[str, int]])
     except UNDECODABLE as error:
-        raise Refused("InvalidArgument", f"a parameter is not valid: {error}") from error
+        raise Refused("InvalidArgument", f"a query parameter is not valid: {error}") from error
 
 
 async def _read_page(survey: Survey, only: str | None, wanted: LogFilter, ends: _Ends) -> LogPage:
-    """Raises Refused (NoSuchHost, NoSuchNode)."""
+    """Read one page of log lines from all hosts, or from the host `only`.
+
+    Raises Refused if that host does not exist (NoSuchHost), or if the requested process has no log (NoSuchNode).
+    """
     page, hosts = LogPage([], False, []), [one for one in survey.facts.hosts if only in (None, one.name)]
     if not hosts:
-        raise Refused("NoSuchHost", f"there is no host {only!r}; `trilith host list` names the hosts")
+        raise Refused("NoSuchHost", f"there is no host {only!r}; `trilith host list` lists the hosts")
     hosts = [one for one in hosts if wanted.process in (*one.members, *one.disks, *one.services)] or hosts
 
     async def read(host: HostFacts) -> None:
@@ -66,7 +72,7 @@ async def _read_page(survey: Survey, only: str | None, wanted: LogFilter, ends: 
         for host in hosts:
             nursery.start_soon(read, host)
     if wanted.process and not page.missing and not any(ends.values()):
-        raise Refused("NoSuchNode", f"{wanted.process!r} has no log; `trilith status --all` names the processes")
+        raise Refused("NoSuchNode", f"{wanted.process!r} has no log; `trilith status --all` lists the processes")
     lines, cursor = sorted(page.lines, key=lambda line: line.time), msgspec.json.encode(ends).decode()
     return LogPage(lines[-wanted.limit :], page.more or len(lines) > wanted.limit, sorted(page.missing), cursor)
 

@@ -1,4 +1,4 @@
-"""The metadata members in the status: the quorum, each member's state, and the number of voters."""
+"""The status section for the metadata members: the quorum, each member's state, and the number of voters."""
 
 from functools import partial
 from typing import get_args
@@ -17,14 +17,22 @@ from metaraft.protocol.messages import MemberStatus, Role
 
 _LEVELS: tuple[Row[StatusFacts], ...] = (
     ("trilith_feature_level", "Feature level.", lambda facts: facts.level or None),
-    ("trilith_feature_level_max", "Feature level that it can be raised to.", lambda facts: facts.level_max or None),
+    (
+        "trilith_feature_level_max",
+        "Feature level that the cluster can be raised to.",
+        lambda facts: facts.level_max or None,
+    ),
 )
-_TERM: Row[MemberFacts] = ("trilith_leader_term", "Each new leader has a higher term.", lambda leader: leader.term)
+_TERM: Row[MemberFacts] = (
+    "trilith_leader_term",
+    "Raft term of the leader. It increases with each new leader.",
+    lambda leader: leader.term,
+)
 _MEMBERS: tuple[Row[MemberFacts], ...] = (
     ("trilith_member_up", "Whether the member responds.", lambda member: member.up),
     (
         "trilith_member_healthy",
-        "Whether it responds, its rows are equal to the others', and it has room.",
+        "Whether the member responds, has the same data as the others, and has free space.",
         lambda member: member.up and not member.error and not member.refusal,
     ),
 )
@@ -32,44 +40,70 @@ _RUNNING_MEMBERS: tuple[Row[MemberFacts], ...] = (
     ("trilith_member_term", "Raft term.", lambda member: member.term),
     ("trilith_member_commit_index", "Newest committed log index.", lambda member: member.commit),
     ("trilith_member_applied_index", "Newest applied log index.", lambda member: member.applied),
-    ("trilith_member_log_bytes", "Size of the log.", lambda member: member.log_bytes),
-    ("trilith_member_free_bytes", "Free space on its disk.", lambda member: member.bytes_free),
-    ("trilith_member_sync_seconds", "Usual duration of a sync of its disk.", lambda member: member.sync_s),
-    ("trilith_member_database_bytes", "Size of its rows.", lambda member: member.database_bytes or None),
-    ("trilith_member_map_bytes", "Size that its database may have.", lambda member: member.map_bytes or None),
-    ("trilith_member_page_read_seconds", "Wait for a page that is not in memory.", lambda member: member.page_s),
-    ("trilith_member_catching_up", "Whether it lags far, and catches up.", lambda member: member.catch_up is not None),
+    ("trilith_member_log_bytes", "Size of the Raft log.", lambda member: member.log_bytes),
+    ("trilith_member_free_bytes", "Free space on the member's drive.", lambda member: member.bytes_free),
+    (
+        "trilith_member_sync_seconds",
+        "Typical duration of an fsync on the member's drive.",
+        lambda member: member.sync_s,
+    ),
+    (
+        "trilith_member_database_bytes",
+        "Size of the data in the member's database.",
+        lambda member: member.database_bytes or None,
+    ),
+    ("trilith_member_map_bytes", "Maximum size of the member's database.", lambda member: member.map_bytes or None),
+    (
+        "trilith_member_page_read_seconds",
+        "Time to read a database page that is not in memory.",
+        lambda member: member.page_s,
+    ),
+    (
+        "trilith_member_catching_up",
+        "Whether the member is far behind and catching up.",
+        lambda member: member.catch_up is not None,
+    ),
     ("trilith_member_rows", "Rows in the database.", lambda member: member.rows),
-    ("trilith_member_scrub_seconds", "Duration of a scrub of its rows, or 0.", lambda member: member.walk_s),
+    (
+        "trilith_member_scrub_seconds",
+        "Duration of a scrub of the member's database, or 0.",
+        lambda member: member.walk_s,
+    ),
     (
         "trilith_member_clock_skew_seconds",
-        "At the leader: the largest difference between its wall clock and another member's; negative if that is late.",
+        "Largest difference between the leader's wall clock and another member's. Negative if that member is behind.",
         lambda member: member.skew_ms / 1000 if member.role == "leader" else None,
     ),
 )
 
 
 def read(survey: Survey, report: Report) -> None:
-    """Report the quorum and the members."""
+    """Report the loss of the quorum, each faulty member, and the member metrics."""
     facts = survey.facts
     leaders = [one for one in facts.members if one.name == facts.leader]
     if survey.space is None and len(facts.members) == 1:
-        report.add("unavailable", "the only member does not serve", is_effect=True)
+        report.add("unavailable", "the only metadata member is not available", is_effect=True)
         if not (facts.members[0].up or facts.members[0].is_foreign or survey.address.lost or survey.address.is_pending):
             report.add(
-                "advice", "it mends itself when it starts; only if its log says that it cannot, recover", "recover"
+                "advice",
+                "the member repairs itself when it starts; run a recovery only if its log says that it cannot",
+                "recover",
             )
     elif survey.space is None:
-        report.add("unavailable", "no leader has a majority of the members", is_effect=True)
+        report.add("unavailable", "the metadata has no quorum: no leader has a majority of the members", is_effect=True)
         is_moving = survey.address.lost or survey.address.is_pending
         has_successor = any(one.is_foreign for one in facts.members)
         if not (is_moving or has_successor) and 2 * sum(one.up for one in facts.members) <= len(facts.members):
-            report.add("advice", "first start the other members; only if most are lost for good, recover", "recover")
+            report.add(
+                "advice",
+                "first start the other members; run a recovery only if most of them are permanently lost",
+                "recover",
+            )
     elif leaders and leaders[0].drive_fault:
         report.add("unavailable", f"only reads work, because {leaders[0].shortage}", is_effect=True)
     elif _lacks_room(survey):
-        who = "the member has no" if len(facts.members) == 1 else "too few members have"
-        report.add("unavailable", f"{who} room, so changes that need space are refused")
+        who = "the metadata member has no" if len(facts.members) == 1 else "too few metadata members have"
+        report.add("unavailable", f"{who} free space, so changes that need space are refused")
     _report_scrub(survey, report)
     differing = {slot for one in survey.members for slot in one.differing}
     forks = _report_histories(survey, report)
@@ -86,7 +120,9 @@ def read(survey: Survey, report: Report) -> None:
             report.add("advice", f"{member.name}: {text}", host=member.host, node=member.name)
     _report_voters(facts.members, report)
     if survey.config.compress and 0 < facts.level < COMPRESSION_LEVEL:
-        text = f"compress is set, but buckets that are created below feature level {COMPRESSION_LEVEL} do not compress"
+        text = (
+            f"compress is set, but buckets that are created below feature level {COMPRESSION_LEVEL} are not compressed"
+        )
         report.add("advice", text, "level", "--raise")
     report.measure(_LEVELS, [facts])
     report.measure([_TERM], leaders)
@@ -97,13 +133,16 @@ def read(survey: Survey, report: Report) -> None:
 
 
 def _report_histories(survey: Survey, report: Report) -> set[int]:
-    """Report the members that are from a fork or were set back. Returns the slots that are certainly from a fork."""
+    """Report the members that come from a fork of the cluster, or were rolled back to an older state.
+
+    Return the slots (member positions) that certainly come from a fork.
+    """
     members = {one.slot: one for one in survey.facts.members}
     rivals = {slot: [one.name for one in survey.members if slot in one.forks] for slot in members}
     forks = {slot for slot, names in rivals.items() if 2 * len(names) > len(members) or survey.facts.leader in names}
     for slot in sorted(forks):
         name = members[slot].name
-        text = f"{name} is from a copy of this cluster that has run on its own, so it is not used"
+        text = f"{name} is from a copy of this cluster that has run on its own (a fork), so it is not used"
         if name not in survey.covered:
             report.add("degraded", text, "member", "replace", name, host=members[slot].host, node=name)
     if not forks and (names := [members[slot].name for slot in members if rivals[slot] and members[slot].up]):
@@ -115,14 +154,18 @@ def _report_histories(survey: Survey, report: Report) -> set[int]:
     for one in survey.members:
         if one.is_set_back:
             text = (
-                f"{one.name} was set back to an older state; until it has caught up, it votes only if all members run"
+                f"{one.name} was rolled back to an older state; until it has caught up, "
+                "it votes only if all members are running"
             )
             report.add("degraded", text, host=members[one.slot].host, node=one.name, passing=True)
     return forks
 
 
 def _lacks_room(survey: Survey) -> bool:
-    """A leader that has just been elected has yet to find out, so the members' own reports count too."""
+    """Return whether too few members have free space for the metadata to accept writes.
+
+    A newly elected leader has not detected that yet, so the members' own reports count too.
+    """
     full = [bool(one.refusal) and not one.drive_fault for one in survey.facts.members if not one.joining]
     is_refused = any(one.refusal for one in survey.members if one.name == survey.facts.leader)
     return is_refused or 2 * sum(full) >= len(full)
@@ -133,7 +176,7 @@ def _report_member(survey: Survey, member: MemberFacts, report: Report, *, diffe
     if differs or (member.up and member.error):
         add(f"{name} is corrupt{member.error and ': '}{member.error}", "member", "replace", name)
     elif not member.up:
-        force = ["--force"] * (survey.space is None)  # the command otherwise refuses while there is no quorum
+        force = ["--force"] * (survey.space is None)  # without --force, the command refuses while there is no quorum
         text = f"{name} does not respond{member.error and ': '}{member.error}"
         passing = member.joining or member.host in survey.restarting  # a new member is listed before its process starts
         add(text, "process", "restart", name, *force, passing=passing, is_effect=member.joining)
@@ -143,19 +186,19 @@ def _report_member(survey: Survey, member: MemberFacts, report: Report, *, diffe
         add(f"{name}: {member.shortage or member.refusal}")
     if is_learner and not member.joining:
         add(
-            f"{name} does not vote yet; if the command that replaces or moves it has ended, run it again",
+            f"{name} does not vote yet; if the command that replaces or moves it has exited, run it again",
             passing=True,
             is_effect=True,
         )
 
 
 def _report_scrub(survey: Survey, report: Report) -> None:
-    """Report the real period of the scrub, if that is longer than the configured period."""
+    """Report the actual period of the metadata scrub, if it is longer than the configured period."""
     took_s = max((member.walk_s for member in survey.facts.members if member.up), default=0.0)
     if took_s > (interval_s := survey.config.timings.scrub_interval_s):
         period, wanted = human_seconds(took_s), human_seconds(interval_s)
         report.add(
-            "fact", f"the metadata is verified every {period}, not every {wanted}, because a scrub takes so long"
+            "fact", f"the metadata is verified every {period}, not every {wanted}, because a scrub takes that long"
         )
 
 
@@ -167,11 +210,13 @@ def _report_voters(members: list[MemberFacts], report: Report) -> None:
         report.add("advice", f"{joining} will vote together with the next member that is added")
     elif (count := len(members)) % 2 == 0:
         remedy = "run `trilith member add` on a host without a member, or `trilith member remove NAME`"
-        report.add("advice", f"{count} members vote, which survive no more failures than {count - 1}: {remedy}")
+        report.add(
+            "advice", f"{count} members vote, which tolerates no more failures than {count - 1} members: {remedy}"
+        )
 
 
 def member_facts(status: MemberStatus, leader: MemberStatus | None, meta: MetaClient) -> MemberFacts:
-    """A member's own status, with what the leader and this process know about it."""
+    """Combine a member's own status with what the leader and this process have observed about it."""
     channel, up = meta.channel(status.slot), status.role != "unreachable"
     error = status.error if up or channel.connected else channel.failure or "not connected yet"
     facts = msgspec.structs.asdict(status) | {

@@ -1,4 +1,4 @@
-"""The mirrors of the metadata in the status: where they are, how current, and what follows if there is none."""
+"""The status section for metadata mirrors: where they are, how current they are, and the risk if there is none."""
 
 import time
 from functools import partial
@@ -11,7 +11,7 @@ from api.runtime.http.counters import Row
 from metaraft.protocol.messages import MirrorState, MirrorStatus
 
 MENDED_S = 7 * 86400.0
-"""How long the status says that a member has repaired itself (longer than a holiday weekend)."""
+"""How long the status reports that a member has repaired itself. This is longer than a holiday weekend."""
 
 _CURRENT: tuple[Row[MirrorStatus], ...] = (
     ("trilith_mirror_lag_seconds", "Age of the oldest change that the mirror may lack.", lambda one: one.behind_s),
@@ -20,7 +20,7 @@ _CURRENT: tuple[Row[MirrorStatus], ...] = (
 
 
 def read(survey: Survey, report: Report) -> None:
-    """Report the mirror of each member that responds."""
+    """Report the metadata mirror of each member that responds."""
     members = survey.facts.members
     mirrors = {one.name: one.mirror for one in members if one.mirror is not None}
     for member in members:
@@ -32,14 +32,19 @@ def read(survey: Survey, report: Report) -> None:
     shared = [name for name, one in current.items() if one.shares_drive]
     if current:
         places = ", ".join(f"{name} on {one.disk}" for name, one in current.items())
-        limit = " (on its own drive: this mends damaged files, but only a backup outlasts that drive)" * bool(shared)
+        limit = (
+            " (on the member's own drive: this allows repairing damaged files, "
+            "but only a backup survives the loss of that drive)"
+        ) * bool(shared)
         report.add("fact", f"mirrors of the metadata: {places}{limit}")
     if starting := [name for name in names.get("starting", ()) if not mirrors[name].is_missing]:
         report.add("fact", f"no mirror of the metadata yet for {', '.join(starting)}")
     without = [*names.get("none", ()), *names.get("off", ())]
     cause = "`mirror.enabled` is false" if "off" in names else "there is no disk on another drive"
     if len(without) == len(members):
-        report.add("fact", f"no mirror of the metadata ({cause}): only a backup outlasts the members' drives")
+        report.add(
+            "fact", f"no mirror of the metadata ({cause}): only a backup survives the loss of the members' drives"
+        )
     elif without and not shared:
         report.add("fact", f"no mirror of the metadata for {', '.join(without)} ({cause})")
     report.tables.append((("member",), _CURRENT, [((name,), one) for name, one in current.items()]))
@@ -63,29 +68,33 @@ def _report_faults(member: MemberFacts, mirror: MirrorStatus, report: Report) ->
 
 
 def _report_newer_state(survey: Survey, report: Report) -> None:
-    """Say that no space is freed because a drive has, or may have, a newer state of the metadata. Name the reason and
-    both ways out."""
+    """Report that no space is being freed because a drive has, or may have, a newer state of the metadata.
+
+    The finding states the reason, and both ways to resolve it.
+    """
     members = survey.facts.members
     for member in members:
         for folder in member.mirror.ahead if member.mirror else ():
             text = (
-                f"the folder of {member.name} was set back, or a drive is from a copy that was started. The mirror "
-                f"{folder} has changes that {member.name} lacks, so no space is freed: to give them up, delete that "
-                "mirror; to get them in place of the member's, stop the cluster and recover"
+                f"the folder of {member.name} was rolled back, or a drive is from a copy of the cluster that was "
+                f"started. The mirror {folder} has changes that {member.name} lacks, so no space is freed: to discard "
+                "the changes, delete that mirror; to use them instead of the member's state, "
+                "stop the cluster and recover"
             )
             report.add("degraded", text, "recover", "--from", folder, host=member.host, node=member.name)
     unsure = [one for one in members if one.role == "unreachable" or (one.mirror and one.mirror.awaited)]
     disks = sorted({disk for one in unsure if one.mirror for disk in one.mirror.awaited})
     if disks and 2 * len(unsure) >= len(members):
         text = (
-            f"no space is freed for up to a day, because newer metadata may be on {listed(disks)}, unreadable since a "
-            "start: mount the drive, or else replace or remove the disk"
+            f"no space is freed for up to a day, because newer metadata may be on {listed(disks)}, "
+            "which could not be read since startup: mount the drive, or else replace or remove the disk"
         )
         report.add(
             "degraded" if any(node.nearly_full for node in survey.daemons) else "advice",
             text,
             "disk",
             "list",
-            node=disks[0] if len(disks) == 1 else "",  # a server that fills this disk again needs no advice
+            # Lets the finding of a server that is refilling this disk absorb this one.
+            node=disks[0] if len(disks) == 1 else "",
             is_effect=True,
         )

@@ -1,4 +1,4 @@
-"""The state of notifications in the status: the lag and the last error of each target."""
+"""The status section for event notifications: the lag and the last error of each target."""
 
 from api.core.events.notifications.lag import by_target, deliveries
 from api.core.events.notifications.schema import Delivery
@@ -11,20 +11,24 @@ from metaraft.protocol.model import SpaceInfo
 from metaraft.protocol.queries.feeds import SubscriptionState
 
 LATE_S = 10
-"""A target gets a finding of its own if an event has waited this long (a cursor is stored each second)."""
+"""The delivery delay from which a target gets its own finding. Delivery progress is stored once a second."""
 
 _NOTIFICATIONS: tuple[Row[NotificationFacts], ...] = (
-    ("trilith_notification_lag_changes", "Changes that still wait for the target.", lambda one: one.lag),
-    ("trilith_notification_lag_seconds", "How long the oldest of them has waited.", lambda one: one.lag_s),
-    ("trilith_notification_failing_keys", "Keys whose event waits for another attempt.", lambda one: one.failing),
+    ("trilith_notification_lag_changes", "Changes that are not yet delivered to the target.", lambda one: one.lag),
+    ("trilith_notification_lag_seconds", "How long the oldest undelivered change has waited.", lambda one: one.lag_s),
+    ("trilith_notification_failing_keys", "Object keys whose event is waiting for a retry.", lambda one: one.failing),
     ("trilith_notification_delivered_total", "Events that the target has acknowledged.", lambda one: one.delivered),
-    ("trilith_notification_failures_total", "Failed attempts.", lambda one: one.failures),
-    ("trilith_notification_missed_total", "Changes that were skipped, or dropped at the cap.", lambda one: one.missed),
+    ("trilith_notification_failures_total", "Failed delivery attempts.", lambda one: one.failures),
+    (
+        "trilith_notification_missed_total",
+        "Changes that were skipped, or dropped because the feed was full.",
+        lambda one: one.missed,
+    ),
 )
 
 
 async def read(survey: Survey, _space: SpaceInfo, report: Report) -> None:
-    """Report each target that is behind, and the sums over all."""
+    """Report each target that is behind, and the totals over all targets."""
     found = by_target(await survey.shared(all_feeds))
     survey.facts.notifications = targets = [_summed(name, deliveries(found[name])) for name in sorted(found)]
     late = sorted((one for one in targets if one.failing or one.lag_s >= LATE_S), key=lambda one: -one.lag_s)
@@ -34,7 +38,7 @@ async def read(survey: Survey, _space: SpaceInfo, report: Report) -> None:
         text += f"; last error: {one.error}" if one.failing else ""
         since_ms = min((state.backlog.oldest.time_ms for state in stuck if state.backlog.oldest), default=None)
         if stuck and not one.failing:
-            report.add_stalled(f"{text}, and nothing is delivered", since_ms)
+            report.add_stalled(f"{text}, and nothing is being delivered", since_ms)
         else:
             report.add("degraded" if stuck else "advice", text, "target", "list", since_ms=since_ms)
     if targets:
@@ -46,10 +50,11 @@ async def read(survey: Survey, _space: SpaceInfo, report: Report) -> None:
 
 
 def _is_stuck(state: SubscriptionState, report: Report) -> bool:
-    """The cursor stays before the oldest change that is not delivered."""
+    """Return whether a subscription's delivery is stuck. Its cursor stays before the oldest undelivered change."""
     one, progress = state.subscription, state.subscription.progress
     if progress.failing:
-        marks = ("cursor", progress.cursor), ("delivered", progress.delivered)  # trimming at the cap moves the cursor
+        # Track both, because trimming a full feed also moves the cursor.
+        marks = ("cursor", progress.cursor), ("delivered", progress.delivered)
         return max(report.is_failing(one.id, mark, age_s=state.lag_s) for mark in marks)
     return state.lag > 0 and report.is_stalled(one.id, progress.cursor, progress.ahead)
 

@@ -1,4 +1,4 @@
-"""Says which losses the layout of a cluster survives. It describes the layout, not which nodes are up at present.
+"""The status section that reports which failures the cluster's layout survives, regardless of which nodes are up.
 
 The cluster survives the loss of a host, a drive or a zone if all of these hold:
 
@@ -31,17 +31,29 @@ _NUMBERS = ("one", "two", "three", "four", "five", "six", "seven", "eight", "nin
 
 _PROTECTION: tuple[Row[ProtectionFacts], ...] = (
     ("trilith_survives_host_loss", "Whether the layout survives the loss of any host.", lambda one: one.survives_host),
-    ("trilith_survives_drive_loss", "Whether it survives the loss of any drive.", lambda one: one.survives_drive),
-    ("trilith_single_copy_buckets", "Buckets that survive no loss.", lambda one: one.single_copy_buckets),
+    (
+        "trilith_survives_drive_loss",
+        "Whether the layout survives the loss of any drive.",
+        lambda one: one.survives_drive,
+    ),
+    (
+        "trilith_single_copy_buckets",
+        "Buckets with a single copy, which survive no disk loss.",
+        lambda one: one.single_copy_buckets,
+    ),
 )
 _CROWDING: tuple[Row[StatusFacts], ...] = (
     ("trilith_crowded_chunks", "Chunks with several replicas on one host or drive.", lambda facts: facts.crowded),
-    ("trilith_wrong_zone_disks", "Disks whose zones allow crowded chunks.", lambda facts: len(facts.wrong_zones)),
+    (
+        "trilith_wrong_zone_disks",
+        "Disks whose zone allows several replicas on one host or drive.",
+        lambda facts: len(facts.wrong_zones),
+    ),
 )
 
 
 async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
-    """Report what the layout survives, and the chunks and zones that weaken it."""
+    """Report which failures the layout survives, and the misplaced chunks and wrong zones that weaken it."""
     facts, copies, layout = survey.facts, survey.config.copies, Layout.of(space, survey.nodes)
     members = [
         Site(one.name, b"", "", host_of(survey.meta.channel(one.slot).dial), survey.memory.drives.get(one.slot, ""))
@@ -74,9 +86,9 @@ async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
     cluster = Cluster(members, disks, copies, max(facts.level, facts.level_max), carried, classes)
     facts.protection = protection(cluster, single, is_spread=not facts.crowded)
     if names := listed([one.bucket for one in rewrites]):
-        facts.protection.summary.append(f"objects keep their former protection until they are rewritten: {names}")
-    elif space.converting:  # their chunks count as lacking replicas only after the conversion
-        facts.protection.summary.append("objects keep their former protection until they are converted")
+        facts.protection.summary.append(f"objects keep their previous protection until they are rewritten: {names}")
+    elif space.converting:  # their chunks count as under-replicated only after the conversion
+        facts.protection.summary.append("objects keep their previous protection until they are converted")
     if len({site.host for site in layout.sites}) >= COPIES and awaits_copies(survey.config):
         await _advise_copies(survey, report)
     report.measure(_PROTECTION, [facts.protection])
@@ -84,8 +96,12 @@ async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
 
 
 def _on_present_drives(survey: Survey, sites: Sequence[Site]) -> list[Site]:
-    """A node that is down counts on the drive that it last reported. But a server's folder may have got a new drive
-    since. So there the node counts on the drive of a running node in its folder, or the old drive would count too."""
+    """Return the sites, with each node that is down assigned to the current drive of its server folder.
+
+    A node that is down normally counts on the drive that it last reported. A server's folder may have received a new
+    drive since then, so the drive of a running node in the same folder is used. Otherwise the old drive would count
+    too.
+    """
     up = {one.name for nodes in (survey.facts.members, survey.facts.chunkds) for one in nodes if one.up}
     present = {
         name: site.drive
@@ -98,20 +114,24 @@ def _on_present_drives(survey: Survey, sites: Sequence[Site]) -> list[Site]:
 
 
 async def _advise_copies(survey: Survey, report: Report) -> None:
-    """Name the changes that an interrupted `host add` would have made at its end. The buckets come first, because a
-    change of the default ends this advice."""
+    """Recommend raising the number of copies to three, as an interrupted `host add` would have done in its last step.
+
+    The buckets come first, because changing the default ends this advice.
+    """
     names = (await survey.shared(read_schemes)).get(Replicated(survey.config.copies), ())
     buckets = [name for name in names[:ADVISED_MAX] if not await is_chosen(survey.calls, name)]
     command = ("bucket", "set", buckets[0], "--copies=3") if buckets else ("settings", "set", "copies=3")
     which = f"these buckets: {listed(buckets)}" if buckets else "new buckets"
-    report.add("advice", f"the hosts could keep three copies, but keep fewer for {which}", *command)
+    report.add("advice", f"there are enough hosts for three copies, but fewer are configured for {which}", *command)
 
 
 @dataclass(frozen=True, slots=True)
 class Cluster:
-    """The sites of the members and of the disks, the default number of replicas, and the highest feature level that
-    all members know. `codings` has the names of the buckets of each coded scheme that
-    the disks carry."""
+    """The layout of a cluster: the sites of its members and disks, and the schemes that they must support.
+
+    `copies` is the default number of replicas, and `level` the highest feature level that all members support.
+    `codings` maps each erasure coding scheme for which there are enough disks to the names of its buckets.
+    """
 
     members: Sequence[Site]
     disks: Sequence[Site]
@@ -122,15 +142,17 @@ class Cluster:
 
     @property
     def replicated(self) -> list[Scheme]:
-        """The schemes of replicas: the default one, and that of the small objects in each storage class."""
+        """The replication schemes in use: the default scheme, and the scheme for small objects of each storage
+        class."""
         return [Replicated(self.copies), *(scheme_for(scheme, 0) for scheme in self.classes.values())]
 
     def domains(self, key: Callable[[Site], str]) -> dict[str, list[Site]]:
-        """Members and disks by host, drive or zone."""
+        """Group the members and disks into failure domains by `key`: their host, drive or zone."""
         return grouped([*self.members, *self.disks], key)
 
     def harm(self, lost: Sequence[Site]) -> str:
-        """Why the cluster does not survive the loss of these members and disks; empty if it does."""
+        """Return the reason why the cluster does not survive the loss of these members and disks, or the empty
+        string."""
         members = [site for site in lost if not site.disk_id]
         if 2 * len(members) >= len(self.members):
             return f"the metadata has no quorum without {listed([site.name for site in members])}"
@@ -148,24 +170,24 @@ class Cluster:
                 return f"writes to the class {name} stop without {names}"
         for coded in (*self.codings, *(other for other in self.classes.values() if isinstance(other, Coded))):
             if zones.fragments_max(coded, zones.pool(coded.pool) & disks.keys()) > coded.m:
-                return f"objects coded {coded.k}+{coded.m} may have too many fragments on {names}"
+                return f"objects with erasure coding {coded.k}+{coded.m} may have too many fragments on {names}"
         return ""
 
 
 def protection(cluster: Cluster, single_copy_buckets: Sequence[str], *, is_spread: bool = True) -> ProtectionFacts:
-    """What the layout survives. `is_spread` is false while chunks have too many files on one host or drive."""
+    """Compute which failures a layout survives. `is_spread` is false while replicas share a host or a drive."""
     hosts = cluster.domains(lambda site: site.host)
     drives = cluster.domains(lambda site: site.drive)
     host_harms, drive_harms = _harms(cluster, hosts), _harms(cluster, drives)
     survives_drive = not drive_harms.keys() - {""}
-    if "" in drives:  # A node has never named its drive. The loss of that drive costs at most the node's host.
+    if "" in drives:  # a node has never reported its drive; losing that drive costs at most the node's host
         survives_drive &= not host_harms
     lines = []
     if len(hosts) == len(drives) == 1 and "" not in drives:
         disks = f"all {len(cluster.disks)} disks are on " if len(cluster.disks) > 1 else ""
         lines.append(f"{disks}one drive: no protection against its loss")
     elif not is_spread and not host_harms:
-        lines.append("no host may be lost yet: the steward is still spreading chunks over the hosts")
+        lines.append("the loss of a host cannot be tolerated yet: the steward is still spreading chunks over the hosts")
     else:
         lines += _verdict("host", hosts, host_harms, lambda host: f"host {host or 'localhost'}")
         if "" not in drives and (host_harms or drive_harms):
@@ -173,7 +195,7 @@ def protection(cluster: Cluster, single_copy_buckets: Sequence[str], *, is_sprea
         lines += _zone_verdict(cluster, len(hosts))
     lines += _coding_verdict(cluster)
     if single_copy_buckets:
-        lines.append(f"buckets with one copy survive no loss: {listed(single_copy_buckets)}")
+        lines.append(f"buckets with one copy do not survive the loss of a disk: {listed(single_copy_buckets)}")
     return ProtectionFacts(not host_harms and is_spread, survives_drive and is_spread, len(single_copy_buckets), lines)
 
 
@@ -196,13 +218,16 @@ def _verdict(
 
 def _drive_verdict(drives: dict[str, list[Site]], harms: dict[str, str], *, is_spread: bool) -> Iterator[str]:
     if is_spread and len(drives) == 1:
-        yield "all hosts store their data on the same drive of one machine, whose loss is not survived"
+        yield "all hosts store their data on the same drive of one machine, so there is no protection against its loss"
     else:
         yield from _verdict("drive", drives, harms, lambda drive: f"the drive of {drives[drive][0].name}")
 
 
 def _zone_verdict(cluster: Cluster, hosts: int) -> Iterator[str]:
-    """Zones get a sentence only if they group hosts, as racks do. A member is in the zone of its host's disks."""
+    """Yield the summary lines about zones, but only if zones group several hosts, as racks do.
+
+    A member is in the zone of its host's disks.
+    """
     zone_of = {site.host: site.zone for site in cluster.disks}
     is_by_host = all(zone_of[site.host] == site.zone for site in cluster.disks)
     if is_by_host and 1 < len(set(zone_of.values())) < len(zone_of) == hosts:
@@ -211,10 +236,10 @@ def _zone_verdict(cluster: Cluster, hosts: int) -> Iterator[str]:
 
 
 def _coding_verdict(cluster: Cluster) -> Iterator[str]:
-    """Disks that share a drive are not lost one by one, so their number is no protection."""
+    """Yield how many disk failures each erasure coding scheme survives, with a caveat if disks share drives."""
     drives = [site.drive for site in cluster.disks if site.drive]
     shared = "; but disks share drives" if len({*drives}) < len(drives) else ""
     for scheme, names in cluster.codings.items():
         disks = "any one disk" if scheme.m == 1 else f"any {scheme.m} disks"
-        verdict = f"coded {scheme.k}+{scheme.m} survive the loss of {disks}"
-        yield (f"buckets {verdict}: {listed(names)}" if names else f"objects that are still {verdict}") + shared
+        verdict = f"erasure coding {scheme.k}+{scheme.m} survive the loss of {disks}"
+        yield (f"buckets with {verdict}: {listed(names)}" if names else f"objects that still have {verdict}") + shared

@@ -1,4 +1,4 @@
-"""Proxies that forward requests, but are missing in `s3.trusted_proxies`."""
+"""The status section for proxies that forward requests, but are not listed in `s3.trusted_proxies`."""
 
 from ipaddress import ip_address, ip_network
 
@@ -6,7 +6,7 @@ from api.operator.status.report import Report, Survey, listed
 
 
 def read(survey: Survey, report: Report) -> None:
-    """This is only advice, because any client can send the headers of a proxy."""
+    """Report proxies that are not trusted. The finding is only advice, because any client can send proxy headers."""
     trusted = survey.config.s3.trusted_proxies
     networks = [ip_network(one, strict=False) for one in trusted]
     seen = filter(None, survey.workers.unknown_proxies)

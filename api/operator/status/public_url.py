@@ -1,4 +1,4 @@
-"""Whether clients of the public URL survive the loss of a host, by what this host's resolver says."""
+"""The status section that checks, with this host's DNS resolver, whether the public URL survives the loss of a host."""
 
 import socket
 from collections.abc import Collection, Mapping
@@ -13,7 +13,7 @@ from cluster.ports import is_loopback
 from metaraft.protocol.model import SpaceInfo
 
 FRESH_S = 60.0
-"""How long the addresses of a name are used."""
+"""How long the resolved addresses of a host name are cached."""
 
 _LOOK_S = 1.0
 
@@ -32,7 +32,10 @@ async def read(survey: Survey, _space: SpaceInfo, report: Report) -> None:
 
 
 def weakness(url: str, present: Collection[str], removed: Collection[str], addresses: Mapping[str, set[str]]) -> str:
-    """What is wrong with the URL, or an empty string. An address of no host is a proxy or a floating address. Pure."""
+    """Return what is wrong with the public URL, or the empty string. Does no I/O.
+
+    An address that belongs to no host is assumed to be a proxy or a floating address.
+    """
     name = urlsplit(url).hostname or ""
     found = addresses[name]
     foreign = found.difference(*(addresses[host] for host in present))
@@ -41,12 +44,12 @@ def weakness(url: str, present: Collection[str], removed: Collection[str], addre
     only = [host for host in sorted(present) if host == name or (found and found <= addresses[host])]
     if only and len(present) > 1:
         remedy = "use a name with the addresses of all hosts, or a floating address"
-        return f"the public URL {url} leads only to {only[0]}, so its clients fail with that host; {remedy}"
+        return f"the public URL {url} leads only to {only[0]}, so its clients lose access if that host fails; {remedy}"
     return ""
 
 
 async def _resolve(names: set[str], memory: Memory) -> dict[str, set[str]]:
-    """The addresses of each name. A slow answer counts for a later reading."""
+    """Resolve each name to its addresses. A DNS answer that arrives too late is used by a later status poll."""
 
     def look(name: str) -> None:
         with suppress(OSError, ValueError):

@@ -1,4 +1,5 @@
-"""Usage and quotas in the status. A quota that is reached works as intended, so it does not change the state."""
+"""The status section for usage and quotas. A quota that is reached works as intended, so it does not affect the
+state."""
 
 from contextlib import suppress
 
@@ -16,16 +17,24 @@ _USAGE: tuple[Row[UsageFound], ...] = (
     ("trilith_buckets", "Buckets.", lambda found: found.buckets),
     ("trilith_objects", "Objects, with all versions.", lambda found: found.usage.objects),
     ("trilith_object_bytes", "Bytes of the objects, each counted once.", lambda found: found.usage.bytes),
-    ("trilith_compression_saved_bytes", "Bytes of the objects that compression saves.", lambda one: one.saved_bytes),
+    ("trilith_compression_saved_bytes", "Bytes that compression saves in all objects.", lambda one: one.saved_bytes),
 )
 _BUCKET_USAGE: tuple[Row[UsageFound], ...] = (
-    ("trilith_bucket_objects", "Objects of a bucket named in [metrics].", lambda found: found.usage.objects),
-    ("trilith_bucket_object_bytes", "Bytes of these objects.", lambda found: found.usage.bytes),
-    ("trilith_bucket_compression_saved_bytes", "Bytes that compression saves in them.", lambda one: one.saved_bytes),
+    ("trilith_bucket_objects", "Objects in a bucket that is listed in [metrics].", lambda found: found.usage.objects),
+    ("trilith_bucket_object_bytes", "Bytes of the objects in the bucket.", lambda found: found.usage.bytes),
+    (
+        "trilith_bucket_compression_saved_bytes",
+        "Bytes that compression saves in the bucket.",
+        lambda one: one.saved_bytes,
+    ),
 )
 _QUOTAS: tuple[Row[Quota], ...] = (
-    ("trilith_quota_bytes", "Most bytes of a bucket, or of a user's buckets.", lambda one: one.limit.bytes or None),
-    ("trilith_quota_objects", "Most objects, with all versions.", lambda one: one.limit.objects or None),
+    ("trilith_quota_bytes", "Size quota of a bucket, or of a user's buckets.", lambda one: one.limit.bytes or None),
+    (
+        "trilith_quota_objects",
+        "Quota for the number of objects, including all versions.",
+        lambda one: one.limit.objects or None,
+    ),
     ("trilith_quota_used_bytes", "Bytes that count against a quota.", lambda one: one.used.bytes),
     ("trilith_quota_used_objects", "Objects that count against a quota.", lambda one: one.used.objects),
 )
@@ -40,11 +49,11 @@ async def read(survey: Survey, _space: SpaceInfo, report: Report) -> None:
         report.add("advice", text, one.kind, "set", one.name, "--quota" if is_size else "--quota-objects", "LIMIT")
     for kind, name in survey.workers.limited:
         trace = ("trace", "--user", name) if kind == "user" else ("trace", "--bucket", name)
-        report.add("advice", f"the rate limit of {kind} {name} refuses requests", *trace)
+        report.add("advice", f"the rate limit of {kind} {name} is rejecting requests", *trace)
     report.measure(_QUOTAS, quotas, kind="kind", name="name")
     usage = {}
     for bucket in ("", *survey.config.metrics.buckets):
-        with suppress(Refused):  # no such bucket, or a leader of the first release
+        with suppress(Refused):  # the bucket does not exist, or the leader runs the first release
             usage[bucket] = await survey.calls.read(GetUsage(bucket))
     report.measure(_USAGE, [usage.pop("")] if "" in usage else [])
     report.tables.append((("bucket",), _BUCKET_USAGE, [((name,), one) for name, one in usage.items()]))

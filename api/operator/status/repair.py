@@ -1,4 +1,4 @@
-"""The progress of the steward's repair in the status."""
+"""The status section for the progress of the steward's replica repair."""
 
 from api.operator.schema import BacklogFacts, RepairFacts
 from api.operator.status.report import Report, Survey, listed
@@ -9,38 +9,58 @@ from metaraft.protocol.classes import taking_disks
 from metaraft.protocol.model import RepairProgress, SpaceInfo
 
 SILENT_MS = 60_000
-"""A repair that has stored no progress for this long does not count as running."""
+"""The time without stored progress after which a repair no longer counts as running."""
 
 _REPAIR: tuple[Row[RepairFacts], ...] = (
-    ("trilith_repair_active", "Whether replicas are being counted, restored or moved.", lambda one: one.step != "done"),
-    ("trilith_repair_made_replicas", "Replicas made since the repair began.", lambda repair: repair.made),
-    ("trilith_repair_made_bytes", "Bytes of these replicas.", lambda repair: repair.made_bytes),
-    ("trilith_repair_left_replicas", "Replicas still to be made.", lambda one: one.left if one.is_left_known else None),
+    ("trilith_repair_active", "Whether replicas are being scanned, repaired or moved.", lambda one: one.step != "done"),
+    ("trilith_repair_made_replicas", "Replicas created since the repair began.", lambda repair: repair.made),
+    (
+        "trilith_repair_made_bytes",
+        "Bytes of the replicas created since the repair began.",
+        lambda repair: repair.made_bytes,
+    ),
+    (
+        "trilith_repair_left_replicas",
+        "Replicas still to be created.",
+        lambda one: one.left if one.is_left_known else None,
+    ),
     (
         "trilith_repair_left_bytes",
-        "Bytes of these replicas.",
+        "Bytes of the replicas still to be created.",
         lambda one: one.left_bytes if one.is_left_known else None,
     ),
-    ("trilith_repair_count_period_seconds", "Period of the routine counts.", lambda repair: repair.count_period_s),
-    ("trilith_fragile_stripes", "Coded chunks that would not survive the loss of a zone.", lambda one: one.fragile),
-    ("trilith_garbage_bytes", "Chunks of deleted objects, which will be freed.", lambda repair: repair.garbage_bytes),
+    (
+        "trilith_repair_count_period_seconds",
+        "Period of the routine replica scans.",
+        lambda repair: repair.count_period_s,
+    ),
+    (
+        "trilith_fragile_stripes",
+        "Erasure-coded chunks that would not survive the loss of a zone.",
+        lambda one: one.fragile,
+    ),
+    (
+        "trilith_garbage_bytes",
+        "Bytes in chunks of deleted objects, which will be freed.",
+        lambda repair: repair.garbage_bytes,
+    ),
 )
 
 
 def report_repair(survey: Survey, space: SpaceInfo, report: Report) -> None:
-    """Report the progress and the backlog. The facts must already have the chunks that lack replicas."""
+    """Report the progress and the backlog of the repair. `survey.facts.under_replicated` must already be set."""
     facts, short = survey.facts, survey.facts.under_replicated
     facts.repair = repair = None if space.repair is None else _repair(space.repair)
     if repair and space.repair:
         _report_counts(survey, space, space.repair, repair, report)
     if repair and repair.left and repair.step != "done" and report.is_stalled(repair.made, repair.checked):
         left = plural(repair.left, "replica") if repair.is_left_known else "an unknown number of replicas"
-        report.add_stalled(f"the repair does not advance, with {left} left to make or move")
+        report.add_stalled(f"the repair is making no progress, with {left} left to create or move")
     if space.repair and space.repair.unanswered:
         names = ", ".join(space.repair.unanswered)
         report.add(
             "degraded",
-            f"the last check of all replicas is incomplete: {names} did not answer in time",
+            f"the last replica scan is incomplete: {names} did not answer in time",
             "check",
             is_effect=True,
         )
@@ -55,22 +75,25 @@ def report_repair(survey: Survey, space: SpaceInfo, report: Report) -> None:
 def _report_counts(
     survey: Survey, space: SpaceInfo, progress: RepairProgress, facts: RepairFacts, report: Report
 ) -> None:
-    """Add the period of the counts to the facts, and report it if their duration has lengthened it."""
+    """Set the period of the replica scans in `facts`, and report a targeted scan or an unusually long period."""
     timings = survey.config.timings
     pause_s = routine_pause_s(progress, timings)
     facts.count_s = progress.count_ms / 1000
     facts.count_period_s = facts.count_s + pause_s
     if pause_s > HORIZONS * timings.horizon_s:
         took, period = human_seconds(facts.count_s), human_seconds(facts.count_period_s)
-        report.add("fact", f"all replicas are counted every {period}, because a count takes {took}")
+        report.add("fact", f"all replicas are scanned every {period}, because a scan takes {took}")
     if progress.scan and progress.scan.disks:
         names = listed([disk.node for disk in space.disks if disk.disk_id in progress.scan.disks])
-        report.add("fact", f"counting the replicas of {names} after a restart or a pause: {progress.checked:,} so far")
+        report.add("fact", f"scanning the replicas of {names} after a restart or a pause: {progress.checked:,} so far")
 
 
 def repair_command(survey: Survey, report: Report) -> tuple[str, ...]:
-    """The command that makes missing replicas, or a place for them. It is empty if the steward is making them or is
-    about to begin, or if the finding of a disk that takes no writes has the remedy."""
+    """Return the command that recreates missing replicas, or that adds a disk for them.
+
+    The command is empty if the steward is already repairing or is about to, or if the finding about a full or read-only
+    disk has the remedy.
+    """
     if survey.space is not None and len(taking_disks(survey.space.disks, 0)) < survey.config.copies:
         return ("disk", "add", "NEW_FOLDER")
     if sum(one.state not in ("full", "read_only") for one in survey.facts.chunkds) < survey.config.copies:

@@ -1,15 +1,15 @@
-"""Finds out whether chunks lack replicas, at a cost that does not grow with the number of chunks.
+"""Detects under-replicated chunks for the status, at a cost that does not grow with the number of chunks.
 
-The steward's count of all chunks is exact but late. It takes time, and it counts the replicas of a disk that is down
-until that disk is absent. So the status adds what can be known at once:
+The steward's replica scan is exact but late. It takes time, and it counts the replicas of a disk that is down until
+that disk is declared absent. So the status adds what can be determined immediately:
 
 * It reads the rows of the chunks that daemons report as corrupt or missing.
 * It reads one page of chunk rows while replicas are in doubt, or while several disks share a host or a drive. Replicas
   are in doubt if a disk cannot be reached, or if writers have reported chunks that the steward has yet to handle. Chunk
   ids are hashes, so the page is a random sample. In a small cluster it has all chunks.
 
-If replicas are in doubt and the sample is incomplete, the number of chunks with too few replicas is only a lower bound.
-So it is after a writer has crashed or reports have overflowed, until the steward has counted all chunks.
+If replicas are in doubt and the sample is incomplete, the number of under-replicated chunks is only a lower bound. The
+same holds after a writer has crashed or reports have overflowed, until the steward has scanned all chunks.
 """
 
 from collections import defaultdict
@@ -41,7 +41,7 @@ from metaraft.protocol.redundancy import redundancy
 from metaraft.protocol.zones import Zones
 
 SAMPLE_MAX = 1000
-"""Chunk rows in the sample, and reported chunks whose rows are read: one page each."""
+"""The maximum number of chunk rows in the sample, and of reported chunks whose rows are read. Each is one page."""
 
 _SHORT: tuple[Row[UnderReplicatedFacts], ...] = (
     ("trilith_under_replicated_chunks", "Chunks with too few reachable replicas.", lambda one: one.chunks),
@@ -50,10 +50,16 @@ _SHORT: tuple[Row[UnderReplicatedFacts], ...] = (
 
 
 async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
-    """Report the chunks that lack replicas, and the steward's repair."""
+    """Report lost and under-replicated chunks, and the progress of the steward's repair."""
     facts, has_codings = survey.facts, bool(await read_codings(survey))
     if source := restoring_from(Path(survey.config.base)):
-        report.add("degraded", "the restore has not finished storing the content", "backup", "restore", source)
+        report.add(
+            "degraded",
+            "the restore from a backup has not finished writing the object data",
+            "backup",
+            "restore",
+            source,
+        )
     facts.under_replicated = short = await _read_short(survey, space)
     if short is not None and short.lost:
         if (lost := survey.workers.lost) and lost.count:
@@ -64,19 +70,25 @@ async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
         if backups := _backups_with(lost or LostObjects(), recorded):
             (name, run), *further = backups
             saved = f"The backup in {name} has the objects up to {iso_second(run.began_ms)}"
-            others = "`trilith check` shows what it lacks" + ", and what the other backups have" * bool(further)
+            others = "`trilith check` shows what that backup lacks" + ", and what the other backups have" * bool(
+                further
+            )
             words = ("backup", "check", "--repair", "--from", name)
             report.add("degraded", f"{text}. {saved}; {others}", *words, host=host_with_backup(survey, run))
         else:
             which = "it" if facts.lost_objects and facts.lost_objects.count == 1 else "them"
             advice = f"Upload {which} again, or delete {which}"
-            if recorded:  # a renamed or copied object has the chunks of an older one
-                advice += ". The backups are older, but first see whether the check finds the same content in one"
+            if recorded:  # a renamed or copied object shares its chunks with an older object
+                advice += (
+                    ". The backups are older than the loss, but first run the check, "
+                    "which may find the same content in one of them"
+                )
             if stuck := [one.name for one in survey.statuses if one.bad and one.state in ("full", "read_only")]:
                 advice = f"Keep {which}: a repair may succeed once {listed(stuck)} can be written to"
             report.add("degraded", f"{text}. {advice}", "check")
     if short is not None:
-        are_disks_up = len(survey.serving) == len(survey.daemons)  # otherwise the finding of the disk has the remedy
+        # If a disk is down, the finding about that disk has the remedy.
+        are_disks_up = len(survey.serving) == len(survey.daemons)
         has_remedy = are_disks_up and not (short.chunks is None and _awaits_count(survey, space))
         repair = repair_command(survey, report) if has_remedy else ()
         is_progress = not repair and all(one.state == "ok" for one in facts.chunkds)
@@ -86,7 +98,7 @@ async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
 
 
 def _backups_with(lost: LostObjects, backups: Iterable[tuple[str, BackupRun]]) -> list[tuple[str, BackupRun]]:
-    """The backups that may have lost objects, the most likely first. `backups` has the newest first.
+    """Return the backups that may contain the lost objects, the most likely first. `backups` is sorted newest first.
 
     A backup that began before an object was written does not have that object. A backup that lacks chunks may have
     begun after the loss.
@@ -96,24 +108,24 @@ def _backups_with(lost: LostObjects, backups: Iterable[tuple[str, BackupRun]]) -
 
 
 async def read_sample(survey: Survey) -> ChunksFound:
-    """The first page of chunk rows."""
+    """Read the first page of chunk rows, which is a random sample because chunk ids are hashes."""
     return await survey.calls.read(ListChunks(limit=SAMPLE_MAX))
 
 
 async def read_damaged(survey: Survey) -> list[ListedChunk]:
-    """The chunks of which daemons report corrupt or missing files, without the holders of those files."""
+    """Read the rows of the chunks with files that daemons report as corrupt or missing, without these files' disks."""
     damaged = _damaged(survey)
     return [_intact(one, damaged) for one in await read_named(survey.calls, tuple(islice(damaged, SAMPLE_MAX)))]
 
 
 def _intact(chunk: ListedChunk, damaged: Mapping[bytes, Set[bytes]]) -> ListedChunk:
-    """The row of a chunk without the holders of its damaged files."""
+    """Return a chunk's row without the disks whose replica or fragment is damaged."""
     holders = tuple(one for one in chunk.holders if one not in damaged.get(chunk.chunk_id, ()))
     return replace(chunk, holders=holders, fragments=tuple(_intact(one, damaged) for one in chunk.fragments))
 
 
 def _damaged(survey: Survey) -> Mapping[bytes, Set[bytes]]:
-    """The disks that report a file as corrupt or missing, by the id of the file."""
+    """Map the id of each file that is reported as corrupt or missing to the disks that report it."""
     damaged = defaultdict[bytes, set[bytes]](set)
     for status in survey.statuses:
         for replica in (*status.bad, *status.missing):
@@ -122,13 +134,13 @@ def _damaged(survey: Survey) -> Mapping[bytes, Set[bytes]]:
 
 
 def chunks_have(count: int) -> str:
-    """The start of a sentence about this many chunks."""
+    """Return the start of a sentence about `count` chunks, such as "1 chunk has" or "2 chunks have"."""
     return plural(count, "chunk has", "chunks have")
 
 
 def _describe_lost(lost: LostObjectsFacts | None) -> str:
     if lost is None:
-        return "a check names the affected objects"
+        return "`trilith check` lists the affected objects"
     names = ", ".join(name if name.isprintable() else repr(name) for name in lost.names)
     more = f" and {lost.count - len(lost.names):,} more" if lost.count > len(lost.names) else ""
     count = "at least " * lost.at_least + plural(lost.count, "object is", "objects are")
@@ -144,7 +156,7 @@ def _report_short(
         chunks, which = plural(short.unreachable, "chunk"), "it" if short.unreachable == 1 else "them"
         report.add("degraded", f"{about}{chunks} cannot be read until a disk that has {which} is back", is_effect=True)
     if short.chunks is None:
-        add(f"chunks may have too few {files}; the steward has not counted them yet", *repair)
+        add(f"chunks may have too few {files}; the steward has not scanned them yet", *repair)
     elif short.chunks > short.lost:
         add(f"{about}{chunks_have(short.chunks - short.lost)} too few {files}", *repair)
 
@@ -162,7 +174,8 @@ async def _read_short(survey: Survey, space: SpaceInfo) -> UnderReplicatedFacts 
         sample, is_complete = page.chunks, page.cursor is None
 
     def is_suspect(chunk: ListedChunk) -> bool:
-        """Any other row with few holders is that of a new chunk whose last replica is on its way."""
+        """Return whether a chunk may be under-replicated. Other rows with few disks are new, with a replica in
+        flight."""
         return has_reports or len(reachable) < chunk.scheme.disks or not reachable.keys() >= {*chunk.holders}
 
     suspects = {chunk.place: chunk for chunk in reported}
@@ -190,16 +203,20 @@ def _read_only(survey: Survey) -> set[bytes]:
 
 
 def _awaits_count(survey: Survey, space: SpaceInfo) -> bool:
-    """Whether a steward has yet to make up for lost reports. With one disk, no replica follows its commit."""
+    """Return whether reports of missing replicas were lost, so that a steward still has to scan all chunks.
+
+    A cluster with one disk needs no scan, because no replica is written after the commit.
+    """
     has_steward = bool(survey.config.steward or survey.workers.steward)
-    newest = map(survey.nodes.last_status, survey.nodes.responding())  # a daemon may have just been told
+    # Use the latest status too: a daemon may have just been notified.
+    newest = map(survey.nodes.last_status, survey.nodes.responding())
     are_lost = survey.nodes.dropped_reports > 0 or any(one and one.awaits_count for one in (*survey.statuses, *newest))
     return are_lost and has_steward and len(disks_in_use(space)) > 1
 
 
 def _count(chunks: Iterable[ListedChunk], reachable: Set[bytes]) -> tuple[int, int, int]:
-    """Count the chunks that are not whole on the reachable disks, those that are lost, and those that cannot be read
-    without a disk that is down."""
+    """Return three counts: the chunks that are under-replicated on the reachable disks, the lost chunks, and the chunks
+    that cannot be read without a disk that is down."""
     short = lost = unreachable = 0
     for chunk in chunks:
         good = [set(file.holders) for file in chunk.files]

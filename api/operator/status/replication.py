@@ -1,4 +1,4 @@
-"""The replication of buckets to other stores in the status."""
+"""The status section for the replication of buckets to other stores."""
 
 import math
 
@@ -13,33 +13,61 @@ from metaraft.protocol.queries.replication import ListBacklog
 from metaraft.protocol.replication import Link
 
 KEYS_EXAMINED = 100
-"""The first keys of a backlog, in which the status looks for an error."""
+"""The number of keys at the start of a replication backlog that the status checks for an error."""
 
 BYTES_PER_S_MIN = 100_000
-"""A version that is being sent shows no progress, so it gets the time that it would take at this rate."""
+"""The lowest assumed transfer rate.
+
+A version shows no progress while it is being sent, so replication counts as stalled only after the time that the
+version would take at this rate.
+"""
 
 _REPLICATION: tuple[Row[LinkState], ...] = (
     ("trilith_replication_lag_versions", "Versions that the target does not have yet.", lambda one: one.waiting),
-    ("trilith_replication_lag_bytes", "Bytes of these versions.", lambda one: one.waiting_bytes),
-    ("trilith_replication_lag_seconds", "How long the oldest of them has waited.", lambda one: one.lag_s),
-    ("trilith_replication_failed_versions", "Of these, the failed ones, which are retried.", lambda one: one.failed),
+    (
+        "trilith_replication_lag_bytes",
+        "Bytes of the versions that the target does not have yet.",
+        lambda one: one.waiting_bytes,
+    ),
+    ("trilith_replication_lag_seconds", "How long the oldest unreplicated version has waited.", lambda one: one.lag_s),
+    (
+        "trilith_replication_failed_versions",
+        "Versions whose replication has failed and will be retried.",
+        lambda one: one.failed,
+    ),
     ("trilith_replication_target_up", "Whether the target was usable when last checked.", lambda one: not one.error),
     ("trilith_replication_sent_versions_total", "Versions that have been replicated.", lambda one: one.sent),
-    ("trilith_replication_sent_bytes_total", "Bytes of these versions.", lambda one: one.sent_bytes),
-    ("trilith_replication_unsendable_versions_total", "Left out for their encryption.", lambda one: one.unsendable),
-    ("trilith_replication_left_out_versions", "Of these, the ones that still exist.", lambda one: one.left_out),
+    (
+        "trilith_replication_sent_bytes_total",
+        "Bytes of the versions that have been replicated.",
+        lambda one: one.sent_bytes,
+    ),
+    (
+        "trilith_replication_unsendable_versions_total",
+        "Versions that were not replicated because of their encryption.",
+        lambda one: one.unsendable,
+    ),
+    (
+        "trilith_replication_left_out_versions",
+        "Existing versions that were not replicated because of their encryption.",
+        lambda one: one.left_out,
+    ),
     ("trilith_replication_verifying", "Whether a verification is in progress.", lambda one: one.is_verifying),
     (
         "trilith_replication_verified_versions",
         "Versions that the latest verification has compared.",
         lambda one: one.verification.checked if one.verification else 0,
     ),
-    ("trilith_replication_differences", "Missing or wrong replicas that it has found.", lambda one: one.differences),
+    (
+        "trilith_replication_differences",
+        "Missing or wrong objects on the target that the latest verification found.",
+        lambda one: one.differences,
+    ),
 )
 
 
 async def read(survey: Survey, _space: SpaceInfo, report: Report) -> None:
-    """Report each link, those that are furthest behind first."""
+    """Report the replication of each bucket to each target, starting with the one that is farthest behind."""
     found = await read_links(survey.calls)
     for link, since_ms in sorted(found.links, key=lambda pair: pair[1] or math.inf):
         if not link.removed:
@@ -50,7 +78,7 @@ async def read(survey: Survey, _space: SpaceInfo, report: Report) -> None:
 
 async def _report_link(survey: Survey, link: Link, since_ms: int | None, report: Report) -> None:
     state, key, error = link_state(link, since_ms), "", link.error
-    if link.waiting and not error:  # the link counts only the versions that the target has refused
+    if link.waiting and not error:  # the link's own counters cover only versions that the target has rejected
         page = await survey.calls.read(ListBacklog(link.link_id, "", KEYS_EXAMINED, epoch=0))
         key, error = next(((one.key, one.error) for one in page.waiting if one.error), ("", ""))
     severity: Severity = "advice" if error or state.left_out or state.is_in_doubt else "fact"
@@ -67,7 +95,7 @@ async def _report_link(survey: Survey, link: Link, since_ms: int | None, report:
     words = ("target", "test", link.target) if link.error else ("replication", "list", link.bucket)
     text = f"replication of {link.bucket} to {link.target}: {_describe(state, error)}"
     if is_stalled and not error:
-        report.add_stalled(f"{text}; it does not advance", since_ms, await _next_holder(survey, link))
+        report.add_stalled(f"{text}; it is making no progress", since_ms, await _next_holder(survey, link))
     else:
         report.add(
             "degraded" if is_stalled else severity, text, *(() if severity == "fact" else words), since_ms=since_ms
@@ -75,7 +103,7 @@ async def _report_link(survey: Survey, link: Link, since_ms: int | None, report:
 
 
 async def _next_holder(survey: Survey, link: Link) -> str | None:
-    """A steward that has versions of the link to send."""
+    """Return the name of a steward that has versions to send for this replication link, or None."""
     for holder, share in (await survey.shared(read_shares) or {}).items():
         if (await survey.calls.read(ListBacklog(link.link_id, "", 1, epoch=share.epoch))).waiting:
             return holder

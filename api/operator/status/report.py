@@ -1,4 +1,4 @@
-"""What a subject of the status starts from, and what it reports: findings and metrics."""
+"""The input of each status section (`Survey`), and its output of findings and metrics (`Report`)."""
 
 import math
 import re
@@ -26,26 +26,26 @@ from metaraft.protocol.messages import MemberStatus
 from metaraft.protocol.model import Scheme, SpaceInfo
 
 FAILING_S = 10.0
-"""Work that has failed for this long is stuck (several retries, and longer than an election)."""
+"""The time after which failing work counts as stuck. It allows several retries, and is longer than an election."""
 
 STALLED_S = 900.0
-"""Work that has neither failed nor advanced for this long is stuck (some steps scan all rows)."""
+"""The time without an error or progress after which work counts as stuck. Some steps scan all rows, so it is long."""
 
 STARTING_S = 120.0
-"""After the start of a whole cluster, its other hosts are expected within this time."""
+"""The time after the start of a whole cluster within which its other hosts are expected to be up."""
 
 NAMES_MAX = 5
-"""Names in one sentence."""
+"""The maximum number of names that one finding lists."""
 
 _NUMBER = re.compile(r"(?<!\S)[\d,]+(\.\d+)?( ([KMGTP]i)?B)?(?!\S)")
 
 type Table = tuple[tuple[str, ...], Iterable[Row[Any]], list[tuple[tuple[str, ...], Any]]]
-"""The names of labels, some metrics, and the items to measure with the values of their labels."""
+"""A table of metrics: the label names, the metric definitions, and the items to measure with their label values."""
 
 
 @dataclass(frozen=True)
 class Certificate:
-    """A certificate of this host. `renewal` is the command that replaces it, if one does."""
+    """A TLS certificate of this host. `renewal` has the arguments of the command that renews it, or is empty."""
 
     name: str
     file: Path
@@ -55,7 +55,11 @@ class Certificate:
 
 @dataclass(frozen=True)
 class OwnAddress:
-    """The address that this host has `lost`, its `likely` new one, and whether the cluster has yet to learn of one."""
+    """The result of checking this host's address.
+
+    `lost` is the address that the host no longer has, and `likely` its probable new address. `is_pending` means that an
+    address change has not reached the cluster yet.
+    """
 
     lost: str = ""
     likely: str = ""
@@ -63,8 +67,11 @@ class OwnAddress:
 
 
 class Cause(NamedTuple):
-    """A failed drive, a lost host, or a change of a server's drives. It explains the faults of its `nodes`, and of all
-    nodes on its `host`. `name` is the same in all processes. `remedy` follows the sentence about clients and data."""
+    """The root cause of several findings: a failed drive, a lost host, or a change of a server's drives.
+
+    It explains the faults of its `nodes`, and of all nodes on its `host`. `name` is the same in all processes. `remedy`
+    is appended after the sentence about clients and data.
+    """
 
     name: str
     nodes: Collection[str] = ()
@@ -73,7 +80,7 @@ class Cause(NamedTuple):
 
 
 class Noted(NamedTuple):
-    """A finding with what `api.operator.status.causes` needs to know about it."""
+    """A finding, with the attributes by which `api.operator.status.causes` assigns it to a cause."""
 
     finding: Finding
     node: str
@@ -83,34 +90,46 @@ class Noted(NamedTuple):
 
 @dataclass
 class Memory:
-    """What an API process remembers between two readings, because a node that is down cannot report it."""
+    """The state that an API process keeps between status polls, such as facts that a node cannot report while down."""
 
-    drives: dict[int, str] = field(default_factory=dict)  # by slot
-    disk_drives: dict[str, str] = field(default_factory=dict)  # by chunk daemon
-    hosts: dict[str, str] = field(default_factory=dict)  # by chunk daemon
-    folders: dict[tuple[str, str], str] = field(default_factory=dict)  # by host and node; without a node, the cluster's
-    commands: dict[str, str] = field(default_factory=dict)  # by host: `up`, `server` or `autojoin`
-    disks_when_full: dict[str, set[str]] = field(default_factory=dict)  # by full disk: all disks when it became full
-    listed_hosts: list[str] = field(default_factory=list)  # of autojoin, when the list was last readable
+    drives: dict[int, str] = field(default_factory=dict)  # the drive of each member, by the member's slot
+    disk_drives: dict[str, str] = field(default_factory=dict)  # the drive of each chunk daemon
+    hosts: dict[str, str] = field(default_factory=dict)  # the host of each chunk daemon
+    # By host and node; an empty node name means the cluster folder.
+    folders: dict[tuple[str, str], str] = field(default_factory=dict)
+    commands: dict[str, str] = field(default_factory=dict)  # how each host was started: `up`, `server` or `autojoin`
+    # For each full disk, all disks that existed when it became full.
+    disks_when_full: dict[str, set[str]] = field(default_factory=dict)
+    listed_hosts: list[str] = field(default_factory=list)  # autojoin's hosts, from the last successful read of the list
     listing_error: str = ""
-    listing: trio.CapacityLimiter = field(default_factory=lambda: trio.CapacityLimiter(1))  # for that list
-    looking: trio.CapacityLimiter = field(default_factory=lambda: trio.CapacityLimiter(1))  # for the own address
-    probing: dict[str, trio.CapacityLimiter] = field(default_factory=dict)  # for the folder of each chunk daemon
-    has_caught_up: bool = False  # whether a reading has found that the cluster lacks nothing of this host
-    quorum_since_s: float = 0.0  # Unix time of the first reading after an outage; infinite during one
-    schemes: tuple[float, dict[Scheme, list[str]]] = (-math.inf, {})  # until when they are fresh, and their buckets
-    ldap: tuple[float, list[str], list[str]] = (-math.inf, [], [])  # until when, missing policies, failing servers
-    addresses: dict[str, set[str]] = field(default_factory=dict)  # by host name
-    resolved_until: dict[str, float] = field(default_factory=dict)  # by host name
-    outside: trio.CapacityLimiter = field(default_factory=lambda: trio.CapacityLimiter(8))  # for LDAP and DNS
-    minio_folders: trio.CapacityLimiter = field(default_factory=lambda: trio.CapacityLimiter(1))  # a drive may hang
-    minio_found: tuple[list[Path], bool] | None = None  # the folders with MinIO's files, and whether MinIO has run
+    # Limits the threads that read autojoin's list.
+    listing: trio.CapacityLimiter = field(default_factory=lambda: trio.CapacityLimiter(1))
+    # Limits the threads that check this host's address.
+    looking: trio.CapacityLimiter = field(default_factory=lambda: trio.CapacityLimiter(1))
+    # Limits the threads that probe each daemon's folder.
+    probing: dict[str, trio.CapacityLimiter] = field(default_factory=dict)
+    has_caught_up: bool = False  # whether the cluster has fully recovered since this host started
+    quorum_since_s: float = 0.0  # Unix time of the first poll after an outage; infinite during an outage
+    # cache: expiry time, and the buckets of each scheme.
+    schemes: tuple[float, dict[Scheme, list[str]]] = (-math.inf, {})
+    # cache: expiry time, missing policies, failing servers.
+    ldap: tuple[float, list[str], list[str]] = (-math.inf, [], [])
+    addresses: dict[str, set[str]] = field(default_factory=dict)  # DNS cache: the addresses of each host name
+    resolved_until: dict[str, float] = field(default_factory=dict)  # the expiry time of each DNS cache entry
+    # Limits the threads for LDAP and DNS calls.
+    outside: trio.CapacityLimiter = field(default_factory=lambda: trio.CapacityLimiter(8))
+    # One thread at most, because a drive may hang.
+    minio_folders: trio.CapacityLimiter = field(default_factory=lambda: trio.CapacityLimiter(1))
+    # The folders with MinIO's files, and whether MinIO has run since the takeover.
+    minio_found: tuple[list[Path], bool] | None = None
 
 
 @dataclass
 class Survey:
-    """What the nodes have reported for one reading. The subjects add their fields to `facts`. `space` is None without
-    a quorum."""
+    """The reports of all nodes for one status poll. Each section adds its fields to `facts`.
+
+    `space` is None without a quorum.
+    """
 
     config: Config
     meta: MetaClient
@@ -125,16 +144,17 @@ class Survey:
     calls: MetaCalls
     certificates: list[Certificate]
     address: OwnAddress = field(default_factory=OwnAddress)
-    account: str = ""  # of the root key
-    restarting: set[str] = field(default_factory=set)  # hosts that were stopped in order, or are starting
-    covered: set[str] = field(default_factory=set)  # nodes whose state the finding of a host or folder explains
-    is_at_risk: bool = False  # whether some chunks would not survive the loss of an additional zone
+    account: str = ""  # the account of the root key
+    restarting: set[str] = field(default_factory=set)  # hosts that were stopped cleanly, or are starting
+    # Nodes whose state is already explained by a finding about their host or folder.
+    covered: set[str] = field(default_factory=set)
+    is_at_risk: bool = False  # whether some chunks would not survive the loss of one more zone
     _shared: dict[object, Any] = field(default_factory=dict)
     _locks: dict[object, trio.Lock] = field(default_factory=dict)
 
     @property
     def serving(self) -> dict[bytes, NodeStatus | None]:
-        """The disks whose replicas count, with their last status."""
+        """The disks whose replicas count as available, each with its latest status."""
         pairs = zip(self.facts.chunkds, self.daemons, strict=True)
         return {
             node.disk_id: node.status for one, node in pairs if one.state in ("ok", "starting", "full", "read_only")
@@ -142,11 +162,11 @@ class Survey:
 
     @property
     def statuses(self) -> list[NodeStatus]:
-        """The statuses of the serving disks that have sent one."""
+        """The latest statuses of the available disks that have sent one."""
         return [status for status in self.serving.values() if status is not None]
 
     async def shared[T](self, read: Callable[["Survey"], Awaitable[T]]) -> T:
-        """The result of a read that several subjects need. The read runs once."""
+        """Return the result of `read`, which several sections need. The function runs only once per survey."""
         async with self._locks.setdefault(read, trio.Lock()):
             if read not in self._shared:
                 self._shared[read] = await read(self)
@@ -154,14 +174,15 @@ class Survey:
 
 
 class Report:
-    """The findings and metrics of one subject. `before` is `seen` of the subject's previous report, if there is one."""
+    """Collects the findings and metrics of one status section. `before` is the `seen` of its previous report, if
+    any."""
 
     def __init__(self, subject: str, survey: Survey, before: Mapping[Hashable, float] | None) -> None:
         self.noted: list[Noted] = []
         self.backlogs: list[BacklogFacts] = []
         self.tables: list[Table] = []
         self.seen: dict[Hashable, float] = {}
-        self.is_timing = False  # whether a later reading may turn this one into a problem
+        self.is_timing = False  # whether a duration is being measured, so a later poll may find a problem
         self._subject = subject
         self._survey = survey
         self._before = before
@@ -184,9 +205,12 @@ class Report:
         is_effect: bool = False,
         folder: str = "",
     ) -> None:
-        """Add a finding. `words` are its command, which runs on `host`; by default that is the host of this process.
-        `node` is the process at fault. `since_ms` must be a stored time. `passing` and `progress` are as in
-        `Finding`. A finding that `is_effect` follows from any failed drive or lost host, if there is one."""
+        """Add a finding to the report.
+
+        `words` are the arguments of the suggested `trilith` command, which runs on `host` (by default this process's
+        host). `node` is the faulty process. `since_ms` must be a stored time. `passing` and `progress` are as in
+        `Finding`. `is_effect` marks a finding that any failed drive or lost host would explain.
+        """
         facts, folders = self._survey.facts, self._survey.memory.folders
         own = next((one.host for one in facts.services if one.name == facts.api.name), "")
         is_here = host is None or len(facts.hosts) == 1 or host == own != ""
@@ -194,7 +218,8 @@ class Report:
         host = own if host is None else host
         base = self._survey.config.home if is_here else folders.get((host, ""), "")
         command = shlex.join((*words, "--dir", base) if base else words)
-        if not base and words[:1] == ("up",):  # `up` would create a cluster in any other folder; a shell refuses this
+        # `up` in a wrong folder would create a cluster, so add a placeholder that a shell rejects.
+        if not base and words[:1] == ("up",):
             command += " --dir <FOLDER>"
         command = f"{program() if is_here else 'trilith'} {command}" if words else ""
         seen = iso_time(int(1000 * self._first_seen((_NUMBER.sub("", text), words), time.time())))
@@ -204,8 +229,10 @@ class Report:
         self.noted.append(Noted(finding, node, cause, is_effect or progress))
 
     def add_stalled(self, text: str, since_ms: int | None = None, holder: str | None = None) -> None:
-        """Add a finding about work that stands still without an error. `holder` is the steward that has this work; by
-        default it is the holder of the lease."""
+        """Add a finding about work that makes no progress without an error, and suggest restarting its steward.
+
+        `holder` is the steward that is responsible for the work; by default, the holder of the lease.
+        """
         holder = holder or self._survey.workers.steward
         stewards = [one for one in self._survey.facts.services if one.role == "steward"]
         if steward := max(stewards, key=lambda one: one.name == holder, default=None):
@@ -214,13 +241,15 @@ class Report:
             self.add("degraded", f"{text}; the cluster has no steward", since_ms=since_ms)
 
     def is_failing(self, *attempt: Hashable, age_s: float = math.inf) -> bool:
-        """Whether each reading for FAILING_S has found this attempt failed. A process that has just started has no
-        readings, and judges by the age of the work."""
+        """Return whether every status poll for `FAILING_S` has found the same `attempt` failing.
+
+        A process that has just started has no earlier polls, and uses the age of the work, `age_s`, instead.
+        """
         now, self.is_timing = trio.current_time(), True
         return now - self._first_seen(attempt, now - age_s if self._before is None else now) >= FAILING_S
 
     def is_stalled(self, *progress: Hashable, extra_s: float = 0.0) -> bool:
-        """Whether each reading for STALLED_S and `extra_s` has found the same progress."""
+        """Return whether every status poll for `STALLED_S` plus `extra_s` has found the same `progress`."""
         now, self.is_timing = trio.current_time(), True
         return now - self._first_seen(progress, now) >= STALLED_S + extra_s
 
@@ -228,7 +257,8 @@ class Report:
         return self.seen.setdefault(key, (self._before or {}).get(key, now))
 
     def measure[T](self, rows: Iterable[Row[T]], items: Iterable[T], **labels: str) -> None:
-        """Add metrics with a series for each item. `labels` names the attribute that has each label's value."""
+        """Add metrics with one series for each item. `labels` maps each label to the item's attribute with its
+        value."""
         labelled = [(tuple(getattr(one, name) for name in labels.values()), one) for one in items]
         self.tables.append((tuple(labels), rows, labelled))
 
@@ -240,12 +270,15 @@ class Report:
         possible: Collection[str],
         present: Iterable[tuple[str, ...]],
     ) -> None:
-        """Add a gauge that is 1 for an item's present state, which is its last label, and 0 for the other states."""
+        """Add a gauge with one series per possible state, which is 1 for an item's current state and 0 otherwise.
+
+        The state is the last label of each item.
+        """
         items = [((*item, one), one == state) for *item, state in present for one in dict.fromkeys((*possible, state))]
         self.tables.append((labels, [(name, text, float)], items))
 
 
 def listed(names: Sequence[str]) -> str:
-    """The first names, and how many more there are."""
+    """Join the first `NAMES_MAX` names with commas, and add how many more there are."""
     more = f" and {len(names) - NAMES_MAX} more" if len(names) > NAMES_MAX else ""
     return ", ".join(names[:NAMES_MAX]) + more

@@ -1,4 +1,4 @@
-"""The rewrites of existing objects in the status: how far they are, and what stops them."""
+"""The status section for rewrites of existing objects: their progress, and what blocks them."""
 
 import msgspec
 from msgspec.structs import asdict
@@ -11,24 +11,34 @@ from cluster.text import plural
 from metaraft.protocol.model import SpaceInfo
 from metaraft.protocol.queries.rewrites import ListQueued, ListRewrites, RewritesFound
 
-_BUCKETS: Row[int] = ("trilith_rewrite_buckets", "Buckets with versions that must be stored anew.", float)
+_BUCKETS: Row[int] = ("trilith_rewrite_buckets", "Buckets with versions that must be rewritten.", float)
 _SUMS: tuple[Row[RewriteFacts], ...] = (
-    ("trilith_rewrite_waiting_buckets", "Those that wait for a key, disks or space.", lambda one: bool(one.obstacle)),
-    ("trilith_rewrite_left_versions", "Versions to be stored anew.", lambda one: one.left),
-    ("trilith_rewrite_left_bytes", "Their content that is left.", lambda one: one.left_bytes - one.staged_bytes),
-    ("trilith_rewrite_failed_versions", "Versions whose last attempt failed.", lambda one: one.failed),
+    (
+        "trilith_rewrite_waiting_buckets",
+        "Buckets whose rewrite waits for a key, disks or space.",
+        lambda one: bool(one.obstacle),
+    ),
+    ("trilith_rewrite_left_versions", "Versions that are still to be rewritten.", lambda one: one.left),
+    (
+        "trilith_rewrite_left_bytes",
+        "Bytes that are still to be rewritten.",
+        lambda one: one.left_bytes - one.staged_bytes,
+    ),
+    ("trilith_rewrite_failed_versions", "Versions whose last rewrite attempt failed.", lambda one: one.failed),
 )
 
 
 async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
-    """Report each bucket that has versions to rewrite. A conversion that fails is a finding of its worker."""
+    """Report each bucket that has versions to rewrite. A failing conversion is reported as a failing worker instead."""
     survey.facts.rewrites = rewrites = await survey.shared(read_rewrites)
     for one in rewrites:
         if one.obstacle or one.failed:
             severity: Severity = "degraded" if report.is_failing(one.bucket) else "advice"
             report.add(severity, _describe(one), "bucket", "show", one.bucket)
         elif report.is_stalled(one.bucket, one.done, one.staged_bytes):
-            report.add_stalled(f"{_describe(one)}; it does not advance", holder=await _next_holder(survey, one.bucket))
+            report.add_stalled(
+                f"{_describe(one)}; it is making no progress", holder=await _next_holder(survey, one.bucket)
+            )
         else:
             report.add("fact", _describe(one), is_effect=True)
     if space.converting:
@@ -41,7 +51,7 @@ async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
 
 
 async def read_rewrites(survey: Survey) -> list[RewriteFacts]:
-    """The facts of each bucket that has versions to rewrite."""
+    """Return the rewrite progress of each bucket that has versions to rewrite."""
     found = await survey.calls.read_or(ListRewrites(), RewritesFound({}))
     return [
         msgspec.convert(asdict(one) | {"bucket": name}, RewriteFacts) for name, one in sorted(found.buckets.items())
@@ -49,7 +59,7 @@ async def read_rewrites(survey: Survey) -> list[RewriteFacts]:
 
 
 async def _next_holder(survey: Survey, bucket: str) -> str | None:
-    """A steward that has versions of the bucket to rewrite."""
+    """Return the name of a steward that has versions of the bucket to rewrite, or None."""
     for holder, share in (await survey.shared(read_shares) or {}).items():
         if (await survey.calls.read(ListQueued(bucket, limit=1, epoch=share.epoch))).versions:
             return holder
@@ -60,5 +70,5 @@ def _describe(facts: RewriteFacts) -> str:
     percent = 100 * (facts.done_bytes + facts.staged_bytes) // max(1, facts.done_bytes + facts.left_bytes)
     note = f"rewriting the bucket {facts.bucket}: {min(percent, 99)} % done, {plural(facts.left, 'version')} left"
     if facts.obstacle:
-        note += f"; it waits: {facts.obstacle!r}"
+        note += f"; it is blocked: {facts.obstacle!r}"
     return note + (f"; {facts.failed} failed, such as {facts.failure!r}" if facts.failed else "")

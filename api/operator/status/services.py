@@ -1,5 +1,7 @@
-"""The API processes and stewards of all hosts, from the reports of the chunk daemons (`chunkd.pollers`), and the
-memory of this host."""
+"""The status section for the API processes and stewards of all hosts, and for this host's memory limit.
+
+The processes are known from the reports of the chunk daemons (`chunkd.pollers`).
+"""
 
 from collections import defaultdict
 from collections.abc import Container, Sequence
@@ -13,15 +15,19 @@ from cluster.config import Config
 from cluster.limits import MIB
 from cluster.memory import MemoryBudget, memory_budget, shortage
 
-_UP: Row[ServiceFacts] = ("trilith_service_up", "Whether it runs, on whichever host.", lambda one: one.state == "up")
+_UP: Row[ServiceFacts] = (
+    "trilith_service_up",
+    "Whether the API process or steward is running.",
+    lambda one: one.state == "up",
+)
 _MEMORY: tuple[Row[MemoryBudget], ...] = (
     ("trilith_memory_limit_bytes", "The memory limit of this host's processes.", lambda one: one.limit),
-    ("trilith_memory_budget_bytes", "The part of the limit for buffers and caches.", lambda one: one.host_bytes),
+    ("trilith_memory_budget_bytes", "The part of the memory limit for buffers and caches.", lambda one: one.host_bytes),
 )
 
 
 def read(survey: Survey, report: Report) -> None:
-    """Report the processes that are down, or wait for a restart."""
+    """Report the API processes and stewards that are down, or that are waiting for a restart to apply new settings."""
     known = [one for one in survey.facts.services if one.state != "unknown"]
     for one in known:
         if one.state == "down" and one.name not in survey.covered:
@@ -37,8 +43,8 @@ def read(survey: Survey, report: Report) -> None:
     phases = survey.workers.phases
     if waiting := sorted(name for name, phase in phases.items() if phase == "waiting"):
         unhealthy = [one.name for one in known if one.role == "api" and phases.get(one.name, "starting") == "starting"]
-        when = f"after a healthy start of {listed(unhealthy)}" if unhealthy else "one after another"
-        text = f"earlier settings are still in use by {listed(waiting)}; the restarts follow {when}"
+        when = f"once {listed(unhealthy)} has started and is healthy" if unhealthy else "one after another"
+        text = f"the previous settings are still in use by {listed(waiting)}; they will be restarted {when}"
         if survey.workers.restarts_stalled:
             report.add("degraded", f"a change of settings is stalled: {text}", "settings", "list")
         else:
@@ -65,7 +71,7 @@ def _read_memory(survey: Survey, report: Report) -> None:
 
 
 def locate_own(facts: StatusFacts, local_disks: Container[str]) -> None:
-    """If the reports do not reveal the host of this process, take it from the disks behind Unix sockets."""
+    """Set the host of this process from its local disks (those on Unix sockets), if the reports do not reveal it."""
     hosts = {one.host for one in facts.chunkds if one.name in local_disks}
     for one in facts.services:
         if one.name == facts.api.name and not one.host and len(hosts) == 1:
@@ -73,10 +79,11 @@ def locate_own(facts: StatusFacts, local_disks: Container[str]) -> None:
 
 
 def services(config: Config, own_name: str, reports: Sequence[tuple[ChunkdFacts, PollerReport]]) -> list[ServiceFacts]:
-    """The processes that this host's configuration or that of a daemon names. `reports` has each daemon's last one.
+    """Return the API processes and stewards in the configuration of this host or of any daemon's host.
 
-    A process is `up` if a daemon hears it, and `down` if none does although one has listened for long enough. Otherwise
-    it is `unknown`: the daemons have just started, are down, or run a release that does not report.
+    `reports` has each daemon's latest report. A process is `up` if a daemon receives its polls, and `down` if none does
+    although one has listened for long enough. Otherwise it is `unknown`: the daemons have just started, are down, or
+    run a release that does not report.
     """
     roles = {node.name: "api" for node in config.api} | {node.name: "steward" for node in config.steward}
     hosts = defaultdict[str, set[str]](set)

@@ -1,4 +1,4 @@
-"""How the stewards divide repair, rewrites and replication, in the status."""
+"""The status section for the division of repair, rewrite and replication work among the stewards."""
 
 from api.operator.schema import ServiceFacts
 from api.operator.status.report import Report, Survey, listed
@@ -7,11 +7,18 @@ from metaraft.protocol.model import SpaceInfo
 from metaraft.protocol.queries.slices import ListShares, SharesFound
 from metaraft.protocol.slices import NO_SHARE, SLICES, Share
 
-_SLICES: Row[ServiceFacts] = ("trilith_steward_slices", "Slices that it works on, of 64.", lambda one: one.slices)
+_SLICES: Row[ServiceFacts] = (
+    "trilith_steward_slices",
+    "Partitions of the background work, out of 64, that the steward works on.",
+    lambda one: one.slices,
+)
 
 
 async def read(survey: Survey, _space: SpaceInfo, report: Report) -> None:
-    """Report the slices that no steward takes. A steward that is down is a finding of its own."""
+    """Report the slices (partitions of the background work) that no steward works on.
+
+    A steward that is down is reported separately.
+    """
     if (shares := await survey.shared(read_shares)) is None:
         return
     stewards = [one for one in survey.facts.services if one.role == "steward"]
@@ -20,14 +27,18 @@ async def read(survey: Survey, _space: SpaceInfo, report: Report) -> None:
     report.measure([_SLICES], stewards, service="name")
     running = [one for one in stewards if one.state == "up"]
     free = SLICES - sum(share.slices.bit_count() for share in shares.values())
-    if running and free and report.is_failing(*shares.values(), age_s=0.0):  # a hand-over takes seconds
+    # Tolerate a hand-over between stewards, which takes seconds.
+    if running and free and report.is_failing(*shares.values(), age_s=0.0):
         steward = min(running, key=lambda one: one.slices or 0)
-        text = f"no steward works on {free} of {SLICES} slices, so background work such as replication waits"
+        text = (
+            f"no steward works on {free} of {SLICES} partitions of the background work, "
+            "so work such as replication is delayed"
+        )
         if absent := [one.name for one in running if one.name not in shares]:
             text += f"; {listed(absent)} may need an upgrade"
         report.add("degraded", text, "process", "restart", steward.name, host=steward.host)
 
 
 async def read_shares(survey: Survey) -> dict[str, Share] | None:
-    """The share of each steward; None below level 4."""
+    """Return the slices of background work that each steward holds, or None below feature level 4."""
     return (await survey.calls.read_or(ListShares(), SharesFound(None))).shares

@@ -1,4 +1,4 @@
-"""What slows the cluster, as measured: a drive, the processors or the memory of a host (`cluster.waits`), or a link."""
+"""The status section for measured bottlenecks: a drive, a host's CPU or memory (`cluster.waits`), or a network link."""
 
 from functools import partial
 
@@ -8,29 +8,40 @@ from api.runtime.http.counters import Row
 from cluster.waits import Pressure
 
 MEMBER_SYNC_S = 0.025
-"""An SSD syncs within a few milliseconds. Virtual disks often claim to spin, so only the measured time counts."""
+"""The fsync time above which a member's drive is reported as slow.
+
+An SSD syncs within a few milliseconds. Virtual disks often claim to be rotational, so only the measured time counts.
+"""
 
 PAGE_S = 0.002
-"""An SSD reads a page in far less time, also over a network."""
+"""The page read time above which a member's drive is reported as slow. An SSD is far faster, even over a network."""
 
 DISK_SYNC_S = 0.25
-"""Chosen: several times what a hard drive needs for a whole chunk."""
+"""The fsync time above which a data drive is reported as slow: several times what a hard drive needs for a chunk."""
 
 LINK_S = 0.02
-"""Chosen: far more than a round trip within one region."""
+"""The round-trip time above which a link is reported as slow: far more than is usual within one region."""
 
 BUSY_LINK_S = 0.1
-"""Busy processors can delay each of several round trips by up to this time."""
+"""The threshold that replaces `LINK_S` for overloaded hosts, whose busy CPUs can delay round trips by this much."""
 
 _PRESSURE: tuple[Row[Pressure], ...] = (
-    ("trilith_service_cpu_wait_ratio", "Share of the time that it waits for a processor.", lambda one: one.waiting),
-    ("trilith_service_page_reads_per_second", "Pages read for lack of memory.", lambda one: one.faults_per_s),
+    ("trilith_service_cpu_wait_ratio", "Share of the time that the process waits for a CPU.", lambda one: one.waiting),
+    (
+        "trilith_service_page_reads_per_second",
+        "Pages per second that the process reads back for lack of memory.",
+        lambda one: one.faults_per_s,
+    ),
 )
-_LINK: Row[float] = ("trilith_host_round_trip_seconds", "The quickest recent call to a disk of that host.", float)
+_LINK: Row[float] = (
+    "trilith_host_round_trip_seconds",
+    "Duration of the fastest recent call to a disk of the host.",
+    float,
+)
 
 
 def read(survey: Survey, report: Report) -> None:
-    """Report each cause of slowness as advice."""
+    """Add an advice finding for each measured bottleneck."""
     facts, pressures = survey.facts, survey.workers.pressures
     trips, strained = dict[str, float](), set[str]()
     for host in facts.hosts:
@@ -53,10 +64,10 @@ def read(survey: Survey, report: Report) -> None:
 def _report_host(survey: Survey, host: HostFacts, pressures: list[Pressure], report: Report) -> None:
     name, advise = host.name or "this host", partial(report.add, "advice", host=host.name)
     waiting = max((one.waiting for one in pressures if one.lacks_processor), default=0.0)
-    delays = [f"an API process waits for them {100 * waiting:.0f} % of the time"] if waiting else []
+    delays = [f"an API process waits for a CPU {100 * waiting:.0f} % of the time"] if waiting else []
     if faults := sum(one.faults_per_s for one in pressures):
         advise(f"{name} lacks memory: its API processes read {faults:.0f} pages a second back from a drive; add memory")
-        return  # that slows the syncs and keeps the processors busy
+        return  # lack of memory also slows syncs and loads the CPUs, so skip those findings
     for member in survey.members:
         if member.name in host.members and member.page_s > PAGE_S:
             text = f"the database of {member.name} does not fit into memory, and its drive is slow"

@@ -1,14 +1,14 @@
-"""Decides whether a host may stop, for the status, the health checks and `trilith down`.
+"""Decides whether a host can be stopped safely, for the status, the health checks and `trilith down`.
 
 A host may stop if all of these hold:
 
-* The current members of the other hosts are a majority.
+* The up-to-date members of the other hosts are a majority.
 * Another host serves clients.
 * The working disks of the other hosts can acknowledge a write of each scheme.
-* Each chunk stays readable. That follows from the schemes once all chunks have their replicas in different zones. So
-  no host with a working disk may stop before the repair has ended.
+* Each chunk stays readable. That follows from the schemes once all chunks have their replicas in different zones. So no
+  host with a working disk may stop before the repair has finished.
 
-What is not known counts against a stop.
+If a condition cannot be determined, the host may not stop.
 """
 
 from collections.abc import Iterator
@@ -19,11 +19,11 @@ from api.operator.status.report import Survey, listed
 from metaraft.protocol.model import Coded, Replicated, SpaceInfo, scheme_for
 
 SUBJECTS = ("replicas", "protection")
-"""The subjects of the status that must have been read. They also read the schemes of the buckets."""
+"""The status sections that the decision needs. Reading them also loads the schemes of the buckets."""
 
 
 def why_needed(survey: Survey, host: HostFacts) -> str:
-    """Why the host may not stop; empty if it may."""
+    """Return the reason why the host cannot be stopped safely, or the empty string if it can."""
     facts = survey.facts
     if len(facts.hosts) == 1:
         return "it is the only host"
@@ -40,7 +40,7 @@ def why_needed(survey: Survey, host: HostFacts) -> str:
 
 
 def why_catching_up(survey: Survey, host: HostFacts) -> str:
-    """What the cluster still lacks after the start of this host; empty if nothing."""
+    """Return the reason why the cluster has not fully recovered since this host started, or the empty string."""
     idle = [one.name for one in survey.facts.chunkds if one.name in host.disks and one.state in ("down", "starting")]
     if behind := [*_members_behind(survey), *idle]:
         return f"down or catching up: {listed(behind)}"
@@ -48,8 +48,10 @@ def why_catching_up(survey: Survey, host: HostFacts) -> str:
 
 
 def has_started_last(survey: Survey, host: HostFacts) -> bool:
-    """Whether other hosts serve clients, and all of them have started before this host. Each process reports its own
-    time of start, so all hosts find the same order."""
+    """Return whether other hosts serve clients, and all of them started before this host.
+
+    Each process reports its own start time, so all hosts arrive at the same order.
+    """
     started, serving = survey.workers.started_s, _serving_apis(survey)
     up = {one.host for nodes in (survey.facts.members, survey.facts.chunkds) for one in nodes if one.up}
     own = min(started.get(name, 0.0) for name in {survey.facts.api.name, *serving.intersection(host.services)})
@@ -67,7 +69,7 @@ def _serving_apis(survey: Survey) -> set[str]:
 
 
 def _members_behind(survey: Survey) -> list[str]:
-    """The counted members that could not help with a commit."""
+    """Return the voting members that could not acknowledge a commit now."""
     leader = next((one.slot for one in survey.members if one.name == survey.facts.leader), None)
     return [
         one.name
@@ -79,8 +81,9 @@ def _members_behind(survey: Survey) -> list[str]:
 
 def _unfinished_repair(survey: Survey) -> str:
     short = survey.facts.under_replicated
-    if short is not None and (short.at_least or short.chunks != short.lost):  # no repair brings a lost chunk back
-        return "chunks lack replicas until all disks are back and the repair has ended"
+    # Ignore lost chunks, because no repair brings them back.
+    if short is not None and (short.at_least or short.chunks != short.lost):
+        return "chunks lack replicas until all disks are back and the repair has finished"
     return ""
 
 
@@ -90,7 +93,10 @@ def _needs_of_disks(survey: Survey, space: SpaceInfo, host: HostFacts) -> Iterat
         return
     targets, (_, buckets) = survey.nodes.targets(space), survey.memory.schemes
     users = {one.storage_class.scheme: f"the class {name}" for name, one in space.classes.items()}
-    users |= {scheme: f"the bucket {names[0]}" if names else "a former coding" for scheme, names in buckets.items()}
+    users |= {
+        scheme: f"the bucket {names[0]}" if names else "a previous erasure coding scheme"
+        for scheme, names in buckets.items()
+    }
     for scheme, user in (users or {Replicated(survey.config.copies): "new buckets"}).items():
         left = {one: up[one].state for one in targets.spread(scheme.pool) if one in up and one not in own}
         if any(too_few(targets.zones, one, left) for one in (scheme, scheme_for(scheme, 0))):

@@ -1,4 +1,4 @@
-"""A takeover of MinIO's folders in the status: its accepted losses, and the files that MinIO has left."""
+"""The status section for a takeover of MinIO's drives: the accepted losses, and the files that MinIO has left."""
 
 from pathlib import Path
 
@@ -12,12 +12,12 @@ from cluster.local.takeover import MINIO_NAME, REPORT_FILE, may_have_run, minio_
 from cluster.text import plural
 from metaraft.protocol.model import SpaceInfo
 
-_LOOK_S = 1.0  # the subject `folders` reports a drive that hangs
+_LOOK_S = 1.0  # a timeout is ignored: the `folders` section reports a hanging drive
 _LOSSES: Row[int] = ("trilith_takeover_losses", "Items of MinIO whose loss was accepted at the takeover.", float)
 
 
 async def read(survey: Survey, _space: SpaceInfo, report: Report) -> None:
-    """Report nothing unless the cluster has taken over from MinIO."""
+    """Report the result of a finished takeover from MinIO, and the files that MinIO has left. Otherwise do nothing."""
     config = survey.config
     if not (state := config.takeover) or not state.finished:
         return
@@ -26,7 +26,7 @@ async def read(survey: Survey, _space: SpaceInfo, report: Report) -> None:
     if state.losses:
         names = ", ".join(state.first_losses) + ", ..." * (state.losses > len(state.first_losses))
         text = f"the takeover from MinIO left out {plural(state.losses, 'item')}: {names}"
-        report.add("advice", f"{text}; its start wrote the reasons to .trilith/{REPORT_FILE}")
+        report.add("advice", f"{text}; the reasons are in .trilith/{REPORT_FILE}")
     if (memory := survey.memory).minio_found is None or not is_asleep():
         with trio.move_on_after(_LOOK_S):
             memory.minio_found = await trio.to_thread.run_sync(
@@ -45,10 +45,10 @@ async def read(survey: Survey, _space: SpaceInfo, report: Report) -> None:
         names += " and the folders of the other buckets" * (len(state.first_buckets) > NAMES_MAX)
         first = f"read .trilith/{REPORT_FILE}, and " * bool(state.losses or state.notes)
         if state.moves:
-            text = f"the move has left MinIO's settings and all that was not carried over in {where}"
-            report.add("advice", f"{text}. When you need neither, {first}delete {names} there. Keep .trilith")
+            text = f"the takeover has left MinIO's settings and everything that was not moved in {where}"
+            report.add("advice", f"{text}. When you no longer need them, {first}delete {names} there. Keep .trilith")
         else:
-            advice = f"When you need no way back, {first}delete {names} there. Keep .trilith"
+            advice = f"When you no longer need to return to MinIO, {first}delete {names} there. Keep .trilith"
             report.add("advice", f"MinIO's files are still in {where}. {advice}")
 
 

@@ -1,4 +1,4 @@
-"""The background work of all API processes and stewards in the status (`api.core.data.worker_reports`)."""
+"""The status section for the background workers of all API processes and stewards (`api.core.data.worker_reports`)."""
 
 import math
 import time
@@ -11,29 +11,36 @@ from api.runtime.workers.states import WorkerState
 from cluster.text import plural
 
 _OF_OUTSIDE_SERVICES = ("alerts", "audit_webhook", "vault_tokens")
-"""Their errors name the remedy."""
+"""The workers that call external services. Their error messages already include the remedy."""
 
 _OF_DRIVES = ("NoSpace", "DriveReadOnly", "DriveHangs", "WrongClusterKey")
-"""Error codes that end when the drive takes writes again, or has the right key file."""
+"""The error codes of drive faults. They clear when the drive accepts writes again, or has the right key file."""
 
 _OF_DISKS = ("audit_file", "garbage_collection", "orphans")
-"""The workers that fail while a drive does."""
+"""The workers that fail as a consequence of a failed drive."""
 
 _OF_PLAIN_PORTS = ("object_https", "operator_https")
-"""They attempt nothing (`api.runtime.server.public_port`). Their error is the whole finding, with its remedy."""
+"""The placeholder workers that only report a port without HTTPS (`api.runtime.server.public_port`).
+
+Their error is the whole finding, including the remedy.
+"""
 
 _OF_PUBLIC_PORTS = ("object_public_port", "operator_public_port")
-"""Their first error already keeps clients out."""
+"""The workers that open the public ports. Even their first error means that clients cannot connect."""
 
 _WORKERS: tuple[Row[WorkerFacts], ...] = (
-    ("trilith_worker_failing", "Whether it keeps failing or hangs.", lambda one: one.state in ("failing", "stuck")),
-    ("trilith_worker_success_timestamp_seconds", "Its last success, Unix time.", lambda one: one.succeeded_s),
-    ("trilith_worker_error_timestamp_seconds", "Its last error, Unix time.", lambda one: one.error_s),
+    (
+        "trilith_worker_failing",
+        "Whether the worker keeps failing or hangs.",
+        lambda one: one.state in ("failing", "stuck"),
+    ),
+    ("trilith_worker_success_timestamp_seconds", "The worker's last success, Unix time.", lambda one: one.succeeded_s),
+    ("trilith_worker_error_timestamp_seconds", "The worker's last error, Unix time.", lambda one: one.error_s),
 )
 
 
 def read(survey: Survey, report: Report) -> None:
-    """Report each worker, and the processes that report none."""
+    """Report each failing or stuck worker, and the processes that send no worker reports."""
     facts, by_process, memory = survey.facts, survey.workers.by_process, survey.memory
     memory.quorum_since_s = math.inf if survey.space is None else min(memory.quorum_since_s, time.time())
     running = [service for service in facts.services if service.state == "up"]
@@ -44,15 +51,22 @@ def read(survey: Survey, report: Report) -> None:
             if survey.space is not None:  # without a quorum most workers fail, which would bury the cause
                 _report_worker(one, service, memory.quorum_since_s, report)
     if silent := [service.name for service in running if service.name not in by_process]:
-        # This is normal during a rolling upgrade, which waits for the state `ok` before each step.
-        report.add("advice", f"not known: the workers of {listed(silent)} (just started, or an earlier release)")
+        # Only advice: this is normal during a rolling upgrade, which waits for the state `ok` before each step.
+        report.add(
+            "advice",
+            f"the state of the workers is not known for {listed(silent)} (just started, or running an earlier release)",
+        )
     elif survey.workers.steward is None and any(one.role == "steward" for one in running) and report.is_stalled():
         report.add_stalled("no steward holds the lease, so no background work is done")
     report.measure(_WORKERS, facts.workers, service="process", worker="name")
 
 
 def _report_worker(state: WorkerState, service: ServiceFacts, quorum_since_s: float, report: Report) -> None:
-    """A worker that has not tried again since an outage only waits for the end of its backoff."""
+    """Add a finding for a worker that is failing or stuck.
+
+    A worker that has not retried since the quorum returned gets only advice, because it is just waiting for its
+    backoff.
+    """
     is_failing = state.condition == "failing" and (state.error_at or 0) > quorum_since_s
     if (since_s := state.failing_since if state.stuck_since is None else state.stuck_since) is None:
         return
@@ -67,5 +81,5 @@ def _report_worker(state: WorkerState, service: ServiceFacts, quorum_since_s: fl
         add("degraded", f"the worker {state.name} of {name} hangs", "process", "restart", name)
     elif not is_failing or state.name in _OF_OUTSIDE_SERVICES or state.error.partition(":")[0] in _OF_DRIVES:
         add(severity, text, is_effect=state.error.partition(":")[0] in _OF_DRIVES)
-    else:  # the worker retries by itself, so a restart would only hide the error
+    else:  # suggest the log: the worker retries automatically, so a restart would only hide the error
         add(severity, text, "logs", name, "--level", "warning", is_effect=state.name in _OF_DISKS)

@@ -1,4 +1,4 @@
-"""Reads a trace page by page. The cursor has all state of a reader, so any API process can serve its next page."""
+"""Reads a trace page by page. The cursor holds all state of a reader, so any API process can serve the next page."""
 
 import re
 import secrets
@@ -16,44 +16,46 @@ from chunkd.protocol.messages import TRACE_TOPIC, RelayRequest
 from cluster.errors import Refused, Unavailable
 
 READERS_MAX = 16
-"""Traces at a time in the cluster (each may get a copy of every request)."""
+"""The maximum number of concurrent traces in the cluster. Each may receive a copy of every request."""
 
 SILENT_S = 2.0
-"""A page waits this long for the report of each process."""
+"""How long a page waits for the reports of all API processes."""
 
 START_S = 5.0
-"""Replaces `SILENT_S` for the first page, because a process first has to notice the reader."""
+"""How long the first page waits instead of `SILENT_S`. It is longer, because each process must first notice the
+reader."""
 
 PAGE_MAX = 20_000
-"""A page with this many requests ends early, and then names no process as unreachable."""
+"""The number of requests at which a page is returned early. Such a page lists no process as unreachable."""
 
 PARAMETERS = {
     "bucket": (r".{1,255}", "the name of a bucket"),
     "user": (r".{1,255}", "the name of a user"),
-    "status": (r"[1-5](\d\d|xx)(,[1-5](\d\d|xx)){0,19}", "like 404, or like 403,5xx"),
+    "status": (r"[1-5](\d\d|xx)(,[1-5](\d\d|xx)){0,19}", "a status such as 404, or a list such as 403,5xx"),
     "ms_min": (r"\d{1,10}", "a whole number of milliseconds"),
     "cursor": (r"[0-9a-f]{16}\.([0-9a-f]{2}){1,32}\.\d{1,18}", "the cursor of the previous page"),
 }
-"""The pattern of each query parameter, and that pattern in words."""
+"""The regular expression for each query parameter, and its description for error messages."""
 
 
 async def read_page(nodes: Nodes, own_apis: Collection[str], query: Mapping[str, str]) -> TracePage:
-    """The next page, once each process has reported. `own_apis` are the processes in this host's configuration.
+    """Return the next page of a trace, once each API process has reported or the wait has timed out.
 
-    Raises Refused (InvalidArgument), Unavailable.
+    `own_apis` are the API processes in this host's configuration. Raises Refused (InvalidArgument) for an invalid
+    query, and Unavailable if too many traces are running or the relay cannot be reached.
     """
     watch, boot, after = _parse(query)
     announcement = RelayRequest(TRACE_TOPIC, msgspec.msgpack.encode(watch))
     if watch not in (watches := await read_watches(nodes)):
         if len(watches) >= READERS_MAX:
-            text = f"{READERS_MAX} traces are running; end one, and try again"
+            text = f"the limit of {READERS_MAX} concurrent traces is reached; stop one, and try again"
             raise Unavailable("SlowDown", text, limit={"traces_max": READERS_MAX}, retry_after_s=10)
-        await broadcast(nodes, announcement)  # a process polls only a few daemons each second
+        await broadcast(nodes, announcement)  # notify all daemons, because each process polls only a few per second
     await exchange(nodes, announcement)
     until, expected = trio.current_time() + (SILENT_S if boot else START_S), {*own_apis, *nodes.known_apis()}
     requests: list[TracedRequest] = []
     dropped, gap = Counter[str](), False
-    extras: dict[str, int] = {}  # by node, as its first process has reported
+    extras: dict[str, int] = {}  # the number of extra processes of each node, as its first process reports
     heard_extras = defaultdict[str, set[int]](set)
     while True:
         page = await exchange(nodes, RelayRequest(topic=watch.topic, boot=boot, after=after))
@@ -76,7 +78,7 @@ async def read_page(nodes: Nodes, own_apis: Collection[str], query: Mapping[str,
 
 
 def _parse(query: Mapping[str, str]) -> tuple[Watch, bytes, int]:
-    """The reader, and its position in the relay."""
+    """Parse the query into the reader's filter and its position in the relay."""
     for name, value in query.items():
         pattern, words = PARAMETERS[name]
         if not re.fullmatch(pattern, value, re.ASCII):

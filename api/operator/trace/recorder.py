@@ -1,4 +1,4 @@
-"""Sends the requests of this process to those who watch them. Without a reader it only waits for an event."""
+"""Sends the finished requests of this process to the readers of traces. Without a reader, it stays idle."""
 
 import os
 import time
@@ -21,7 +21,7 @@ from metaraft.protocol.model import DEFAULT_BUCKET
 REPORT_S = 0.25
 
 BATCH_MAX = 1000
-"""Requests in one report to one reader; additional ones are counted as dropped."""
+"""The maximum number of requests in one report to one reader. Additional requests are counted as dropped."""
 
 PATH_BYTES_MAX = 1200
 
@@ -30,13 +30,13 @@ _OF_BUCKETS = "arn:aws:s3:::"
 
 
 async def read_watches(nodes: Nodes) -> set[Watch]:
-    """The readers that have announced themselves recently. Raises Unavailable."""
+    """Return the filters of the readers that announced themselves recently. Raises Unavailable without a relay."""
     page = await exchange(nodes, RelayRequest(topic=TRACE_TOPIC))
     return {msgspec.msgpack.decode(one.body, type=Watch) for one in page.messages}
 
 
 class Recorder:
-    """Observes the ports of this process while somebody watches. `extras` counts its extra processes."""
+    """Records the requests on this process's ports while a trace is running. `extras` counts its extra processes."""
 
     def __init__(self, nodes: Nodes, ports: Sequence[ObjectPort], extras: Callable[[], int]) -> None:
         self._nodes = nodes
@@ -45,7 +45,7 @@ class Recorder:
         self._batches: dict[Watch, Batch] = {}
 
     async def run(self) -> None:
-        """Report until cancelled."""
+        """Record and send requests whenever a trace is running, until cancelled."""
         while True:
             await self._nodes.traced.park()
             for port in self._ports:
@@ -55,7 +55,7 @@ class Recorder:
                 port.observer = None
 
     async def _report_while_watched(self) -> None:
-        seen_at: dict[Watch, float] = {}  # a relay that has just taken over does not know the readers yet
+        seen_at: dict[Watch, float] = {}  # remember readers, because a new relay does not have their announcements yet
         while True:
             with suppress(TrilithError):
                 seen_at |= dict.fromkeys(await read_watches(self._nodes), trio.current_time())
@@ -100,7 +100,7 @@ class Recorder:
 
 
 def _bucket_of(notes: Notes, path: str) -> str:
-    """The bucket of a request. For one that was refused before any decision, only the path shows it."""
+    """Return the bucket of a request. If the request was rejected before authorization, derive it from the path."""
     if notes.resource.startswith(_OF_BUCKETS):
         return notes.resource.removeprefix(_OF_BUCKETS).partition("/")[0].removeprefix("*")
     if notes.resource or notes.operation.startswith("operator:") or path.startswith("/console"):

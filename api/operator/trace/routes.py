@@ -11,13 +11,14 @@ from cluster.config import Config
 
 
 def trace_blueprint(nodes: Nodes, config: Config) -> Blueprint:
-    """The route of the trace."""
+    """Return the route `/trace`."""
     blueprint = Blueprint("trace", __name__)
 
     @blueprint.get("/trace")
     @described(action="trilith:TraceRequests", returns=TracePage, query=tuple(PARAMETERS))
     async def trace_requests() -> ResponseReturnValue:
-        """The requests that have ended on any host since the previous page. A call without a cursor begins a trace."""
+        """List the requests that finished on any host since the previous page. A call without a cursor starts a
+        trace."""
         page = await read_page(nodes, [api.name for api in config.api], request.parameters(*PARAMETERS))
         return jsonify(page), NO_STORE
 

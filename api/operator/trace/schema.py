@@ -4,8 +4,11 @@ import msgspec
 
 
 class TracedRequest(msgspec.Struct, frozen=True):
-    """A request that has ended at `time`. It has no query, header or body, because these may contain secrets. `user` is
-    empty unless the request has proved a key."""
+    """A traced request that finished at `time`.
+
+    The query, headers and body are omitted, because they may contain secrets. `user` is empty unless the request was
+    authenticated.
+    """
 
     time: str
     process: str
@@ -26,8 +29,9 @@ class TracedRequest(msgspec.Struct, frozen=True):
 class TracePage(msgspec.Struct):
     """The requests since the previous page. Pass `cursor` with the same filter for the next page, within 10 seconds.
 
-    `processes` have reported since the previous page. The requests of `unreachable` processes are missing, and so are
-    the numbers in `dropped`, by process. With `gap`, an unknown number of additional requests may be missing.
+    `processes` lists the API processes that have reported since the previous page. The requests of the `unreachable`
+    processes are missing. `dropped` counts other missing requests, by process. If `gap` is true, an unknown number of
+    additional requests may be missing.
     """
 
     requests: list[TracedRequest]
@@ -39,7 +43,7 @@ class TracePage(msgspec.Struct):
 
 
 class Watch(msgspec.Struct, frozen=True, array_like=True):
-    """A reader's topic and filter. Each of `statuses` is the beginning of a status, such as `404` or `5`."""
+    """The relay topic and the filter of a trace reader. Each of `statuses` is a status prefix, such as `404` or `5`."""
 
     topic: str
     bucket: str = ""
@@ -48,7 +52,7 @@ class Watch(msgspec.Struct, frozen=True, array_like=True):
     ms_min: int = 0
 
     def matches(self, request: TracedRequest) -> bool:
-        """Whether a request passes all parts of the filter."""
+        """Return whether a request passes all parts of the filter."""
         return (
             self.bucket in ("", request.bucket)
             and self.user in ("", request.user)
@@ -58,7 +62,7 @@ class Watch(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Batch(msgspec.Struct, array_like=True):
-    """What one process reports to one reader. `dropped` counts the requests that it could not send.
+    """The traced requests that one process sends to one reader. `dropped` counts the requests that it could not send.
 
     Extra processes (`api.operator.extras`) report under the name of their node. Each sends its `extra_pid`, and the
     first process sends the number of `extras`.
