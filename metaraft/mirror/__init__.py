@@ -1,1 +1,1 @@
-"""The mirror: a current copy of a member's metadata on a data drive of its host."""
+"""The mirror: an up-to-date copy of a member's metadata on one of its host's data drives."""

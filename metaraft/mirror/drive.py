@@ -1,7 +1,7 @@
-"""The folder of a chunk daemon as a member uses it. Its drive may fail or hang at any time.
+"""A member's access to a chunk daemon's folder, where it keeps its mirror. That drive may fail or hang at any time.
 
-Each access runs in a thread that the member can abandon, and leaves no file open. No file is mapped into memory: a
-failing drive would kill the member by SIGBUS, and a hanging one would hold the interpreter lock.
+Each access runs in a thread that the member can abandon, and leaves no file open. No file is mapped into memory,
+because a failing drive would kill the member with SIGBUS, and a hanging drive would hold the interpreter lock.
 """
 
 import math
@@ -18,15 +18,17 @@ from cluster.mirror_folders import MirrorFolder, mirror_folders, own_disk_id
 from cluster.volumes import volume_of
 
 HANG_S = 30.0
-"""A drive that needs longer for one access hangs (a sleeping drive must have time to start)."""
+"""The timeout for one access to a data drive, after which the drive counts as hung. It leaves a sleeping drive time to
+spin up."""
 
 REMOVAL_S = 300.0
-"""Freeing the blocks of a large mirror may take this much longer than other accesses."""
+"""The additional timeout for deleting a mirror, because freeing the blocks of a large file is slow."""
 
 BACKOFF = Backoff(5.0, 600.0)
 
 FULL_RETRY_S = 20.0
-"""A full drive may get room at any time. It waits no longer than this, or ten times its failed attempt."""
+"""The longest backoff for a full drive, which may get free space at any time. If ten times the duration of the failed
+attempt is longer, that applies instead."""
 
 
 class DriveFacts(NamedTuple):
@@ -35,8 +37,11 @@ class DriveFacts(NamedTuple):
 
 
 class Drive:
-    """The disk of the daemon `name`. `facts` is None while it cannot be read. `resolved`, `device` and `disk_id` are
-    from the last successful read. `problem` is the last error."""
+    """A data drive that can store a mirror: the disk of the chunk daemon `name`.
+
+    `facts` is None while the drive cannot be read. `resolved`, `device` and `disk_id` are from the last successful
+    read. `problem` is the last error.
+    """
 
     def __init__(self, name: str, folder: Path, cluster_id: str) -> None:
         self.name = name
@@ -47,8 +52,9 @@ class Drive:
         self.failures = 0
         self._cluster_id = cluster_id
         self._retry_at = -math.inf
-        self._deadlines: dict[object, float] = {}  # of the running threads
-        self._threads = trio.CapacityLimiter(math.inf)  # abandoned threads must not use up the member's limiter
+        self._deadlines: dict[object, float] = {}  # deadlines of the accesses that are running in threads
+        # A separate limiter, so that abandoned threads do not use up the member's.
+        self._threads = trio.CapacityLimiter(math.inf)
 
     @property
     def works(self) -> bool:
@@ -59,7 +65,7 @@ class Drive:
         return [] if self.facts is None else self.facts.folders
 
     def note_failure(self, error: Exception, wasted_s: float = 0.0) -> None:
-        """Leave the drive alone for a while, and at least for as long as the failed attempt took."""
+        """Record an error and back off from the drive, for at least as long as the failed attempt took (`wasted_s`)."""
         self.failures += 1
         self.problem = reason_of(error)
         wait_s = BACKOFF.after(self.failures)
@@ -78,8 +84,12 @@ class Drive:
             self.facts, self.problem = None, reason_of(error)
 
     async def call[*A, T](self, access: Callable[[*A], T], *arguments: *A, extra_s: float = 0.0) -> T:
-        """Run `access` if the folder is a disk of this cluster. It may go on after a cancel. Raises OSError,
-        Unavailable (NoDisk; DriveHangs, at once while an earlier access hangs)."""
+        """Run `access` in a thread, after checking that the folder is a disk of this cluster.
+
+        The thread may keep running after a cancellation. Raises OSError if the drive fails, and Unavailable if the
+        folder is not such a disk (NoDisk) or the access times out (DriveHangs). While an earlier access hangs,
+        DriveHangs is raised immediately.
+        """
         now, token = trio.current_time(), object()
         deadline = now + HANG_S + extra_s
 
@@ -94,7 +104,7 @@ class Drive:
         if all(now < one for one in self._deadlines.copy().values()):
             with trio.move_on_at(deadline):
                 return await trio.to_thread.run_sync(run, abandon_on_cancel=True, limiter=self._threads)
-        raise Unavailable("DriveHangs", f"the drive of {self.folder} hangs")
+        raise Unavailable("DriveHangs", f"the drive of {self.folder} is not responding")
 
     def _disk_id(self) -> str:
         return own_disk_id(self.folder, self._cluster_id)
@@ -105,17 +115,21 @@ def reason_of(error: Exception) -> str:
 
 
 def device_of(folder: Path) -> str:
-    """A name that the folders of one drive share. Blocking. Raises OSError."""
+    """Return an id that is the same for all folders on one drive. Blocks. Raises OSError if the folder cannot be
+    read."""
     return volume_of(folder).drive or str(folder.stat().st_dev)
 
 
 def write_at(file: Path, offset: int, data: bytes, *, appends: bool = True) -> None:
-    """Write durably. The page cache is left to the database. Blocking. Raises OSError."""
+    """Write `data` durably at `offset`, and drop it from the page cache, which the database needs. Blocks.
+
+    Raises OSError if the write fails, or if `appends` is set and `offset` is not the end of the file.
+    """
     disk = Disk()
     fd = disk.open(file)
     try:
         if appends and (size := disk.size(fd)) != offset:
-            raise OSError(f"{file} has {size} bytes, not {offset}")
+            raise OSError(f"{file} has {size} bytes, but {offset} were expected")
         write_all(disk, fd, data, offset)
         disk.fdatasync(fd)
         disk.drop_cache(fd)

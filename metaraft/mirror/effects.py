@@ -1,4 +1,4 @@
-"""What a log entry means for a mirror. Pure."""
+"""Classifies log entries by how much they matter to a mirror. Does no I/O."""
 
 from enum import IntEnum
 
@@ -12,10 +12,12 @@ from metaraft.raft.membership import CHANGE, is_batch
 
 class Effect(IntEnum):
     ROUTINE = 0
-    """Leases, time, and what an idle cluster repeats by itself. A recovery does not need it."""
+    """The entry has only lease renewals, clock updates and other commands that an idle cluster repeats. A recovery does
+    not need it."""
     CHANGES = 1
     ERASES = 2
-    """It removes something that the operator wants gone, and that the mirror keeps until its next base."""
+    """The entry erases something, such as a key, that the mirror keeps until its next full copy (its base) is
+    written."""
 
 
 _ROUTINE = (
@@ -53,7 +55,7 @@ class _Command(msgspec.Struct, gc=False):
 
 
 class _Envelope(msgspec.Struct, array_like=True, gc=False):
-    """The start of an `Envelope`. The decoder skips all other fields, and most of the command."""
+    """The first fields of an `Envelope`. The decoder skips all other fields, and most of the command."""
 
     version: int
     space: int
@@ -71,7 +73,7 @@ _decode = msgspec.msgpack.Decoder(_Batch).decode
 
 
 def effect_of(entry: bytes) -> Effect:
-    """The strongest effect of the commands in an entry, whether or not they are refused."""
+    """Return the strongest effect among the commands in a log entry, whether or not the state machine refuses them."""
     if not is_batch(entry):
         return Effect.CHANGES if entry[:1] == CHANGE else Effect.ROUTINE
     try:

@@ -1,11 +1,14 @@
-"""Keeps one member's mirror current: chooses its drive, continues or renews it, scrubs it, and removes stale mirrors.
+"""Keeps a member's mirror up to date: chooses its drive, continues or renews it, scrubs it, and removes stale mirrors.
 
-* No request waits for a mirror, and no error of a data drive ends the member. Each drive and each mirror has a task of
-  its own, so a drive that hangs delays no other.
-* While a new base is written and verified, which may take hours, the old mirror gets all entries.
-* Mirrors are removed only once this member has a current one, or is to have none.
-* If all members are on this host and it has no other drive, the first member keeps a mirror on its own drive, for
-  `metaraft.repair`. That mirror alone is removed before its renewal if the drive has no room for both.
+A mirror consists of a **base**, which is a full copy of the database, and the log entries after the base.
+
+* No request waits for a mirror, and no error of a data drive stops the member. Each drive and each mirror has its own
+  task, so a drive that hangs delays no other drive.
+* While a new base is written and verified, which may take hours, the old mirror still gets all entries.
+* Mirrors are removed only once this member has an up-to-date mirror, or should not have one.
+* If all members are on this host and the host has no other drive, the first member keeps a mirror on its own drive, for
+  `metaraft.repair`. Only such a mirror is removed before its renewal if the drive has no space for both the old and the
+  new one.
 """
 
 import math
@@ -48,43 +51,53 @@ from metaraft.snapshot.snapshot_file import SnapshotInfo
 from metaraft.storage.applier import failing_disk
 
 INTERVAL_S = 1.0
-"""Interval of writes and of decisions."""
+"""How often new entries are written to the mirror, and how often its placement is reconsidered."""
 
 READ_FACTS_S = 10.0
-"""Interval in which each drive's space and folders are read, unless this process sleeps."""
+"""How often each data drive's free space and mirror folders are read, unless this process is sleeping."""
 
 RESOLVE_S = 60.0
-"""Interval in which the nodes of this host are determined again: a name may not resolve at the start."""
+"""How often the list of nodes on this host is determined again. A host name may fail to resolve at startup."""
 
 ENTRIES_BYTES_MIN = 64 * MIB
-"""Fewer entries are no reason for a new base, however small that is."""
+"""The minimum size of a mirror's log entries before they trigger a new full copy of the database, however small the
+database is."""
 
 ERASED_S_MIN, ERASED_S_MAX = 900.0, 12 * 3600.0
 ERASED_COPIES = 100
-"""After an erasure a new base waits as long as this many copies take, within these bounds, for additional ones.
-The rows keep the results of commands, which may name what was erased, for less than the minimum."""
+"""The delay between an erasure and the new full copy that removes the erased data from the mirror, in copy durations.
+
+The delay lets one copy cover additional erasures, and is bounded by `ERASED_S_MIN` and `ERASED_S_MAX`. The database
+keeps the results of commands, which may mention the erased data, for less than the minimum.
+"""
 
 USUAL_BYTES_PER_S = 64 * MIB
-"""The speed of a copy that this wait assumes, unless `limits.snapshot_bytes_per_s` is set."""
+"""The assumed speed of a database copy, used to compute the delay after an erasure unless `limits.snapshot_bytes_per_s`
+is set."""
 
 CONTINUE_FAILURES_MAX = 3
-"""After this many failures of a drive, a new base does not wait for another attempt to continue its mirror."""
+"""The number of failures of a drive after which the member stops trying to continue the mirror there, and starts a new
+mirror."""
 
 SPARE_SEGMENTS, SPARE_SHARE = 4, 16
-"""On the member's own drive, where a new base competes with requests, a small base waits for as many entries as this
-many segments of the journal have. Old entries may take a sixteenth of the free space (both chosen)."""
+"""How many bytes of entries a small mirror on the member's own drive may collect before it gets a new full copy.
+
+A copy on that drive competes with requests. So the entries may grow to `SPARE_SEGMENTS` journal segments, but to at
+most 1/`SPARE_SHARE` of the free space.
+"""
 
 ROOM_FACTOR = 2
-"""A new mirror needs this multiple of the database's size free, because its entries grow as large as its base."""
+"""The free space that a new mirror needs, as a multiple of the database's size. The mirror's log entries grow as large
+as its copy of the database."""
 
 STOP_S = 5.0
-"""How long a stop waits for the drive: half of the default `shutdown_s`."""
+"""How long a stopping member waits for the mirror's drive. This is half of the default `shutdown_s`."""
 
 _log = get_logger("mirror")
 
 
 class _Job(NamedTuple):
-    """The writing of a new base."""
+    """A running task that writes a new mirror, starting with a full copy of the database."""
 
     drive: Drive
     folder: MirrorFolder
@@ -92,7 +105,10 @@ class _Job(NamedTuple):
 
 
 class MirrorKeeper:
-    """`commit` returns the member's commit index, and `has_quorum` whether it votes and knows a leader."""
+    """Keeps one member's mirror up to date, and manages the mirrors on its host's data drives.
+
+    `commit` returns the member's commit index. `has_quorum` returns whether the member is a voter and has a leader.
+    """
 
     def __init__(
         self,
@@ -104,7 +120,8 @@ class MirrorKeeper:
         commit: Callable[[], int],
         has_quorum: Callable[[], bool],
     ) -> None:
-        """Blocking, but touches no data drive. Raises OSError."""
+        """Create the keeper. Blocks on the member's own drive, but accesses no data drive. Raises OSError if that drive
+        fails."""
         self._config = config
         self._slot = node.slot
         self._journal = journal
@@ -125,7 +142,7 @@ class MirrorKeeper:
         self._setup = b""
         self._disk_states: dict[str, str] = {}
         self._is_paused = True
-        self._nodes: dict[str, bool] = {}  # whether each daemon has a disk in use
+        self._nodes: dict[str, bool] = {}  # by chunk daemon name: whether it has a disk in use
         self._drives: dict[Path, Drive] = {}
         self._configured: set[tuple[str, Path]] = set()
         self._unread: set[Drive] = set()
@@ -133,31 +150,36 @@ class MirrorKeeper:
         self._writers: dict[Writer, trio.CancelScope] = {}
         self._current: Writer | None = None
         self._job: _Job | None = None
-        self._written: set[str] = set()  # the random names of the mirrors that this process has written to
-        self._useless: set[MirrorFolder] = set()  # these cannot be continued
+        self._written: set[str] = set()  # random ids of the mirrors that this process has written to
+        self._useless: set[MirrorFolder] = set()  # mirrors that cannot be continued
         self._in_the_way: MirrorFolder | None = None
         self._ahead: set[MirrorFolder] = set()
-        self._of_other_history: set[MirrorFolder] = set()  # these stay ahead
+        # Mirrors whose entries differ from the member's, so they stay marked as ahead.
+        self._of_other_history: set[MirrorFolder] = set()
         self._scrubbing = trio.Lock()
         self._scrub_scope = trio.CancelScope()
         self._problem = ""
         self._is_stopping = False
 
     def serve_mending(self, mended: Mended | None) -> None:
-        """For a member that starts through `metaraft.repair`: keep what that needs, and report its last work."""
+        """Keep the mirror and the log that `metaraft.repair` needs, and report the last repair (`mended`) in the
+        status."""
         self._mends, self._mended = True, mended
 
     @property
     def needed_index(self) -> int:
-        """The log from this entry on spares a new base."""
+        """The oldest log index that the mirrors need. Compacting the log beyond it would force a new full copy."""
         if self._stamp is None or self._unread:
             return 0
         bases = [copy.index for copy in self._copier.copies if copy.purpose == "a mirror" and copy.step == "copy"]
         return min([*bases, *(writer.end.last_index for writer in self._writers)], default=self._journal.last_index)
 
     def kept_for_copies(self, free_bytes: int, bytes_max: int) -> int:
-        """The index to keep the log from for a program that copies the volume. It may read the journal long after the
-        mirror, which then lacked the last second. `free_bytes` is the free space of the member's drive."""
+        """Return the index from which the log is retained for the sake of external tools that copy the entire volume.
+
+        Such a tool may read the journal long after it has read the mirror, which lacked the last second of entries at
+        that time. `free_bytes` is the free space of the member's drive.
+        """
         limits = self._config.limits
         wanted = max(2 * limits.journal_segment_bytes, limits.journal_tail_bytes or 0)
         if self._mends and self._has_all_members and self._current is not None:
@@ -199,7 +221,7 @@ class MirrorKeeper:
         )
 
     async def run(self) -> None:
-        """Run until cancelled. Raises DiskFailed, for the member's own drive."""
+        """Maintain the mirror until cancelled. Raises DiskFailed only if the member's own drive fails."""
         async with trio.open_nursery() as self._nursery:
             self._nursery.start_soon(self._scrub_when_due)
             while True:
@@ -218,7 +240,10 @@ class MirrorKeeper:
                 await self._newer.save()
 
     async def complete(self) -> None:
-        """Write all that is committed, for a clean stop. A first base gets time to finish."""
+        """Write all committed entries to the mirror and seal it, for a clean stop.
+
+        If the first mirror is still being created, wait a limited time for it.
+        """
         with move_on_after_running(STOP_S):
             await self._read_settings()
             self._decide()
@@ -243,7 +268,8 @@ class MirrorKeeper:
         def read() -> tuple[object, Config, tuple[ChunkdConfig, ...], set[int]] | None:
             config, stamp, has_mirror = self._config, setup_stamp(self._config), any(map(self._needs_setup, drives))
             if stamp != self._stamp or (has_mirror and not self._setup):
-                with suppress(Refused, OSError):  # somebody is editing the file
+                # The file is probably being edited, so keep the previous configuration.
+                with suppress(Refused, OSError):
                     if (found := load(Path(config.base, FILE_NAME))).cluster_id == config.cluster_id:
                         config, self._setup = found, pack_setup(found) if has_mirror else b""
             elif occasion == self._resolved:
@@ -257,7 +283,7 @@ class MirrorKeeper:
         self._resolved = occasion
         self._stamp, self._config, disks, self._local_slots = changed
         self._has_all_members = membership.assignments.keys() <= self._local_slots
-        # The paths are not resolved, because that reads the drives.
+        # The paths are not resolved, because that would access the data drives.
         self._configured = {(node.name, self._config.place(node.directory)) for node in self._config.chunkd}
         for node in disks:
             if (folder := self._config.place(node.directory)) not in self._drives:
@@ -282,7 +308,8 @@ class MirrorKeeper:
         return self._disk_states.get(drive.disk_id, "active")
 
     def _is_in_use(self, drive: Drive) -> bool:
-        """An unread drive has no id yet."""
+        """Return whether the drive's disk is still in use in the cluster. An unread drive has no disk id, so its name
+        decides."""
         return self._disk_state(drive) != "removed" and self._nodes.get(drive.name, True)
 
     def _is_allowed(self, drive: Drive) -> bool:
@@ -293,12 +320,20 @@ class MirrorKeeper:
         return drive.device == self._device
 
     def _distance(self, drive: Drive) -> int:
-        """0 for a disk beside the member's folder, 1 for one elsewhere on the member's drive, 2 for another drive."""
+        """Rank how independent a disk is of the member's files.
+
+        Return 0 for a disk next to the member's folder, 1 for a disk elsewhere on the member's drive, and 2 for another
+        drive.
+        """
         return int(drive.resolved.parent != self._folder.parent) if self._is_shared(drive) else 2
 
     def _needs_setup(self, drive: Drive) -> bool:
-        """Sealing the setup loads megabytes of modules. A mirror on the member's drive is lost together with the files
-        beside it: those of the member, or their copies in another folder of `trilith server`. Blocking."""
+        """Return whether a mirror on this drive should include the host's settings. Blocks.
+
+        They are left out where possible, because sealing them loads megabytes of modules. A mirror on the member's
+        drive does not need them if the member's files, or their copies in another folder of `trilith server`, are next
+        to it: all would be lost together.
+        """
         distance = self._distance(drive)
         return distance == 2 or (distance == 1 and not os.path.exists(drive.resolved.parent / COPY_FILE))
 
@@ -353,7 +388,10 @@ class MirrorKeeper:
             self._problem = ""
 
     def _is_in_the_way(self, mirror: Writer) -> bool:
-        """Whether only this mirror keeps its successor off the member's drive, which its entries would fill."""
+        """Return whether this mirror must be deleted to make space for its replacement on the member's own drive.
+
+        Without a replacement, its entries would eventually fill that drive.
+        """
         drive, size = mirror.drive, mirror.base_bytes + mirror.end.size
         return self._is_shared(drive) and not self._obstacle(drive, for_base=True, freed_bytes=size)
 
@@ -374,16 +412,17 @@ class MirrorKeeper:
         return "outgrown" if mirror.end.size > max(mirror.base_bytes, bytes_min) else ""
 
     def _obstacle(self, drive: Drive, *, for_base: bool, freed_bytes: int = 0) -> str:
-        """Why a drive cannot take a new base, or should not keep its mirror; empty if it can."""
+        """Return why a drive cannot store a new mirror (`for_base`) or keep its current one, or the empty string if it
+        can."""
         if drive.facts is None or not drive.works:
             return f"{drive.name}: {drive.problem}"
         needed = self._config.limits.disk_reserve_bytes + CHUNK_BYTES + for_base * ROOM_FACTOR * self._store.used_bytes
-        if self._is_shared(drive):  # the reserve of a disk is kept for the metadata
+        if self._is_shared(drive):  # the disk's reserved space is meant for the metadata, so a mirror here may use it
             needed = for_base * (CHUNK_BYTES + self._store.tree_bytes)
         is_short = drive.facts.free_bytes + freed_bytes < needed
         return f"{drive.name} has less than {math.ceil(needed / MIB)} MiB free" * is_short
 
-    # ---- a new base, and the scrub
+    # ---- creating and scrubbing a mirror
 
     async def _build(self, job: _Job, reason: str) -> None:
         drive, folder, scope = job
@@ -403,10 +442,12 @@ class MirrorKeeper:
                     async with child_turn(self._config):
                         await verify_in_child(Mirror.of(folder), snapshot, on_bytes)
                 if (old := self._current) is not None and copy.has_changes:
-                    with suppress(TrilithError, OSError):  # its own task meets the error too
+                    # The old mirror's own task will hit and report the same error.
+                    with suppress(TrilithError, OSError):
                         await old.catch_up(self._commit(), self._setup)
                 if copy.has_changes and (old is None or old.may_erase(first_index, snapshot.index)):
-                    await mirror.note(erased_s=time.time())  # free pages of the base may have what was erased
+                    # Free pages in the new copy may still contain the erased data.
+                    await mirror.note(erased_s=time.time())
                 await self._read_settings()
                 await mirror.catch_up(self._commit(), self._setup)
                 await self._publish(mirror)
@@ -439,10 +480,14 @@ class MirrorKeeper:
                 await mirror.succeed(old)
                 await trio.lowlevel.checkpoint_if_cancelled()
             finally:
-                self._drop(old)  # after a failure its folder has one of both mirrors, which is continued
+                # After a failure, the folder has either the old or the new mirror, which is then continued.
+                self._drop(old)
 
     async def scrub(self) -> None:
-        """Verify the whole mirror; a damaged one is replaced. Raises Corrupt (MirrorDamaged), Unavailable."""
+        """Verify the entire mirror, and arrange for its replacement if it is damaged.
+
+        Raises Corrupt (MirrorDamaged) if it is damaged, and Unavailable if it could not be verified.
+        """
         async with self._scrubbing:
             if (mirror := self._current) is not None:
                 with trio.CancelScope() as self._scrub_scope:
@@ -458,7 +503,7 @@ class MirrorKeeper:
                         raise
                     except (TrilithError, OSError) as error:
                         self._lose(mirror, error)
-        raise Unavailable("NotVerified", self._problem or "the mirror was replaced meanwhile")
+        raise Unavailable("NotVerified", self._problem or "the mirror was replaced while it was being verified")
 
     async def _scrub_when_due(self) -> None:
         while True:
@@ -466,10 +511,10 @@ class MirrorKeeper:
             await wait_awake()
             mirror, interval_s = self._current, self._config.timings.chunk_scrub_s
             if mirror is not None and abs(time.time() - mirror.notes.verified_s) >= interval_s > 0:
-                with suppress(TrilithError):  # logged, and in the status
+                with suppress(TrilithError):  # the error is already logged and shown in the status
                     await self.scrub()
 
-    # ---- the entries
+    # ---- appending entries to a mirror
 
     def _start(self, mirror: Writer) -> None:
         self._written.add(mirror.folder.random)
@@ -493,7 +538,7 @@ class MirrorKeeper:
         self._drop(mirror)
 
     def _drop(self, mirror: Writer) -> None:
-        """Stop writing a mirror."""
+        """Stop writing to a mirror, without deleting its files."""
         if (scope := self._writers.pop(mirror, None)) is not None:
             scope.cancel()
         if self._job is not None and self._job.folder.random == mirror.folder.random:
@@ -510,20 +555,24 @@ class MirrorKeeper:
             self._problem = reason
         _log.error("mirror_damaged" if isinstance(error, Corrupt) else "mirror_failed", reason=reason)
 
-    # ---- the drives
+    # ---- monitoring the drives
 
     def _wake_drives(self) -> None:
         self._changed.set()
         self._changed = trio.Event()
 
     async def _tend(self, drive: Drive) -> None:
-        """Watch a drive, until it has left the configuration and has no mirror of this member."""
+        """Monitor a drive and its mirrors, until it has been removed from the configuration and has no mirror of this
+        member."""
         while (drive.name, drive.folder) in self._configured or self._slot in self._slots_on(drive):
             changed, mirror = self._changed, self._current
             await drive.read_facts()
             folders = drive.folders
             if mirror is self._current and mirror and mirror.drive is drive and mirror.folder not in folders:
-                self._lose(mirror, OSError(f"{mirror.folder.path} is gone" if drive.facts else drive.problem))
+                self._lose(
+                    mirror,
+                    OSError(f"the mirror {mirror.folder.path} has disappeared" if drive.facts else drive.problem),
+                )
             try:
                 for fitting in await self._compare_all(drive, folders):
                     await self._maybe_continue(fitting)
@@ -546,7 +595,7 @@ class MirrorKeeper:
         self._unread.discard(self._drives.pop(drive.folder))
 
     async def _compare_all(self, drive: Drive, folders: Sequence[MirrorFolder]) -> list[Writer]:
-        """Compare a drive's interrupted mirrors with the journal. Returns the mirrors that may be continued."""
+        """Compare the interrupted mirrors on a drive with the journal, and return those that can be continued."""
         found = [await self._compare(drive, one) for one in folders if drive.works and self._is_interrupted(one)]
         before = self._newer.ahead
         for folder in self._ahead.intersection(folders) - self._of_other_history if drive.works else ():
@@ -560,8 +609,9 @@ class MirrorKeeper:
         return [] if self._newer.is_unread(drive.name) else [one for one in found if one]
 
     async def _maybe_release(self, drive: Drive, folder: MirrorFolder) -> None:
-        """A mirror is not ahead any more once the member has got its entries again, from the other members."""
-        with suppress(Corrupt, Refused, OSError):  # a damaged mirror stays for a recovery
+        """Stop treating a mirror as ahead of the member once the member has received its entries again from the other
+        members."""
+        with suppress(Corrupt, Refused, OSError):  # a damaged mirror is kept, because a recovery may need it
             _, last = await drive.call((mirror := Mirror.of(folder)).end)
             if last.index > self._store.applied:
                 return
@@ -589,7 +639,7 @@ class MirrorKeeper:
             mirror = Writer(drive, folder, await drive.call(read_stored, folder), self._journal)
         except (Corrupt, Refused, OSError):
             index = 0
-            with suppress(Corrupt, OSError):  # a recovery can salvage a damaged mirror
+            with suppress(Corrupt, OSError):  # even a damaged mirror may be ahead, and a recovery can salvage it
                 header, last = await drive.call(Mirror.of(folder).end)
                 index = last.index * self._is_earlier(folder, header.incarnation)
             (self._ahead if self._newer.is_ahead(drive.name, folder.path, index) else self._useless).add(folder)
@@ -600,7 +650,8 @@ class MirrorKeeper:
         if mirror.notes.is_ahead or (
             is_earlier and (is_foreign or self._newer.is_ahead(drive.name, folder.path, index))
         ):
-            # The member's folder was set back, or one of both is from a fork. Only the mirror may have its changes.
+            # The member's folder was reset to an older state, or either the member or the mirror is from a fork. The
+            # mirror may have the only copy of some changes.
             self._ahead.add(folder)
             await mirror.note(is_ahead=True)
         elif self._journal.term_at(index) != term or is_foreign:
@@ -610,7 +661,7 @@ class MirrorKeeper:
         return None
 
     def _is_foreign(self, end: Landmark, last_data: Entry | None) -> bool:
-        """Whether a mirror's last entries contradict those that this member has committed."""
+        """Return whether a mirror's last entries conflict with the entries that this member has committed."""
         commit = self._commit()
         own = [
             *self._store.landmarks,
@@ -618,8 +669,10 @@ class MirrorKeeper:
         ]
         if last_data is None:
             return contradict(own, [end])
-        if self._journal.term_at(last_data.index) == last_data.term:  # a fork may use the same index and term
-            with failing_disk(), suppress(Corrupt, IndexError):  # an applied entry may be damaged or just being cut
+        # Compares the data too, because a fork may use the same index and term.
+        if self._journal.term_at(last_data.index) == last_data.term:
+            # An applied entry may be damaged, or may be compacted at this moment.
+            with failing_disk(), suppress(Corrupt, IndexError):
                 own.append(landmark_of(self._journal.entry(last_data.index)))
         return contradict(own, [end, landmark_of(last_data)])
 
@@ -637,7 +690,7 @@ class MirrorKeeper:
                 _log.info("mirror_continued", disk=drive.name, index=index)
 
     def _is_earlier(self, folder: MirrorFolder, incarnation: str) -> bool:
-        """Whether an earlier process of this member has written the mirror."""
+        """Return whether the mirror was written by an earlier run of this same member."""
         return incarnation == self._journal.incarnation and folder.random not in self._written
 
     def _is_own(self, folder: MirrorFolder) -> bool:
@@ -647,7 +700,8 @@ class MirrorKeeper:
         return any(one is not None and one.folder.random == folder.random for one in (self._job, *self._writers))
 
     def _is_interrupted(self, folder: MirrorFolder) -> bool:
-        """Whether it is a mirror of this member that nobody writes, and that can perhaps be continued."""
+        """Return whether the folder has a mirror of this member that is not being written, and that may be
+        continued."""
         is_excluded = folder.is_partial or folder in self._useless or folder in self._ahead or self._is_used(folder)
         return self._is_own(folder) and not is_excluded
 
@@ -659,6 +713,6 @@ class MirrorKeeper:
             return True
         if state in ("starting", "failed") or not self._has_quorum() or folder in self._ahead:
             return False
-        if folder.cluster_id != self._config.cluster_id:  # a recovery may have to be repeated from it
+        if folder.cluster_id != self._config.cluster_id:  # another cluster's mirror may be needed to repeat a recovery
             return not self._is_paused
         return is_own or state == "off" or folder.slot not in self._local_slots

@@ -1,13 +1,15 @@
-"""Finds out whether a drive has a newer state than its member, as after a return to an image of the member's drive.
+"""Detects a mirror that is newer than its member, as happens when the member's drive is restored from an old image.
 
-To the older state, the chunks of later objects are orphans. So nothing is freed (`api.core.data.freeing`):
+To the member's older state, the chunks of later objects look like orphans. So no chunks are freed
+(`api.core.data.freeing`):
 
-* while a mirror is ahead, also if its drive has gone since;
-* until each drive was read once, unless a mirror on another drive shows that the member was not set back;
-* but for a drive that cannot be read, only `AWAITED_S` long.
+* while a mirror is ahead of the member, even if its drive has since disappeared;
+* until each drive has been read once, unless a mirror on another drive shows that the member was not reset. A drive
+  that cannot be read is awaited only for `AWAITED_S`.
 
-The journal grows meanwhile. So a file keeps, for each unread drive, where the journal ended when the drive was missed.
-No mirror is written to a drive until that note is gone, because the next start would take the new entries for lost.
+The journal grows meanwhile. So for each unread drive, a file records where the journal ended when the drive was first
+missed. No mirror is written to a drive until that record is gone, because the next start would mistake the new entries
+for lost ones.
 """
 
 import time
@@ -25,13 +27,20 @@ from cluster.errors import UNDECODABLE
 FILE = "drives.json"
 
 AWAITED_S = 86_400.0
-"""Time for an operator to mount a drive. What is freed later stays in the trash for another day."""
+"""How long freeing chunks is postponed for a drive that cannot be read, so that an operator has time to mount it.
 
-_SAVE_S = 1.0  # the member's own drive may hang
+Chunks that are freed afterwards stay in the trash for another day.
+"""
+
+_SAVE_S = 1.0  # timeout for saving the file, because the member's own drive may hang
 
 
 class _DriveNote(msgspec.Struct, frozen=True):
-    """A drive that is unread since the journal ended at `index`, or that has the mirrors `ahead`."""
+    """The saved state of one data drive.
+
+    `index` is where the journal ended when the drive was first missed, or None if the drive has been read. `ahead`
+    lists its mirrors that are newer than the member.
+    """
 
     index: int | None = None
     awaited_since_s: float | None = None
@@ -43,16 +52,17 @@ def _unread_in(notes: dict[str, _DriveNote]) -> set[str]:
 
 
 class NewerState:
-    """What the member in `folder` knows about its drives, by the names of their disks."""
+    """Tracks which data drives are unread or have a mirror that is newer than the member in `folder`, by disk name."""
 
     def __init__(self, folder: Path, index_at_start: int) -> None:
-        """Blocking."""
+        """Load the saved state from the member's folder. Blocks."""
         self._file, self._index_at_start = folder / FILE, index_at_start
         self._saved: dict[str, _DriveNote] = {}
         with suppress(OSError, *UNDECODABLE):
             self._saved = msgspec.json.decode(self._file.read_bytes(), type=dict[str, _DriveNote])
         self._notes = dict(self._saved)
-        self._unread_in_file = _unread_in(self._saved)  # a write that failed or hangs counts too
+        # Drives that the file may list as unread, including after a failed or hung write.
+        self._unread_in_file = _unread_in(self._saved)
         self._missed_now: set[str] = set()
         self._threads = trio.CapacityLimiter(1)
 
@@ -66,39 +76,45 @@ class NewerState:
         return tuple(name for name, at_s in since.items() if at_s is not None and abs(time.time() - at_s) < AWAITED_S)
 
     def expect(self, disks: Collection[str]) -> None:
-        """These are the disks at the start."""
+        """Mark the disks that are configured at startup as unread."""
         for disk in disks:
             if (old := self._notes.get(disk, _DriveNote())).index is None:
                 self._notes[disk] = _DriveNote(self._index_at_start, time.time(), old.ahead)
                 self._missed_now.add(disk)
 
     def keep_only(self, disks: Collection[str]) -> None:
-        """All other disks were removed."""
+        """Forget all disks except these, because the others were removed from the cluster."""
         self._notes = {name: one for name, one in self._notes.items() if name in disks}
 
     def is_unread(self, disk: str) -> bool:
-        """Whether the drive is unread, or the file may still say so."""
+        """Return whether the drive has not been read yet, or may still be recorded as unread in the file."""
         return disk in self._unread_in_file or disk in _unread_in(self._notes)
 
     def is_ahead(self, disk: str, mirror: Path, last_index: int) -> bool:
-        """Whether a mirror that an earlier process has written has entries that the member has lost."""
+        """Return whether a mirror from an earlier run has entries that the member has lost."""
         note = self._notes.get(disk, _DriveNote())
         known = self._index_at_start if note.index is None else note.index
         return last_index > known or any(Path(one).name == mirror.name for one in note.ahead)
 
     def note_continued(self) -> None:
-        """A mirror on another drive fits the journal. That says nothing about earlier starts."""
+        """Stop waiting for the drives missed in this run, because a mirror on another drive matches the journal.
+
+        Drives that were missed in earlier runs are still awaited, because the match proves nothing about those runs.
+        """
         for disk in self._missed_now & self._notes.keys():
             self._notes[disk] = replace(self._notes[disk], awaited_since_s=None)
 
     def note_read(self, disk: str, ahead: Collection[Path]) -> None:
-        """All mirrors on a drive were compared with the journal."""
+        """Record that all mirrors on a drive have been compared with the journal. `ahead` lists the newer ones."""
         self._notes[disk] = _DriveNote(ahead=tuple(map(str, ahead)))
         if not ahead:
             del self._notes[disk]
 
     async def save(self) -> None:
-        """Store what has changed. The next call repeats a failed attempt. Without notes there is no file."""
+        """Save the state to its file if it has changed, or delete the file if there is nothing to record.
+
+        If the attempt fails, the next call repeats it.
+        """
         unread = _unread_in(self._notes)
         if self._notes != self._saved or unread != self._unread_in_file:
             self._unread_in_file |= unread

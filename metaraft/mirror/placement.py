@@ -1,8 +1,8 @@
-"""Chooses the disk for a member's mirror. Pure.
+"""Chooses the disk for a member's mirror. Does no I/O.
 
-The members of a host see each other's mirrors on the disks, and need no other agreement. They spread over the drives,
-and share drives if there are too few: then a mirror stays current whichever member is down. If two members have chosen
-the same drive while a better one exists, the higher slot moves.
+The members of a host can see each other's mirrors on the disks, and need no other coordination. They spread their
+mirrors over the drives, and share drives if there are too few, so that a mirror stays up to date whichever member is
+down. If two members have chosen the same drive while a better one exists, the member with the higher slot moves.
 """
 
 from collections import Counter
@@ -11,7 +11,8 @@ from typing import NamedTuple
 
 
 class Place(NamedTuple):
-    """A disk, its drive, the slots that have a mirror there, and whether it suits the member that chooses."""
+    """A possible disk for a mirror: its name, its drive, the slots with a mirror on it, and whether this member can use
+    it."""
 
     name: str
     device: str
@@ -20,7 +21,10 @@ class Place(NamedTuple):
 
 
 def choose(slot: int, local_slots: Collection[int], places: Sequence[Place], present: str) -> str | None:
-    """The name of the best disk. `present` is the disk of the member's current mirror, or empty."""
+    """Return the name of the best disk for this member's mirror, or None if no disk is suitable.
+
+    `present` is the disk of the member's current mirror, or the empty string.
+    """
     suitable = [one for one in places if one.is_suitable]
     if not suitable:
         return None
@@ -34,6 +38,6 @@ def choose(slot: int, local_slots: Collection[int], places: Sequence[Place], pre
         return min(suitable, key=lambda one: (load[one.device], one.name != present, one.name))
 
     for other in set(local_slots) - {other for _, other in others}:
-        if other < slot and not present:  # that member is choosing too
+        if other < slot and not present:  # that member has no mirror yet either, and gets the first choice
             load[best().device] += 1
     return best().name

@@ -1,11 +1,12 @@
-"""Reads mirrors, and changes nothing. All functions block. `docs/internals/mirrors.md` describes the format.
+"""Reads mirrors without changing them. All functions block. `docs/internals/mirrors.md` describes the format.
 
     base       a backup file, followed by a segment in the journal's format, with committed entries only
     entries    that segment, in a mirror of release 0.2; it may begin before the base ends
     setup      the settings of the host (`cluster.local.setup`)
 
-Both are in one file, so that a program that copies the drive gets a pair that fits, whenever it opens the file.
-Each write of entries ends with a MARK, or at a clean stop with a SEAL, with the index and term of the last entry.
+The backup and the segment are in one file, so that a tool that copies the drive always gets a matching pair. Each write
+of entries ends with a MARK record, or at a clean stop with a SEAL record, which has the index and term of the last
+entry.
 """
 
 from collections import deque
@@ -44,10 +45,11 @@ class _Segment(NamedTuple):
             yield record
             start = record.end
         if codec.find_proof(self.read, start, self.size) is not None:
-            raise _damaged(self.file, f"the record at byte {start} of its entries is invalid")
+            raise _damaged(self.file, f"its log has an invalid record at byte {start}")
 
     def late_write(self) -> int:
-        """The position of one of the last writes."""
+        """Return the offset at which one of the last writes starts, so that the end can be read without reading
+        everything."""
         back = MIB // 16
         while back < self.size:
             if (proof := self.header.codec.find_proof(self.read, self.size - back, self.size)) is not None:
@@ -58,7 +60,7 @@ class _Segment(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Mirror:
-    """The mirror that the member in `slot` of a cluster has written."""
+    """A reader for the mirror in `folder`, which was written by the member in `slot` of the given cluster."""
 
     folder: Path
     cluster_id: str
@@ -73,55 +75,75 @@ class Mirror:
         return self.folder / BASE
 
     def setup(self) -> bytes:
-        """The packed settings of the member's host; empty if there are none. Raises OSError."""
+        """Return the packed settings of the member's host, or empty bytes if the mirror has none.
+
+        Raises OSError if the file cannot be read.
+        """
         try:
             return (self.folder / SETUP).read_bytes()
         except FileNotFoundError:
             return b""
 
     def entries(self) -> Iterator[Entry]:
-        """The committed entries after the base, up to a torn end. Raises Corrupt (MirrorDamaged) after the last entry
-        before any other damage; OSError; and as `read_manifest`."""
+        """Yield the committed log entries that follow the mirror's copy of the database, ignoring a torn write at the
+        end.
+
+        On other damage, yields the entries before it and then raises Corrupt (MirrorDamaged). Also raises OSError if
+        the drive fails, and the errors of `read_manifest`.
+        """
         index = read_manifest(self.base).index
         with self._segment() as segment:
             for record in segment.records(HEADER_BYTES):
                 if record.kind == RecordKind.ENTRY and record.index > index:
                     index += 1
                     if record.index != index:
-                        raise _damaged(segment.file, f"entry {index} is missing")
+                        raise _damaged(segment.file, f"log entry {index} is missing")
                     yield Entry(index, record.term, record.data)
 
     def end(self) -> tuple[Header, Record]:
-        """The header and the last record. Reads only the last writes. Raises Corrupt (MirrorDamaged), OSError."""
+        """Return the header and the last record of the mirror's log, reading only its last writes.
+
+        Raises Corrupt (MirrorDamaged) if they are damaged, and OSError if the drive fails.
+        """
         with self._segment() as segment:
             last = deque(segment.records(segment.late_write()), maxlen=1)
             if not last:
-                raise _damaged(segment.file, "it has no record")
+                raise _damaged(segment.file, "its log has no records")
             return segment.header, last[0]
 
     def last_data(self) -> Entry | None:
-        """The last entry with data among the last writes. Raises Corrupt (MirrorDamaged), OSError."""
+        """Return the last non-empty log entry among the mirror's last writes, or None.
+
+        Raises Corrupt (MirrorDamaged) if they are damaged, and OSError if the drive fails.
+        """
         with self._segment() as segment:
             found = (one for one in segment.records(segment.late_write()) if one.kind == RecordKind.ENTRY and one.data)
             return next((Entry(one.index, one.term, one.data) for one in deque(found, maxlen=1)), None)
 
     def has(self, landmark: Landmark) -> bool:
-        """Whether the mirror's history has this entry. Raises Corrupt or Refused if it is damaged, and OSError."""
+        """Return whether the mirror's history contains the log entry that `landmark` identifies.
+
+        Raises Corrupt or Refused if the mirror is damaged, and OSError if the drive fails.
+        """
         if landmark.entry > read_manifest(self.base).index:
             return any(landmark_of(one) == landmark for one in self.entries() if one.index == landmark.entry)
         with open_snapshot(self.base) as txn:
             return landmark in read_landmarks(LmdbReader(txn), self.cluster_id)
 
     def stopped_cleanly(self) -> bool:
-        """Whether the mirror ends with a clean stop of its member, and so has all that the member knew to be committed
-        then. The cluster may have gone on without this member or this drive. Raises OSError."""
+        """Return whether the mirror ends with a clean stop of its member, and so has all entries it knew to be
+        committed.
+
+        The cluster may have continued without this member or this drive. Raises OSError if the drive fails.
+        """
         try:
             return self.end()[1].kind == RecordKind.SEAL
         except Corrupt:
             return False
 
     def log_place(self) -> tuple[Path, int]:
-        """The file that has the segment, and the segment's offset in it. Raises OSError."""
+        """Return the file that contains the mirror's log, and the log's offset in it. Raises OSError if the drive
+        fails."""
         with suppress(FileNotFoundError), self.base.open("rb") as file:
             if offset := log_offset(file.fileno()):
                 return self.base, offset
@@ -133,18 +155,19 @@ class Mirror:
         try:
             fd = disk.open_readonly(file)
         except FileNotFoundError as error:
-            raise _damaged(file, "it is missing") from error
+            raise _damaged(file, "the file is missing") from error
         try:
             header = decode_header(disk.read(fd, HEADER_BYTES, offset))
             if not isinstance(header, Header) or header.cluster_id != self.cluster_id:
-                raise _damaged(file, "the header of its entries is invalid")
+                raise _damaged(file, "the header of its log is invalid")
             yield _Segment(file, header, lambda length, at: disk.read(fd, length, offset + at), disk.size(fd) - offset)
         finally:
             disk.close(fd)
 
 
 def find_mirrors(disk_folder: Path) -> list[Mirror]:
-    """The complete mirrors of all clusters and members in the folder of a chunk daemon. Raises OSError."""
+    """Return the complete mirrors, of any cluster and member, in a chunk daemon's folder. Raises OSError if it is
+    unreadable."""
     return [Mirror.of(one) for one in mirror_folders(disk_folder) if not one.is_partial]
 
 

@@ -1,7 +1,7 @@
-"""Reads a whole mirror back from its drive, in a child process of the member.
+"""Verifies an entire mirror by reading it back from its drive, in a child process of the member.
 
 The rows are read through a memory map, which a member must not have on a data drive (`metaraft.mirror.drive`). Reading
-them would also compete with requests for the member's interpreter lock.
+them in the member would also compete with requests for its interpreter lock.
 """
 
 import os
@@ -31,17 +31,20 @@ from metaraft.snapshot.row_sums import OnBytes
 from metaraft.snapshot.snapshot_file import SnapshotInfo
 from trilith import __version__
 
-_EXIT_S = 1.0  # a process cannot be killed while it waits for a drive
-_TICK = b"\0"  # what the child writes for each MiB of progress
+_EXIT_S = 1.0  # timeout for the child's exit; a process that waits for a drive cannot be killed
+_TICK = b"\0"  # the byte that the child writes to stdout for each MiB of progress
 _NICENESS = 10
 _CHILD_BYTES = 24 * MIB
-_TURN_S = 60.0  # the drive of another member's mirror may hang
+_TURN_S = 60.0  # timeout for the host-wide lock, because another member's mirror drive may hang
 _TURN_CHECK_S = 0.2
 
 
 def verify(mirror: Mirror, snapshot: SnapshotInfo | None = None, on_bytes: OnBytes = int) -> None:
-    """Verify each byte, row and entry. `snapshot` describes a new base, which gets its footer here; `on_bytes` follows
-    the check of its rows. Blocking. Raises Corrupt (MirrorDamaged)."""
+    """Verify every byte, row and log entry of a mirror, and raise Corrupt (MirrorDamaged) if any is wrong. Blocks.
+
+    For a new mirror, pass the `snapshot` that describes its copy of the database, which then gets its footer here.
+    `on_bytes` gets the progress of checking that copy's rows.
+    """
     try:
         if snapshot is None:
             backup_file.verify(mirror.base)
@@ -57,7 +60,10 @@ def verify(mirror: Mirror, snapshot: SnapshotInfo | None = None, on_bytes: OnByt
 
 @asynccontextmanager
 async def child_turn(config: Config) -> AsyncIterator[None]:
-    """Let the members of a host run one child at a time, unless the memory budget of each has room for a child."""
+    """Take a host-wide lock so that only one member at a time runs a child process for its mirror.
+
+    The lock is skipped if each member's memory budget is large enough for a child.
+    """
     with ExitStack() as held:
         with trio.move_on_after(_TURN_S), suppress(OSError):
             while memory_budget.own_bytes < _CHILD_BYTES:
@@ -69,11 +75,15 @@ async def child_turn(config: Config) -> AsyncIterator[None]:
 
 
 async def verify_in_child(mirror: Mirror, snapshot: SnapshotInfo | None = None, on_bytes: OnBytes = int) -> None:
-    """As `verify`. Raises also Unavailable (NotVerified), OSError."""
+    """Run `verify` in a child process.
+
+    Raises Corrupt (MirrorDamaged) if the mirror is damaged, Unavailable (NotVerified) if the child fails for another
+    reason, and OSError if it cannot be started.
+    """
     request = msgspec.json.encode((mirror.cluster_id, mirror.slot, snapshot))
     command = [sys.executable, "-P", "-m", __name__, str(mirror.folder), request.decode()]
     child = await trio.lowlevel.open_process(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
-    assert child.stdio is not None, "it has both pipes"
+    assert child.stdio is not None, "the child process must have pipes for stdin and stdout"
     try:
         async with child.stdio:
             output = b""
@@ -89,7 +99,9 @@ async def verify_in_child(mirror: Mirror, snapshot: SnapshotInfo | None = None, 
     if code in (RoleExit.DISK, -signal.SIGBUS, -signal.SIGSEGV):
         raise Corrupt("MirrorDamaged", reason or f"{mirror.base} cannot be read")
     if code != RoleExit.DONE:
-        raise Unavailable("NotVerified", f"the verification of {mirror.folder} ended with code {code}")
+        raise Unavailable(
+            "NotVerified", f"the process that verifies the mirror {mirror.folder} exited with code {code}"
+        )
 
 
 def _end_with_member() -> None:

@@ -1,10 +1,12 @@
-"""Linearizable reads at the leader (ReadIndex; Ongaro's dissertation, 6.4). No I/O.
+"""Linearizable reads at the leader (ReadIndex; Ongaro's dissertation, 6.4). Does no I/O.
 
-A read waits, then joins a round of the core, which confirms that this member still led after the read arrived, and
-returns the index that was committed by then. It is answered once that index is applied here. All reads that wait when a
-round starts share it. If leadership ends first, or the deadline passes, the read did not happen: retry anywhere.
+A read first waits, and then joins a ReadIndex round of the core. The round confirms that this member was still the
+leader after the read arrived, and returns the commit index of that time. The read is answered once this member has
+applied that index. All reads that are waiting when a round starts share the round. If leadership ends first, or the
+deadline passes, the read did not happen and can be retried on any member.
 
-A watch that finds no change is **held**: it runs again after each applied entry, and shortly before its deadline.
+A watch that finds no change is **held**, as in long polling: it runs again after each applied entry, and shortly before
+its deadline.
 """
 
 import itertools
@@ -25,30 +27,31 @@ from metaraft.rows.cold_pages import MayBlock
 from metaraft.server.proposals import Reply, not_leader, overloaded
 
 SLICE_S = 0.004
-"""How long answering may block the event loop at a time: far below a heartbeat."""
+"""How long answering reads may block the event loop at a time. This is far below the heartbeat interval."""
 
 HELD_S_MAX = 3.0
-"""A read is not held longer, even if slow syncs have extended its deadline. Its client may have more to watch."""
+"""The longest time that a watch is held open, even if slow syncs have extended its deadline. Its client may want to
+watch additional things by then."""
 
 HELD_MARGIN_S = 0.4
-"""A held read is answered this long before its deadline."""
+"""How long before its deadline a watch that has found no change is answered."""
 
 
 def check_size(query: bytes | None) -> None:
-    """Raises Refused (AskTooLarge)."""
+    """Check that a query is within the size limit, and raise Refused (AskTooLarge) if it is not."""
     if query is not None and len(query) > QUERY_BYTES_MAX:
         message = f"the query has {len(query)} bytes; at most {QUERY_BYTES_MAX} are allowed"
         raise Refused("AskTooLarge", message, limit={"ask_bytes_max": QUERY_BYTES_MAX})
 
 
 class Read(NamedTuple):
-    query: bytes | None  # None: only the index is wanted
+    query: bytes | None  # None if the client wants only the read index
     deadline: float
     reply: Reply
 
 
 class Reads:
-    """The leader's reads until they are answered: waiting, in a round, then confirmed."""
+    """Tracks the leader's reads until they are answered: first waiting, then in a ReadIndex round, then confirmed."""
 
     def __init__(self, limits: Limits) -> None:
         self._limits = limits
@@ -58,9 +61,10 @@ class Reads:
         self._held: list[Read] = []
         self._held_index = 0
         self.held_until = math.inf
-        """When `serve` must be called for the held reads."""
+        """The time by which `serve` must be called again, to answer the watches that are waiting for a change."""
         self.cold: list[Read] = []
-        """Confirmed reads whose queries must run in a thread. The caller takes them, and ends each by `finish`."""
+        """The confirmed reads whose queries need uncached pages, and so must run in a thread. The caller removes them
+        from this list, and calls `finish` for each."""
         self._pending = 0
 
     @property
@@ -69,11 +73,14 @@ class Reads:
 
     @property
     def confirmed_waiting(self) -> bool:
-        """Whether confirmed reads are not answered yet."""
+        """Whether any confirmed reads have not been answered yet."""
         return bool(self._confirmed or self._held)
 
     def add(self, query: bytes | None, reply: Reply, *, deadline: float) -> bool:
-        """Accept a read, or refuse it at once (False). Without `query` the response is its index."""
+        """Queue a read and return True, or refuse it immediately and return False if too many reads are pending.
+
+        If `query` is None, the response is just the read index.
+        """
         if self._pending >= self._limits.reads_pending_max:
             reply.error(overloaded("reads_pending_max", self._limits.reads_pending_max))
             return False
@@ -82,17 +89,19 @@ class Reads:
         return True
 
     def round_started(self, round_id: int) -> None:
-        """A round of the core began for all waiting reads."""
+        """Assign all waiting reads to the ReadIndex round that has just started."""
         self._rounds.setdefault(round_id, []).extend(self._waiting)
         self._waiting = []
 
     def confirmed(self, round_id: int, index: int) -> None:
-        """A majority answered the round: its reads may see the state at `index`, or any later one."""
+        """Record that a majority has confirmed a ReadIndex round. Its reads may see the state at `index` or any later
+        state."""
         for read in self._rounds.pop(round_id, ()):
             self._confirmed.append((index, read))
 
     def lost(self, leader: int | None) -> None:
-        """Leadership ended: unconfirmed rounds never will be confirmed. Confirmed reads stay valid."""
+        """Refuse all unconfirmed and held reads, because this member has lost leadership. Confirmed reads stay
+        valid."""
         for read in itertools.chain(self._waiting, self._held, *self._rounds.values()):
             self._fail(read, not_leader(leader))
         self._waiting, self._rounds, self._held, self.held_until = [], {}, [], math.inf
@@ -105,7 +114,8 @@ class Reads:
         run_query: Callable[[bytes], Answer],
         slice_s: float = SLICE_S,
     ) -> bool:
-        """Answer confirmed reads whose index is applied, for about `slice_s`. True: more could be answered."""
+        """Answer the confirmed reads whose index is applied, for about `slice_s` seconds. Return whether more are
+        ready."""
         confirmed = self._confirmed
         if self._held and (applied > self._held_index or now >= self.held_until):
             confirmed.extendleft((0, read) for read in self._held)
@@ -114,7 +124,7 @@ class Reads:
         while confirmed and confirmed[0][0] <= applied:
             index, read = confirmed.popleft()
             if read.deadline <= now:
-                self._fail(read, Unavailable("DeadlineExceeded", "the deadline passed before it was answered"))
+                self._fail(read, Unavailable("DeadlineExceeded", "the read timed out before it could be answered"))
                 continue
             if read.query is None:
                 self._pending -= 1
@@ -133,17 +143,22 @@ class Reads:
         return False
 
     def finish(self, read: Read, found: Answer | TrilithError, applied: int, now: float, state_time_ms: int) -> None:
-        """Answer or hold a read whose query has seen the index `applied`. Raises `found` if that is Corrupt."""
+        """Answer a read with its query result, or hold it if it is a watch that has found no change.
+
+        `applied` is the index that the query has seen. If `found` is a Corrupt error, it is raised.
+        """
         if isinstance(found, TrilithError):
-            if found.kind == "corrupt":  # only this member's database is
-                self._fail(read, Unavailable("MemberFailed", "this member's database is corrupt; it ends"))
+            if found.kind == "corrupt":  # only this member's database is corrupt, so the client may retry elsewhere
+                self._fail(
+                    read, Unavailable("MemberFailed", "this member's database is corrupt, so the member is stopping")
+                )
                 raise found
             self._fail(read, found)
         elif found.can_wait and now < read.deadline - HELD_MARGIN_S:
             self._hold(read._replace(deadline=min(read.deadline, now + HELD_S_MAX)), applied)
         else:
             if found.needs_entry:
-                note_activity()  # the steward then renews its lease
+                note_activity()  # wakes the steward, whose lease renewal adds the needed log entry
             self._pending -= 1
             answer = msgspec.Raw(found.encoded)
             read.reply.ok(encode(ReadResponse(state_time_ms, answer, found.access_revision, found.access_changes)))

@@ -1,20 +1,20 @@
 """The Ready loop: one task that steps the Raft core, syncs the journal, sends messages, and passes on the commit index.
 
-* Votes and responses are sent after the journal's sync, a leader's appends before it. Clients get a response once an
-  entry is executed.
+* Votes and responses are sent after the journal's sync, and a leader's appends before it. Clients get a response once
+  their entry has been executed.
 * The decisions of a step are made in `metaraft.server.step`, without I/O.
-* The loop wakes on events only: a message, a command, a read, an applied entry, a timer. It never polls.
-* While its task sleeps, the task that received an event does the step itself, as far as that needs no wait: a change of
-  tasks costs more than the step of a read. Steps never overlap, and their errors are raised by `run`.
-* The database has a task of its own, `metaraft.storage.applier`. A slow disk is waited for in threads.
-* During a slow sync the member tells the others that it is alive (`metaraft.storage.sync_watch`).
-* Reads do not wait for a drive that hangs. The only voter confirms them without a step, and never syncs on the event
-  loop itself. Entries that the database cannot store meanwhile are executed in memory (`metaraft.storage.preview`).
-* Messages and commands that do not fit in the preallocated space are refused, when no more can be allocated
+* The loop wakes only on events: a message, a command, a read, an applied entry or a timer. It never polls.
+* While the loop's task sleeps, the task that received an event runs the step itself, as far as it can without waiting,
+  because a task switch costs more than the step for a read. Steps never overlap, and `run` raises their errors.
+* The database has its own task, `metaraft.storage.applier`. Calls to a slow disk run in threads.
+* During a slow sync, the member notifies the others that it is still running (`metaraft.storage.sync_watch`).
+* Reads do not wait for a drive that hangs. A sole voter confirms them without a step, and never syncs on the event
+  loop. Entries that the database cannot store meanwhile are executed in memory (`metaraft.storage.preview`).
+* If no more space can be allocated, messages and commands that do not fit in the preallocated space are refused
   (`metaraft.journal.preallocation`).
-* A disk that fails ends the process: `run` raises DiskFailed (in exception groups).
+* A disk failure stops the process: `run` raises DiskFailed, in an exception group.
 
-The shape is that of etcd's raft (doc.go).
+The loop follows etcd's raft (doc.go).
 """
 
 import time
@@ -51,26 +51,31 @@ from metaraft.storage.preview import Preview
 from metaraft.storage.sync_watch import SyncWatch
 
 IDLE_S = 0.04
-"""After this long without writes the journal gets the mark that confirms its last batch (at the latest after 50 ms)."""
+"""The time without writes after which the journal gets a MARK record, which proves that its last batch was synced. The
+record must be written within 50 ms."""
 
 SLOW_SYNC_KEPT_S = 20.0
-"""How long a slow sync is remembered, because additional ones are likely."""
+"""How long a slow sync is remembered. After one slow sync, more are likely."""
 
 STALLED_S = 3.0
-"""A sync that takes longer shows in the status. Followers with quick drives then elect another leader."""
+"""The sync duration above which the status reports a stalled drive. Followers with fast drives then elect another
+leader."""
 
 PREVIEW_AFTER_S = 0.5
 PREVIEW_BYTES_MAX = 16 * SLICE_BYTES_MAX
-"""Reads wait this long for a commit of the database, and longer only if it lacks more than this many bytes."""
+"""The largest backlog of entries that is executed in memory to serve reads while a database commit is stuck.
 
-_SOON_S = 0.3  # longer than the interval of idle heartbeats
-_OWN_ROUND = -1  # the core counts its rounds upwards
+Reads wait `PREVIEW_AFTER_S` for the commit, and longer only if the backlog exceeds this size.
+"""
+
+_SOON_S = 0.3  # a timer due within this time is "soon"; longer than the idle heartbeat interval
+_OWN_ROUND = -1  # round id for reads that a sole voter confirms itself; the core's ids are positive
 
 _log = get_logger("driver")
 
 
 class WakeEvent:
-    """Wakes one task. A `ring` before the wait is not lost; several end one wait."""
+    """An event that wakes one task. A `ring` before the wait is not lost, and several rings end only one wait."""
 
     def __init__(self) -> None:
         self._event = trio.Event()
@@ -79,12 +84,15 @@ class WakeEvent:
 
     @property
     def sleeps(self) -> bool:
-        """Whether the task waits and was not woken."""
+        """Whether the task is waiting and has not been woken yet."""
         return self._timer is not None and not self._event.is_set()
 
     def ring_at(self, when: float) -> None:
-        """End the present wait at this time at the latest. Moving the timer costs less than a needless wake-up, but too
-        much for each step. So only a timer that expires soon is postponed."""
+        """Make the current wait end no later than `when`.
+
+        Moving the timer costs less than a needless wake-up, but too much to do in each step. So a timer is postponed
+        only if it would expire soon.
+        """
         if (timer := self._timer) is not None and (
             when < (deadline := timer.deadline)
             or (when > deadline + IDLE_S and deadline < trio.current_time() + _SOON_S)
@@ -97,7 +105,8 @@ class WakeEvent:
         self._event.set()
 
     async def wait(self, until: float) -> int:
-        """Wait for a `ring`, or until `until` (trio's clock). Returns the number of rings. Always a checkpoint."""
+        """Wait for a `ring`, or until the time `until` on trio's clock, and return the number of rings. Always a
+        checkpoint."""
         if self._event.is_set():
             await trio.lowlevel.checkpoint()
         else:
@@ -111,7 +120,7 @@ class WakeEvent:
 
 
 class ReadyLoop:
-    """One member's Ready loop with its applier and its reads. All calls are from the event loop."""
+    """Drives a member's Raft core, applier and reads. All methods must be called from the event loop."""
 
     def __init__(
         self,
@@ -128,12 +137,17 @@ class ReadyLoop:
         publish: Callable[[CoreStatus, int, int], None] = lambda _status, _applied, _keys: None,
         flush_responses: Callable[[], None] = lambda: None,
     ) -> None:
-        """`on_membership` gets the slot assignments in force when they have changed. `publish` gets the status, the
-        applied index and `UnappliedKeys.keys` when one may have changed, before anything is sent. `send` gets a
-        `SlowSync` from another thread if the event loop is blocked. That needs idle connections, so no sync blocks the
-        event loop while `is_sending`. `flush_responses` is called between two steps of one `step_nowait`."""
+        """Create the loop with its callbacks.
+
+        * `on_membership` is called with the current membership whenever it has changed.
+        * `publish` is called with the status, the applied index and `UnappliedKeys.keys` whenever one of them may have
+          changed, before any message is sent.
+        * `send` is called with a `SlowSync` from another thread if the event loop is blocked. That needs idle
+          connections, so no sync blocks the event loop while `is_sending` returns True.
+        * `flush_responses` is called between two steps of one `step_nowait`.
+        """
         self._flush_responses = flush_responses
-        self._is_stepping = False  # in `step_nowait`
+        self._is_stepping = False  # True while `step_nowait` is running
         self._watch = SyncWatch(timings.heartbeat_s, self._on_slow_sync)
         self._is_sending = is_sending
         self._slow_sync_s, self._slow_sync_until = 0.0, -inf
@@ -163,7 +177,7 @@ class ReadyLoop:
         self._preview: Preview | None = None
         self._is_database_stuck = False
         self._own_slow_until = -inf
-        self._heard_term = 0  # of another leader, during a stall
+        self._heard_term = 0  # term of another leader that sent an append while our drive was stalled
         self._core = core
         self._journal = journal
         self._database = database
@@ -176,10 +190,11 @@ class ReadyLoop:
         self._wake_reads = WakeEvent()
         self._inbox: list[tuple[int, str, Message]] = []
         self._is_inbox_urgent = False
-        self._unfinished: Ready | Exception | None = None  # of a step in another task
-        self._marked_at = 0.0  # when the journal is to be marked; infinity when it is
+        # Result of a step that another task began and the loop must finish.
+        self._unfinished: Ready | Exception | None = None
+        self._marked_at = 0.0  # when the journal's next MARK record is due; infinity if none is needed
         self._answered = trio.Event()
-        self._unmet_bytes = 0  # what a step has needed in vain
+        self._unmet_bytes = 0  # journal space that a step needed but could not allocate
         self._is_dispensable = False
         self._cut_below = 0
         self._cut_done = 0
@@ -202,17 +217,18 @@ class ReadyLoop:
 
     @property
     def usual_sync(self) -> UsualSync:
-        """How long this member's disk usually takes, for the journal or for the database."""
+        """The typical sync time of this member's disk: that of the journal or that of the database, whichever is
+        longer."""
         return max(self._latency.times.usual(), self.applier.latency.times.usual())
 
     @property
     def slow_sync_s(self) -> float:
-        """The longest recent sync of any member; 0 if none was slow."""
+        """The duration of the longest recent sync on any member, or 0 if none was slow."""
         return self._slow_sync_s if time.monotonic() < self._slow_sync_until else 0.0
 
     @property
     def stalled_s(self) -> float:
-        """How long a running write of this member has waited for the drive; 0 if none is slow."""
+        """How long this member's current write has been waiting for the drive, or 0 if no write is slow."""
         return self._watch.waited_s()
 
     def _remember_slow_sync(self, waited_s: float) -> None:
@@ -232,7 +248,10 @@ class ReadyLoop:
                 self._on_database_stuck()
 
     def _confirm_reads_alone(self) -> None:
-        """While the only voter waits for a sync, its commit index is from earlier syncs, and nobody can raise it."""
+        """Confirm the waiting reads without a Raft step, if this member is the only voter and is waiting for a sync.
+
+        This is safe because its commit index comes from earlier syncs, and no other member can advance it.
+        """
         if self._is_only_voter and self._watch.waited_s(stops_steps=True) and self.status.may_read:
             index = self.status.commit
             self.applier.commit_to(index)
@@ -248,7 +267,10 @@ class ReadyLoop:
         self._wake_reads.ring()
 
     def _may_block(self) -> bool:
-        """Journal and database share a drive, so neither syncs on the event loop right after a stall of the other."""
+        """Return whether a sync may run on the event loop.
+
+        The journal and the database share a drive, so neither syncs there right after either of them has stalled.
+        """
         return not (self._latency.has_stalled or self.applier.latency.has_stalled or self._is_sending())
 
     def _sync(self) -> None:
@@ -257,7 +279,7 @@ class ReadyLoop:
     # ---- events
 
     def receive(self, slot: int, incarnation: str, message: Message) -> None:
-        """Queue a message; `step_nowait` must follow."""
+        """Queue a Raft message from a peer. The caller must call `step_nowait` afterwards."""
         if type(message) is SlowSync:
             if (
                 message.leader == slot
@@ -274,12 +296,12 @@ class ReadyLoop:
                     self.commits.refuse_waiting(not_leader(slot))
                     self.reads.lost(slot)
             elif waited_s > HUNG_S:
-                return  # as if the network had lost it; the drive may hang for days
+                return  # drops the message, because the drive may hang for days and the inbox would grow
         self._inbox.append((slot, incarnation, message))
         self._is_inbox_urgent = self._is_inbox_urgent or not self._core.can_wait(slot, message)
 
     def peer_changed(self, slot: int, connected: bool) -> None:
-        """The connection to a member was established or lost."""
+        """Record that the connection to a member was established or lost, and wake the loop."""
         if connected:
             self._core.peer_connected(slot)
         else:
@@ -288,9 +310,10 @@ class ReadyLoop:
         self._wake.ring()
 
     def step_nowait(self) -> None:
-        """Handle the queued messages, commands and reads: now if that needs no wait, else soon. Never raises.
+        """Process the queued messages, commands and reads immediately if that needs no wait, otherwise wake the loop to
+        do so.
 
-        Must not be called from within a step, such as by `send`.
+        Never raises. Must not be called from within a step, for example by `send`.
         """
         if not (self._is_inbox_urgent or self._logic.can_propose or self.reads.waiting):
             return
@@ -305,21 +328,22 @@ class ReadyLoop:
                 if not self._logic.can_propose:
                     self._wake.ring_at(self._next_wakeup())
                     return
-                self._flush_responses()  # the next step blocks for its sync
+                self._flush_responses()  # sends responses now, because the next step will block on its sync
             self._confirm_reads_alone()
-        except Exception as error:  # noqa: BLE001 - carried to the loop's task, which raises it
+        except Exception as error:  # noqa: BLE001 - passed to the loop's task, which raises it
             self._unfinished = error
         finally:
             self._is_stepping = False
         self._wake.ring()
 
     def send_commit(self, slot: int) -> None:
-        """A read at this follower waits for the commit index, which would otherwise come with the next heartbeat."""
+        """Send the commit index to a follower now instead of with the next heartbeat, because a read there is waiting
+        for it."""
         if self.leads and self._core.send_commit(slot):
             self._wake.ring()
 
     def change_members(self, change: Change, reply: Reply) -> None:
-        """Request a change of members; refused unless this member leads."""
+        """Request a membership change. It is refused through `reply` unless this member is the leader."""
         if self.leads:
             self._logic.changes.change(change, reply, trio.current_time())
             self._wake.ring()
@@ -327,12 +351,14 @@ class ReadyLoop:
             reply.error(not_leader(self.status.leader))
 
     def maybe_promote(self) -> None:
-        """Promote a joining member if one is due. The command that added it may have ended before that."""
+        """Promote a joining member if one is ready. The CLI command that added the member may have exited before
+        that."""
         if promotion := next_promotion(self.status.membership, self.replication_lag()):
             self.change_members(promotion, Unanswered())
 
     def move_leader(self, slot: int, reply: Reply) -> None:
-        """Transfer leadership to another slot; refused unless this member leads."""
+        """Transfer leadership to the member in `slot`. The request is refused through `reply` unless this member is the
+        leader."""
         if self.leads:
             self._logic.changes.move(slot, reply, trio.current_time())
             self._wake.ring()
@@ -340,36 +366,44 @@ class ReadyLoop:
             reply.error(not_leader(self.status.leader))
 
     def spare_full_members(self, reports: HealthReports) -> None:
-        """Act on weighed reports."""
+        """Act on the evaluated health reports: pause replication to full members, and transfer leadership if
+        necessary."""
         self._is_dispensable = reports.is_dispensable
         if self._logic.spare_full_members(reports, trio.current_time()):
-            _log.warning("handing_over", reason="this member lacks space or lags, and another one can lead")
+            _log.warning(
+                "handing_over",
+                reason="this member is low on space or lagging, so it transfers leadership to another member",
+            )
             self._wake.ring()
 
     def lacks_space(self) -> bool:
-        """Whether what last did not fit still does not. Blocking."""
+        """Retry the last preallocation that failed, and return whether the space is still lacking. Blocks."""
         if self._unmet_bytes and self._preallocate(self._unmet_bytes):
             self._unmet_bytes = 0
         return self._unmet_bytes > 0
 
     def replication_lag(self) -> dict[int, int]:
-        """At the leader: how many entries each other slot lacks that answered recently."""
+        """Return how many entries each recently responding follower lags behind, by slot. Empty unless this member
+        leads."""
         return self._core.replication_lag(trio.current_time()) if self.leads else {}
 
     @property
     def first_index(self) -> int:
-        """The log is kept from here on, or a little before: a cut in progress may have removed what it covers."""
+        """The first log index that is sure to be retained, allowing for a log compaction that is in progress."""
         cutting = self._cut_below if self._cut_below > self._cut_done else 0
         return max(self._journal.first_index, cutting)
 
     def cut(self, below: int) -> None:
-        """Delete whole segments of the journal below an index that is durable in the database and at all members."""
+        """Schedule the deletion of the journal segments below the index `below`.
+
+        The entries below that index must be durable in the database and on all members.
+        """
         if below > self._cut_below:
             self._cut_below = below
             self._wake.ring()
 
     async def wait_answered(self) -> None:
-        """Return when no command is waiting or unanswered."""
+        """Wait until all pending commands have been answered."""
         while self.commits.pending:
             self._answered = trio.Event()
             await self._answered.wait()
@@ -377,7 +411,10 @@ class ReadyLoop:
     # ---- the loop
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Run until cancelled. Raises (in groups) DiskFailed, BrokenInvariant."""
+        """Run the loop until cancelled.
+
+        Raises, in exception groups, DiskFailed if the drive fails and BrokenInvariant if a rule of Raft is violated.
+        """
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
             nursery.start_soon(self._watch.run)
@@ -399,14 +436,14 @@ class ReadyLoop:
             raise unfinished
         if unfinished is not None:
             await self._finish_step(unfinished)
-            if rings == 1:  # nothing else has happened, so another step would be empty
+            if rings == 1:  # the only wake-up was for the unfinished step, so another step would be empty
                 return
         inbox, self._inbox, self._is_inbox_urgent = self._inbox, [], False
         await self._finish_step(self._begin_step(await self._with_space(inbox)))
         await self._tend_journal()
 
     def _begin_step(self, inbox: list[tuple[int, str, Message]]) -> Ready:
-        """All of a step that comes before its sync."""
+        """Run the part of a step that comes before the journal sync, which includes sending the leader's appends."""
         before = self._logic.status
         self._core.set_idle(is_idle() and not self.commits.pending and self._database.level >= SLOW_SYNC_LEVEL)
         ready = self._logic.step(inbox, trio.current_time(), self._wall_ms())
@@ -422,7 +459,7 @@ class ReadyLoop:
             self._after_sync(ready)
 
     def _finish_step_nowait(self, ready: Ready) -> bool:
-        """False: the step needs a sync, and the disk is too slow for the event loop."""
+        """Finish a step without awaiting. Return False if it needs a sync that is too slow to run on the event loop."""
         if ready.sync:
             self._marked_at = trio.current_time() + IDLE_S
             if not (self._latency.quick and self._may_block()):
@@ -435,7 +472,9 @@ class ReadyLoop:
         return True
 
     def _after_sync(self, ready: Ready) -> None:
-        assert not (ready.sync and self._journal.dirty), "votes and responses wait for the sync"
+        assert not (ready.sync and self._journal.dirty), (
+            "votes and responses must not be sent before the journal is synced"
+        )
         for slot, message in ready.messages:
             self._send(slot, message)
         if self._is_only_voter and ready.proposed and ready.status.may_read:
@@ -446,15 +485,18 @@ class ReadyLoop:
             self._answer_ready_reads()
 
     async def _with_space(self, inbox: list[tuple[int, str, Message]]) -> list[tuple[int, str, Message]]:
-        """The messages that there is space for. If there is too little for all, waiting commands are refused."""
+        """Preallocate space for the next step, and return the messages that fit.
+
+        If there is too little space for everything, the waiting commands are refused.
+        """
         while not self._has_space(need := self._needed(inbox)):
             if not await in_thread(self._watch.call, partial(self._preallocate, need)):
                 break
-            # There is space for what waited before; more commands may wait by now.
+            # The preallocation succeeded. Check again, because more commands may have arrived meanwhile.
         else:
             return inbox
         self._unmet_bytes = need
-        refusal = not_leader(None) if self._is_dispensable else no_room("the metadata member that leads")
+        refusal = not_leader(None) if self._is_dispensable else no_room("the metadata leader")
         self.commits.refuse_waiting(refusal)
         return accepted_when_full(inbox, self._journal.preallocated, self._database.preallocated)
 
@@ -477,10 +519,12 @@ class ReadyLoop:
         return self._has_space(need)
 
     def _note(self, before: CoreStatus, ready: Ready) -> None:
-        """Act on the decisions of the step, before anything is awaited."""
+        """React to the status changes and confirmed reads of a step. This runs before anything is awaited."""
         status = ready.status
-        assert status.term >= before.term, "a term never decreases"
-        assert before.commit <= status.commit <= status.last_index, "a committed entry stays in the log"
+        assert status.term >= before.term, "the Raft term must never decrease"
+        assert before.commit <= status.commit <= status.last_index, (
+            "the commit index must not decrease or exceed the last log index"
+        )
         if before.state != status.state or before.term != status.term or before.leader != status.leader:
             _log.info("role_changed", role=status.state, term=status.term, leader=status.leader, commit=status.commit)
             self._answered.set()
@@ -493,7 +537,7 @@ class ReadyLoop:
         if ready.reads_confirmed:
             self.applier.note_read(ready.reads_confirmed[-1].index)
             if ready.sync:
-                self._wake_reads.ring()  # need not wait for this sync
+                self._wake_reads.ring()  # confirmed reads need not wait for this step's sync
 
     async def _tend_journal(self) -> None:
         if self._marked_at <= trio.current_time():
@@ -502,11 +546,11 @@ class ReadyLoop:
         if self._cut_below > self._cut_done:
             below = self._cut_below
             if await in_thread(self._watch.call, partial(self._journal.cut, below, 1)):
-                self._wake.ring()  # one segment per step: freeing many takes a disk long, and messages wait
+                self._wake.ring()  # deletes one segment per step, because deleting many would delay Raft messages
             else:
                 self._cut_done = below
 
-    # ---- executed and applied
+    # ---- callbacks of the applier, and serving reads
 
     def _publish(self) -> None:
         self._publish_to(self._logic.status, self.applier.applied, self._logic.unapplied.keys)
@@ -545,7 +589,8 @@ class ReadyLoop:
     def _answer_some(self) -> bool:
         is_stuck = self._is_database_stuck and self.reads.confirmed_waiting
         if is_stuck and self._journal.bytes_after(self.applier.applied) <= PREVIEW_BYTES_MAX:
-            return self._watch.call(self._answer_from_preview)  # it may wait for cold pages
+            # Under the sync watch, because it may block on uncached pages.
+            return self._watch.call(self._answer_from_preview)
         reads, applied = self.reads, self.applier.applied
         more = self._logic.serve_reads(applied, trio.current_time(), self._wall_ms())
         for read in reads.cold:
@@ -554,8 +599,10 @@ class ReadyLoop:
         return more
 
     async def _answer_cold(self, read: Read, applied: int) -> None:
-        assert read.query is not None, "only a query can be cold"
-        found: Answer | TrilithError = Unavailable("DeadlineExceeded", "the drive of the database was too slow")
+        assert read.query is not None, "only a read with a query can need uncached pages"
+        found: Answer | TrilithError = Unavailable(
+            "DeadlineExceeded", "the read timed out because the metadata drive was too slow"
+        )
         with failing_disk():
             try:
                 with trio.move_on_at(read.deadline):
@@ -566,7 +613,8 @@ class ReadyLoop:
             self._answer_ready_reads()
 
     async def _answer_reads(self) -> None:
-        """Continues where a step stopped, so that long answers never block the event loop for long."""
+        """Keep answering the confirmed reads that a step had no time for, yielding to the event loop between time
+        slices."""
         while True:
             await self._wake_reads.wait(self.reads.held_until)
             with failing_disk():

@@ -1,4 +1,4 @@
-"""A member's part in the registry of keys (`cluster.node_keys`)."""
+"""Distributes the registry of node keys (`cluster.node_keys`) from a member's database to its host and to clients."""
 
 from cluster.config import Config
 from cluster.identity import NodeIdentity
@@ -13,8 +13,10 @@ from metaraft.storage.database import Store
 
 
 async def copy_registry(store: Store, me: NodeIdentity) -> None:
-    """Copy each new revision from the database to the host, until cancelled. Returns if the member has no certificate.
-    Raises DiskFailed."""
+    """Copy each new revision of the node key registry from the database to this host, until cancelled.
+
+    Returns immediately if the member has no certificate. Raises DiskFailed if the database cannot be read.
+    """
     check = peer_check_of(me)
     while check is not None:
         with failing_disk():
@@ -24,6 +26,9 @@ async def copy_registry(store: Store, me: NodeIdentity) -> None:
 
 
 async def send_host_keys(config: Config, callers: PeerAuthorizer, request: Request) -> bytes:
-    """Respond to HOST_KEYS. Raises Refused (NotAClient, BadConfig)."""
+    """Handle a HOST_KEYS request by returning the report of this host's keys.
+
+    Raises Refused if the caller is a chunk daemon (NotAClient) or the configuration is invalid (BadConfig).
+    """
     callers.refuse_chunk_daemons(request)
     return await report_host_keys(config)

@@ -1,4 +1,4 @@
-"""The leader times its commits, and slows copies of a database down while commits take longer than they did before."""
+"""Throttles database copies while they make commits slower than usual, as measured by the leader."""
 
 import msgspec
 import trio
@@ -7,13 +7,16 @@ from cluster.errors import TrilithError
 from metaraft.server.proposals import Reply
 
 FACTOR_MAX = 8
-"""A copy keeps this fraction of its speed: commits may be slow for another reason, and the cluster may lack a member
-meanwhile."""
+"""The largest factor by which a database copy is slowed down.
+
+A copy must keep some speed, because commits may be slow for another reason, and the cluster may lack a member until the
+copy is done.
+"""
 
 TOLERATED_S = 0.02
-"""Commits are slow if they take this much more than twice their usual time."""
+"""The margin in the test for slow commits: they are slow if they take more than twice their usual time plus this."""
 
-_SAMPLE_S = 0.02  # between two commits that are timed
+_SAMPLE_S = 0.02  # minimum interval between two commits whose latency is measured
 _USUAL_ROUNDS = 16
 
 
@@ -31,7 +34,10 @@ class _Timed(msgspec.Struct, frozen=True):
 
 
 class Slowdown:
-    """Copies are to take `factor` times as long as they could. A follower sets the factor from the leader's note."""
+    """The throttle for database copies, which are made to take `factor` times as long as they would at full speed.
+
+    The leader computes the factor from commit latency. A follower gets it from the leader's `LeaderNote`.
+    """
 
     def __init__(self) -> None:
         self.factor = 1
@@ -40,14 +46,17 @@ class Slowdown:
         self._sample_at = 0.0
 
     def timed(self, reply: Reply, now: float) -> Reply:
-        """The reply to use for a command that has just arrived."""
+        """Return the reply to use for a new command, wrapped to measure the commit latency if a sample is due."""
         if now < self._sample_at:
             return reply
         self._sample_at = now + _SAMPLE_S
         return _Timed(reply, now, self._durations)
 
     def adjust(self, *, is_sending: bool) -> None:
-        """Judge the commits since the last call. `is_sending`: whether some member's database is being copied."""
+        """Adjust the factor to the latency of the commits since the last call.
+
+        `is_sending` is whether any member's database is being copied.
+        """
         mean_s = sum(self._durations) / len(self._durations) if self._durations else self._usual_s
         self._durations.clear()
         if not is_sending:

@@ -1,11 +1,12 @@
-"""The logic of a member's Ready loop, without the I/O: what is proposed, and what follows from a step's Ready.
+"""The logic of a member's Ready loop, without the I/O. It decides what to propose, and acts on each step's `Ready`.
 
     ready = logic.step(inbox, now, wall_ms)
     ...                                     # send, sync, send: see `metaraft.raft.core`
     logic.executed(results)                 # when committed entries were executed
     logic.serve_reads(applied, now, wall_ms)  # when they can be read, and after each step
 
-`metaraft.server.ready_loop` does the rest on trio, the simulator in virtual time. Only state time needs the wall clock.
+`metaraft.server.ready_loop` does the I/O on trio, and the simulator does it in virtual time. Only state time needs the
+wall clock.
 """
 
 from collections.abc import Iterable, Sequence
@@ -30,11 +31,17 @@ from metaraft.server.state_clock import StateClock
 from metaraft.storage.applier import Executed
 
 ENTRIES_IN_FLIGHT_MAX = 2
-"""Batches of this leader in the log and not executed. Few, because the commands that wait meanwhile form one larger
-batch, and a batch costs far more than a command in it."""
+"""The maximum number of batches that the leader has appended to the log and not executed yet.
+
+The limit is low because the commands that wait meanwhile form one larger batch, and a batch costs far more than a
+command in it.
+"""
 
 SECOND_BATCH_MIN = 8
-"""Fewer commands wait for the batch before them, so that they share their syncs with those that follow."""
+"""How many commands must be waiting before a second batch is proposed while one is in flight.
+
+Fewer commands wait for the first batch to finish, so that they can share a sync with later commands.
+"""
 
 _decode_batch = msgspec.msgpack.Decoder(Batch).decode
 
@@ -42,18 +49,18 @@ _decode_batch = msgspec.msgpack.Decoder(Batch).decode
 class Database(Protocol):
     @property
     def applied(self) -> int:
-        """Index of the last entry applied."""
+        """The index of the last applied log entry."""
 
     @property
     def state_time_ms(self) -> int:
-        """State time of the last batch applied."""
+        """The state time (the cluster's clock) of the last applied batch."""
 
     def run_query_nowait(self, query: bytes) -> Answer:
-        """Run a query on what is applied. Raises MayBlock."""
+        """Run a query on the applied state. Raises MayBlock if the query might have to wait for the disk."""
 
 
 class Unanswered:
-    """The reply to a request of the member itself, which repeats that request as long as its cause lasts."""
+    """A `Reply` that discards the response, for requests that a member makes itself and repeats as long as needed."""
 
     def ok(self, body: bytes) -> None:
         pass
@@ -63,7 +70,8 @@ class Unanswered:
 
 
 class MemberLogic:
-    """A member's commands, reads, membership changes and state time, and its core's status after the last step."""
+    """The I/O-free part of a member: its queues of commands, reads and membership changes, its clock and its Raft
+    status."""
 
     def __init__(
         self,
@@ -74,7 +82,10 @@ class MemberLogic:
         clock: StateClock | None = None,
         second_batch_min: int = 1,
     ) -> None:
-        """`second_batch_min`: how many commands must wait to be proposed while another batch is in flight."""
+        """Create the member's queues around its Raft core.
+
+        `second_batch_min` is how many commands must be waiting before a batch is proposed while another is in flight.
+        """
         self._second_batch_min = second_batch_min
         self.commits = ProposalQueue(limits)
         self.reads = Reads(limits)
@@ -82,7 +93,7 @@ class MemberLogic:
         self.clock = clock or StateClock()
         self.status = core.status
         self.hurry_to = 0
-        """The highest index whose result a client waits for."""
+        """The highest log index that a client is waiting for, and that should therefore be applied without delay."""
         self.changes = MembershipChanges(core)
         self._core = core
         self._journal = journal
@@ -94,7 +105,7 @@ class MemberLogic:
 
     @property
     def can_propose(self) -> bool:
-        """Whether commands wait, and the next step would propose some."""
+        """Whether commands are waiting and the next step would propose some of them."""
         if not (waiting := self.commits.waiting):
             return False
         in_flight = self.commits.entries_in_flight
@@ -105,7 +116,7 @@ class MemberLogic:
         return self.clock.stamp(now, wall_ms) if self.leads else self.clock.estimate(now)
 
     def step(self, inbox: Sequence[tuple[int, str, Message]], now: float, wall_ms: int) -> Ready:
-        """Step the core with the received messages and what waits, and act on its decisions."""
+        """Step the Raft core with the received messages and the waiting commands and reads, and act on the result."""
         proposals = self._proposals(now, wall_ms) if self.can_propose else ()
         reads, is_changing = self.reads.waiting, self.changes.has_requests
         change = self.changes.due(now) if is_changing else None
@@ -121,7 +132,7 @@ class MemberLogic:
             for place in ready.proposed:
                 if place is not None:
                     batch = self.commits.batch_at(*place)
-                    assert batch is not None, "a proposed batch is in flight"
+                    assert batch is not None, "a batch that was just proposed must be in flight"
                     self.unapplied.note_proposed(place[0], batch)
                     self._hurry(place[0])
         if is_changing:
@@ -138,11 +149,14 @@ class MemberLogic:
         return ready
 
     def commit_alone(self) -> None:
-        """As the only voter, commit the commands of the last step, whose sync has ended."""
+        """Commit the commands of the last step after its sync has finished. This member must be the only voter."""
         self.status = msgspec.structs.replace(self.status, commit=self._core.commit_synced())
 
     def spare_full_members(self, reports: HealthReports, now: float) -> bool:
-        """Act on weighed reports. True: this member hands its leadership over, and must step soon."""
+        """Pause replication to full members, and transfer leadership if the evaluated health reports call for that.
+
+        Return True if a transfer was started, in which case the caller must step soon.
+        """
         self._core.pause(reports.paused)
         if not self.leads or (slot := reports.take_successor(self._core.replication_lag(now), now)) is None:
             return False
@@ -150,17 +164,19 @@ class MemberLogic:
         return True
 
     def is_awaited(self, index: int) -> bool:
-        """Whether a client may wait for an entry up to `index`. Nobody waits for the backlog of a new leader."""
+        """Return whether a client may be waiting for an entry up to `index`. No client waits for a new leader's
+        backlog."""
         return self.commits.is_awaited(index) or self.changes.in_log
 
     def executed(self, done: Iterable[Executed]) -> None:
-        """Committed entries were executed: answer waiting clients."""
+        """Answer the clients that are waiting for these executed entries."""
         for entry in done:
             self.commits.executed(entry)
             self.changes.executed(entry)
 
     def serve_reads(self, applied: int, now: float, wall_ms: int, slice_s: float = SLICE_S) -> bool:
-        """Answer confirmed reads up to the applied index, for about `slice_s`. True: more could be answered."""
+        """Answer the confirmed reads up to index `applied`, for about `slice_s` seconds. Return whether more are
+        ready."""
         if not self.reads.confirmed_waiting:
             return False
         return self.reads.serve(
@@ -183,7 +199,7 @@ class MemberLogic:
             self.clock.lead(self._last_state_time_ms(), now, wall_ms)
 
     def _last_state_time_ms(self) -> int:
-        """State time of the last batch in the log; they never fall along it."""
+        """Return the state time of the last batch in the log. It is the highest, because state time never decreases."""
         for index in range(self._journal.last_index, self._database.applied, -1):
             data = self._journal.entry(index).data
             if is_batch(data):

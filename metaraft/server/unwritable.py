@@ -1,7 +1,8 @@
-"""What a member's process does after its drive has refused a write: it serves reads until the drive takes writes.
+"""Handles a drive that has rejected a write: the member's process serves reads until the drive is writable again.
 
-The failed write is never retried. The process ends when a trial write succeeds, and the next one recovers the journal.
-A member with peers still ends for good after an I/O error of a drive that stays writable: they can replace it.
+The failed write is never retried. The process exits when a trial write succeeds, and the next process recovers the
+journal. But after an I/O error on a drive that stays writable, a member with peers stops permanently, because the peers
+can replace it.
 """
 
 import errno
@@ -26,16 +27,20 @@ from metaraft.storage.applier import DiskFailed, failing_disk
 from metaraft.storage.member_folder import journal_directory
 
 TRIAL_S = 2.0
-"""Interval of the trial writes."""
+"""How often a read-only member tries a write, to find out whether its drive works again."""
 
 UNREADABLE_S_MAX = 60.0
-"""How long a member waits for a drive that it cannot read either (a bus resets within that time)."""
+"""How long a member waits for a drive that is neither writable nor readable. A bus reset finishes within that time."""
 
 _log = get_logger("metaraft")
 
 
 def passing_fault(error: BaseException, config: Config, node: MemberConfig, *, is_lone: bool) -> OSError | None:
-    """The cause of a member's failure, if the member should wait for its drive. Blocking."""
+    """Return the drive error behind a member's failure if it may be temporary, so that the member should wait for its
+    drive.
+
+    Return None if the member should stop. Blocks.
+    """
     causes = [one.__cause__ if isinstance(one, DiskFailed) else one for one in leaves(error)]
     faults = [one for one in causes if isinstance(one, OSError) and one.errno in (*FULL, errno.EROFS, errno.EIO)]
     if len(faults) < len(causes):
@@ -43,13 +48,17 @@ def passing_fault(error: BaseException, config: Config, node: MemberConfig, *, i
     if faults[0].errno != errno.EIO:
         return faults[0]
     fault = _try_write(journal_directory(config, node), 0)
-    if fault is not None and fault.errno == errno.EROFS:  # the file system has aborted
+    if fault is not None and fault.errno == errno.EROFS:  # the file system has switched to read-only after the error
         return fault
     return faults[0] if is_lone else None
 
 
 async def serve_reads(node: MemberConfig, config: Config, cause: OSError) -> RoleExit:
-    """Serve until SIGTERM or SIGINT, or until the drive takes writes. Raises (in groups) DiskFailed, Refused."""
+    """Run a read-only member until SIGTERM or SIGINT, or until the drive is writable again, and return the exit code.
+
+    Raises, in exception groups, DiskFailed if the drive cannot be read, and Refused if the member's files cannot be
+    used.
+    """
     code = RoleExit.DONE
 
     async def serve() -> None:
@@ -63,10 +72,13 @@ async def serve_reads(node: MemberConfig, config: Config, cause: OSError) -> Rol
                 room_bytes = 2 * ALLOCATE_BYTES if cause.errno in FULL else 0
                 await trio.sleep(TRIAL_S)
                 while fault := await in_thread(_try_write, journal_directory(config, node), room_bytes):
-                    if fault.errno == errno.ENOENT:  # another drive is mounted there, which the next start examines
+                    # The folder is gone, so another drive is mounted there; the next start examines it.
+                    if fault.errno == errno.ENOENT:
                         break
                     await trio.sleep(TRIAL_S)
-                _log.info("ending", reason="its folder is gone" if fault else "the drive takes writes again")
+                _log.info(
+                    "ending", reason="the member's folder no longer exists" if fault else "the drive is writable again"
+                )
                 code = RoleExit.AGAIN
                 nursery.cancel_scope.cancel()
 
@@ -92,11 +104,14 @@ async def _open(config: Config, node: MemberConfig, me: NodeIdentity, cause: OSE
 
 
 def _try_write(journal: Path, room_bytes: int) -> OSError | None:
-    """Why no file of that size can be written and synced, or None. A start removes a file that is left."""
+    """Try to write and sync a file of `room_bytes` in the journal's folder. Return the error, or None on success.
+
+    If the trial file is left behind, the next start removes it.
+    """
     disk, trial = Disk(), journal / f"room{SUFFIX}{NEW}"
     try:
-        if disk.free(journal) < room_bytes:  # the trial must not take the last bytes from others
-            return OSError(errno.ENOSPC, "too little space is free")
+        if disk.free(journal) < room_bytes:  # the trial must not use up the last free bytes that other files need
+            return OSError(errno.ENOSPC, "too little free space")
         fd = disk.create(trial)
         try:
             disk.allocate(fd, 0, room_bytes + 4 * KIB)

@@ -1,1 +1,1 @@
-"""The database that the leader sends to a lagging member."""
+"""Database snapshots: copying a member's database, and sending it to a member that lags too far for the log."""

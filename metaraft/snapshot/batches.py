@@ -1,10 +1,10 @@
-"""Reads a changing database as a series of batches, and writes such batches to a new file. All of it blocks.
+"""Reads a changing database as a series of batches, and writes such batches to a new file. All functions block.
 
-* Each batch comes from one short read transaction. It has the next rows in the order of their keys, and the present
-  state of those earlier rows that have changed since they were read.
-* The last batch leaves no row and no change. The file then equals the database in that batch's transaction.
-* No row is verified here. Whoever uses the file compares its rows with the set hash that the source has stored. Only
-  that comparison proves that no row and no change was skipped.
+* Each batch comes from one short read transaction. It has the next rows in key order, and the current state of the
+  earlier rows that have changed since they were read.
+* After the last batch, no rows and no changes remain. The file then equals the database in that batch's transaction.
+* No row is verified here. The user of the file must compare its rows with the set hash (the checksum of all rows) that
+  the source has stored. Only that comparison proves that no row and no change was skipped.
 """
 
 import os
@@ -25,12 +25,16 @@ from metaraft.rows.tree import END, Tree
 from metaraft.storage.inspect import Stored, read_stored
 
 _ROW_BYTES, _CHANGE_BYTES = 32, KIB
-"""What a row and a change count beside their bytes. A change rewrites whole pages, which wait in memory."""
+"""The overhead that is added to the size of each row and each change in a batch. A change costs more because it
+rewrites entire pages, which are held in memory."""
 
 
 class Batch(msgspec.Struct, frozen=True, array_like=True):
-    """Keys with their stored bytes; a change without bytes is a deletion. `stored` describes the source in the batch's
-    transaction, and `share` is about the part of its rows that was read so far."""
+    """One piece of a database copy: the next `rows`, and `changes` to rows that were copied earlier.
+
+    Both are keys with their stored bytes. A change without bytes is a deletion. `stored` describes the source database
+    in the batch's transaction, and `share` is the approximate fraction of its rows that has been read so far.
+    """
 
     changes: list[tuple[bytes, bytes | None]]
     rows: list[tuple[bytes, bytes]]
@@ -40,21 +44,24 @@ class Batch(msgspec.Struct, frozen=True, array_like=True):
 
 
 class BatchReader:
-    """Makes the batches of one copy, each of about `batch_bytes`."""
+    """Reads a database for one copy, in batches of about `batch_bytes` each."""
 
     def __init__(self, name: object, batch_bytes: int) -> None:
         self._name = name
         self._batch_bytes = batch_bytes
-        self._place = b""  # all rows below this key were read
+        self._place = b""  # all rows below this key have been read
         self._rows = 0
         self.changed: set[bytes] = set()
-        """The keys that must be read again, and that did not fit into a batch yet."""
+        """The changed keys that must be read again, and that have not fit into a batch yet."""
         self.row_bytes = 0
-        """The size of the `rows` of the latest batch."""
+        """The total size of the `rows` in the latest batch."""
 
     def read(self, txn: "lmdb.Transaction[bytes]", ordered: OrderedRows, keys: Iterable[bytes], is_all: bool) -> Batch:
-        """The next batch. `keys` have changed in transactions that `txn` sees; `is_all` says that no such key is still
-        to come. Raises Corrupt, lmdb.Error."""
+        """Read the next batch in the transaction `txn`.
+
+        `keys` are keys that changed in transactions that `txn` sees, and `is_all` means that there are no more such
+        keys. Raises Corrupt if the database is damaged, and lmdb.Error if it cannot be read.
+        """
         start, room = self._place, self._batch_bytes
         self.changed.update(key for key in keys if key < start)
         changes: list[tuple[bytes, bytes | None]] = []
@@ -66,7 +73,8 @@ class BatchReader:
             room -= len(key) + len(value or b"") + _CHANGE_BYTES
         is_current, self.row_bytes = is_all and not self.changed, 0
         rows = self._next_rows(ordered, room) if is_current and start != END else []
-        if is_last := is_current and self._place == END:  # no spool has the keys of the local rows
+        # Recopies the member-local rows, whose changes are not tracked.
+        if is_last := is_current and self._place == END:
             changes += takewhile(lambda row: row[0][0] == Kind.LOCAL and row[0] < start, txn.cursor())
         share = min(1.0, self._rows / txn.stat()["entries"]) if self._place != END else 1.0
         return Batch(changes, rows, read_stored(LmdbReader(txn), self._name), share, is_last)
@@ -88,8 +96,11 @@ class BatchReader:
 
 
 def write_batches(file: Path, batches: Sequence[Batch]) -> int:
-    """Add batches to a file that was empty before the first one, and return its size. After the last batch the file is
-    a synced database. Raises Corrupt, OSError; the file is useless then."""
+    """Write batches to a database file, and return its size. The file must have been empty before the first batch.
+
+    After the last batch, the file is a complete, synced database. Raises Corrupt if the rows are out of order, and
+    OSError if the drive fails. The file is unusable after an error.
+    """
     size, changed = file.stat().st_size, [key for batch in batches for key, _ in batch.changes]
     with _opened(file, size + 128 * MIB + 64 * KIB * len(changed)) as env:
         if changed and size > cached_bytes_max():
@@ -101,18 +112,20 @@ def write_batches(file: Path, batches: Sequence[Batch]) -> int:
                 _write(txn, batch)
         if not batches[-1].is_last:
             return used_bytes(env)
-        # Transactions write the two headers in turn, and `metaraft.backup.backup_file.log_offset` reads the second one.
+        # LMDB's transactions alternate between its two header pages, and `metaraft.backup.backup_file.log_offset` reads
+        # the second one. So make sure that the last transaction writes that page.
         if env.info()["last_txnid"] % 2 == 0:
             with env.begin(write=True) as txn:
                 txn.put(APPLIED_KEY, txn.get(APPLIED_KEY) or b"")
-        os.truncate(file, size := used_bytes(env))  # LMDB does not write its last pages if they are free
+        # Sets the full length, because LMDB does not write its last pages if they are free.
+        os.truncate(file, size := used_bytes(env))
         env.sync(True)
     return size
 
 
 def _write(txn: "lmdb.Transaction[bytes]", batch: Batch) -> None:
     for key, stored in batch.changes:
-        txn.delete(key)  # LMDB leaks pages if a long value is overwritten with a shorter one
+        txn.delete(key)  # deletes first, because LMDB leaks pages if a long value is overwritten with a shorter one
         if stored is not None:
             txn.put(key, stored)
     if txn.cursor().putmulti(batch.rows, append=True)[1] != len(batch.rows):
@@ -121,8 +134,11 @@ def _write(txn: "lmdb.Transaction[bytes]", batch: Batch) -> None:
 
 @contextmanager
 def _opened(file: Path, map_bytes: int) -> Iterator[lmdb.Environment]:
-    """The file is mapped again for each transaction, so its map and its page tables stay as small as they can. Each
-    commit syncs its pages, so the sync of a journal never waits behind more than one."""
+    """Open the file of a copy as an LMDB environment, for one transaction.
+
+    Mapping the file again each time keeps its map and page tables as small as possible. Each commit syncs its pages, so
+    a journal sync never waits behind more than one commit.
+    """
     with errors(file):
         env = lmdb.open(
             str(file),

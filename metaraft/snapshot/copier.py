@@ -1,13 +1,14 @@
 """Copies the database of a running member: for another member, a backup, a mirror or a compaction.
 
-* The copy is read in short transactions (`metaraft.snapshot.batches`). LMDB reuses no page that a transaction can see,
-  so one long transaction would make the file grow by all that is written meanwhile.
-* The member notes the keys that its commits change (`metaraft.storage.spool`). Each step begins a transaction, takes
-  the keys up to that transaction, and reads them with the next rows. Their pages were just written, and so are cached.
-* A child process runs the steps, because a thread would compete with requests for the interpreter lock at each row. Its
-  crash only fails the copy. A small database is copied in a thread.
-* Copies run at full speed unless commits are slow (`metaraft.server.slowdown`). All together keep
-  `limits.snapshot_bytes_per_s`, if that is set.
+* The database is read in short transactions (`metaraft.snapshot.batches`). LMDB reuses no page that a transaction can
+  see, so one long transaction would make the file grow by everything that is written meanwhile.
+* The member records the keys that its commits change (`metaraft.storage.spool`). Each step begins a transaction, takes
+  the keys that changed up to that transaction, and reads them along with the next rows. Their pages were just written,
+  and so are cached.
+* A child process runs the steps, because a thread would compete with requests for the interpreter lock at each row. If
+  the child crashes, only the copy fails. A small database is copied in a thread.
+* Copies run at full speed unless commits are slow (`metaraft.server.slowdown`). If `limits.snapshot_bytes_per_s` is
+  set, it limits the total rate of all copies.
 """
 
 import math
@@ -36,9 +37,9 @@ from metaraft.storage.database import Store
 from metaraft.storage.spool import Spool
 
 THREAD_BYTES_MAX = 2 * MIB
-"""Copying or verifying such a database takes less time than starting a process for it."""
+"""The size up to which a database is copied or verified in a thread. That takes less time than starting a process."""
 
-_EXIT_S = 1.0  # a process cannot be killed while it waits for a drive
+_EXIT_S = 1.0  # timeout for the child's exit; a process that waits for a drive cannot be killed
 
 type _Run = Callable[[Request], Awaitable[Result]]
 
@@ -46,18 +47,19 @@ _decode: Callable[[bytearray], Result | Failed] = msgspec.msgpack.Decoder(int | 
 
 
 class Copier:
-    """The copies of one member's database. They take `slowdown()` times as long as they could."""
+    """Starts and throttles the copies of one member's database. They take `slowdown()` times as long as at full
+    speed."""
 
     def __init__(self, store: Store, limits: Limits, slowdown: Callable[[], int] = lambda: 1) -> None:
         self.store = store
         self.copies: list[Copy] = []
         self._bytes_per_s = limits.snapshot_bytes_per_s
         self._slowdown = slowdown
-        self._allowed_at = 0.0  # when the rate allows the next step
+        self._allowed_at = 0.0  # the time from which the rate limit allows the next step
 
     @contextmanager
     def begin(self, purpose: CopyPurpose) -> Iterator["Copy"]:
-        """A copy, which the status shows as long as the context lasts."""
+        """Start a new copy and yield it. The member's status lists the copy until the context exits."""
         self.copies.append(copy := Copy(self, purpose))
         try:
             yield copy
@@ -68,9 +70,11 @@ class Copier:
         return tuple(CopyProgress(one.purpose, one.step, int(100 * one.share)) for one in self.copies)
 
     async def rest(self, began: float, size: int = 0, *, yields: bool = True) -> None:
-        """Wait after a step that has begun at this time and has moved `size` bytes."""
+        """Pause as long as the throttle and the rate limit require, after a step that started at `began` and copied
+        `size` bytes."""
         now = trio.current_time()
-        until = now + yields * (self._slowdown() - 1) * min(now - began, 1.0)  # a longer time is an interruption
+        # Capped at 1 s, because a longer step was interrupted rather than busy.
+        until = now + yields * (self._slowdown() - 1) * min(now - began, 1.0)
         if self._bytes_per_s is not None and size:
             self._allowed_at = max(self._allowed_at, began) + size / max(1, self._bytes_per_s)
             until = max(until, self._allowed_at)
@@ -78,26 +82,34 @@ class Copier:
 
 
 class Copy:
-    """One copy. `write` and `send` raise Corrupt for a damaged database, and Unavailable (Overloaded: the changes
-    outrun the copy; CopyFailed: the child process has ended; CopyStopped: the database was compacted)."""
+    """A copy of the database that is in progress.
+
+    `write` and `send` raise Corrupt if the database is damaged. They raise Unavailable if the changes outrun the copy
+    (Overloaded), the child process has exited (CopyFailed) or the database was compacted (CopyStopped).
+    """
 
     def __init__(self, copier: Copier, purpose: CopyPurpose) -> None:
         self._copier = copier
         self.purpose = purpose
         self.step: Literal["copy", "check", "send"] = "copy"
         self.share = 0.0
-        """The part of the step that is done."""
+        """The fraction of the current step (copy, check or send) that is done."""
         self.index = copier.store.applied
-        """The copy ends at this entry or at a later one."""
+        """The lowest log index at which the finished copy can be."""
         self.size = 0
-        """The bytes in the file so far."""
+        """The number of bytes written to the file so far."""
         self.has_changes = False
-        """Whether rows were changed in the copy, so that its free pages may have their previous content."""
+        """Whether rows were overwritten in the copy, in which case its free pages may still have their previous
+        content."""
 
     async def write(self, file: Path, *, hashes: bool = True, hang_s: float = math.inf) -> SnapshotInfo:
-        """Make an empty file a synced copy, whose rows the caller must verify. Its BLAKE3 is read from the drive, if
-        the caller `hashes`. A drive that the member must not depend on has `hang_s` for each step, and only a child
-        process touches it. Also raises OSError, Unavailable (DriveHangs)."""
+        """Write a synced copy of the database into an empty file. The caller must verify its rows.
+
+        With `hashes`, the file is read back from the drive to compute its BLAKE3. Pass `hang_s`, a timeout for each
+        step, for a drive that the member must not depend on. Only a child process touches the file then.
+
+        Raises OSError if the write fails, and Unavailable (DriveHangs) if a step times out.
+        """
         batch_bytes = memory_budget.size(1 / 8, SYNC_BYTES, min(SYNC_BYTES, 512 * KIB))
         async with self._started(str(file), batch_bytes, hang_s) as (run, spool):
             last, digest = await self._copy(run, spool, batch_bytes, None), ""
@@ -108,12 +120,13 @@ class Copy:
         return SnapshotInfo(stored.cluster_id, stored.index, stored.term, stored.set_hash.hex(), last.size, digest)
 
     async def send(self, batch_bytes: int, take: Callable[[bytes], Awaitable[None]]) -> None:
-        """Call `take` with each encoded `Batch`. Also raises as `take`."""
+        """Stream the copy by calling `take` with each encoded `Batch`. Errors from `take` propagate."""
         async with self._started("", batch_bytes, math.inf) as (run, spool):
             await self._copy(run, spool, batch_bytes, take)
 
     def begin_step(self, step: Literal["check", "send"], total: int) -> Callable[[int], None]:
-        """Returns a function by which any thread reports that this many more of the `total` bytes are done."""
+        """Start the progress display for a new step, and return a thread-safe function that reports additional bytes as
+        done."""
         self.step, self.share = step, 0.0
 
         def advance(count: int) -> None:
@@ -151,7 +164,10 @@ class Copy:
 
 
 async def _unless_failed(spool: Spool, run: _Run, request: Request) -> Result:
-    """After a compaction the child may have read another file, so neither its result nor its error counts."""
+    """Run a request, but raise the spool's error instead if the copy has failed meanwhile.
+
+    After a compaction, the child may have read another file, so neither its result nor its error is valid.
+    """
     try:
         return await run(request)
     finally:
@@ -179,7 +195,7 @@ async def _in_child(job: Job, table: int | None, hang_s: float) -> AsyncIterator
             result = await _call(stream, request)
             nursery.cancel_scope.cancel()
         if result is None:
-            raise Unavailable("DriveHangs", f"the drive of {job.file} hangs")
+            raise Unavailable("DriveHangs", f"the drive of {job.file} is not responding")
         if isinstance(result, Failed):
             raise from_wire(result.error) if result.error else OSError(result.errno, result.text)
         return result
@@ -218,4 +234,4 @@ async def _call(stream: trio.SocketStream, request: Request) -> Result | Failed:
         await stream.send_all(LENGTH.pack(len(encoded := encode(request))) + encoded)
         return _decode(await receive(*LENGTH.unpack(await receive(LENGTH.size))))
     except trio.BrokenResourceError as error:
-        raise Unavailable("CopyFailed", "the process that copies the database has ended") from error
+        raise Unavailable("CopyFailed", "the process that copies the database has exited unexpectedly") from error

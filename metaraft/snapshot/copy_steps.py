@@ -1,7 +1,8 @@
-"""The blocking steps of one copy (`metaraft.snapshot.copier`), and the child process that runs them.
+"""The blocking steps of one database copy (`metaraft.snapshot.copier`), and the child process that runs them.
 
-The child reads the member's database beside the member, through its lock table. It gets the table and then requests
-through a socket, and ends when the socket closes. This module imports little, because it is the child's program.
+The child reads the member's database concurrently with the member, using the member's lock table. It receives the table
+and then requests through a socket, and exits when the socket closes. This module imports little, because it is the
+child's main module.
 
     message = length u32 | msgpack
 """
@@ -31,14 +32,17 @@ from metaraft.storage.spool import decode_keys
 LENGTH = struct.Struct(">I")
 
 _HASHED_BYTES = 16 * MIB
-"""Bytes of the file that one step hashes."""
+"""How many bytes of the copied file are hashed in one step."""
 
 _BEGINS_PER_MAP = 256
-"""The child maps the database again after this many transactions, which frees its page tables."""
+"""The number of transactions after which the child maps the database again, in order to free its page tables."""
 
 
 class Job(msgspec.Struct, frozen=True):
-    """A copy of the database in `directory`: into the empty `file`, or without one as encoded batches."""
+    """The parameters for copying the database in `directory`.
+
+    The copy is written to the empty `file`, or returned as encoded batches if `file` is the empty string.
+    """
 
     directory: str
     file: str
@@ -46,23 +50,30 @@ class Job(msgspec.Struct, frozen=True):
 
 
 class Begin(msgspec.Struct, frozen=True, tag=True):
-    """Begin a read transaction. The result is LMDB's number of the last transaction that it sees."""
+    """A request to begin a read transaction. The result is LMDB's id of the last write transaction that it sees."""
 
 
 class Read(msgspec.Struct, frozen=True, tag=True):
-    """Make a batch and end the transaction, and only then write the batch. The fields come from `Spool.take`."""
+    """A request to read a batch, end the read transaction, and then write the batch. The fields come from
+    `Spool.take`."""
 
     keys: list[bytes]
     is_all: bool
 
 
 class Hash(msgspec.Struct, frozen=True, tag=True):
-    """Read the next part of the complete file from its drive. The result is its BLAKE3, or empty before the end."""
+    """A request to hash the next part of the finished file, read from its drive.
+
+    The result is the file's BLAKE3, or the empty string if more parts remain.
+    """
 
 
 class Copied(msgspec.Struct, frozen=True, tag=True):
-    """The result of `Read`, with the fields of its `Batch`. The copy `has_backlog` if it has yet to read keys that it
-    was given. There is either the encoded `batch`, or the `size` of the file."""
+    """The result of a `Read` request, with the main fields of the `Batch` that was copied.
+
+    `has_backlog` means that some of the given keys have not been reread yet. Either `batch` has the encoded batch, or
+    `size` has the size of the file.
+    """
 
     stored: Stored
     share: float
@@ -75,7 +86,7 @@ class Copied(msgspec.Struct, frozen=True, tag=True):
 
 
 class Failed(msgspec.Struct, frozen=True, tag=True):
-    """The child's error: a TrilithError, or else an OSError."""
+    """An error response from the child process: a TrilithError in `error`, or else an OSError in `errno` and `text`."""
 
     error: WireError | None
     errno: int | None = None
@@ -89,7 +100,7 @@ encode = msgspec.msgpack.Encoder().encode
 
 
 class Steps:
-    """The state of one copy. Any one thread at a time may use it."""
+    """Executes the steps of one database copy, and holds their state. Only one thread at a time may use it."""
 
     def __init__(self, job: Job, tree: Tree) -> None:
         self.tree = tree
@@ -100,7 +111,10 @@ class Steps:
         self._hashed = 0
 
     def run(self, request: Request) -> Result:
-        """Raises Corrupt, and OSError for the file."""
+        """Execute one request of the copy, and return its result.
+
+        Raises Corrupt if the source database is damaged, and OSError if the copy's file cannot be written or read.
+        """
         with errors(self._job.directory):
             match request:
                 case Begin():
@@ -113,13 +127,13 @@ class Steps:
                     return self._hash()
 
     def close(self) -> None:
-        """End the transaction, if one is open."""
+        """End the read transaction, if one is open."""
         begun, self._begun = self._begun, None
         if begun is not None:
             begun[0].abort()
 
     def _read(self, request: Read) -> Copied:
-        assert self._begun is not None, "a transaction was begun"
+        assert self._begun is not None, "a Read request must follow a Begin request"
         reader, file = self._reader, self._job.file
         try:
             batch = reader.read(*self._begun, chain.from_iterable(map(decode_keys, request.keys)), request.is_all)
@@ -150,7 +164,8 @@ class Steps:
 
 
 def _open_source(directory: Path, table: int | None) -> Tree:
-    # The spare transaction keeps its reader slot. Taking a slot needs a lock, which a paused process could hold.
+    # Keep a spare transaction, which holds on to its reader slot. Acquiring a slot needs a lock, which a paused process
+    # could be holding.
     with errors(directory), linked_folder(directory, table) as linked:
         env = lmdb.open(
             str(linked),
@@ -185,7 +200,8 @@ def _serve(member: socket.socket, job: Job) -> None:
                 result = Failed(None, error.errno, error.strerror or str(error))
             member.sendall(LENGTH.pack(len(encoded := encode(result))) + encoded)
     finally:
-        if steps is not None:  # after a reader that has died in a transaction, the member suspends direct reads
+        # Closes cleanly, because the member suspends direct reads if a reader dies in a transaction.
+        if steps is not None:
             steps.tree.env.close()
 
 

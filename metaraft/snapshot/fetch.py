@@ -1,16 +1,17 @@
-"""Fetches a snapshot for a lagging member, verifies all of it, and ends the process to install it.
+"""Fetches a snapshot for a lagging member, verifies all of it, and exits the process so that the next start installs
+it.
 
-* The member fetches a snapshot when a `LeaderNote` reports that the entries it needs were cut from the log. It retries
-  until it has a snapshot or does not need one. A transfer resumes if its source still has the same snapshot, but
-  restarts after a full disk.
-* The member tries the current followers in turn, and the leader last. It stays with a source, also after an election,
-  as long as that one creates or sends the snapshot.
-* The member gives a snapshot up once the leader has cut the entries that follow it.
+* The member fetches a snapshot when a `LeaderNote` reports that the entries it needs have been compacted out of the
+  log. It retries until it has a snapshot or does not need one. A transfer resumes if its source still has the same
+  snapshot, but starts over after a full disk.
+* The member tries the up-to-date followers in turn, and the leader last. It stays with a source, even after an
+  election, as long as that source is creating or sending the snapshot.
+* The member abandons a snapshot once the leader has compacted the entries that follow it.
 * A snapshot arrives as batches of rows (`metaraft.snapshot.batches`). A source of an earlier release sends the bytes of
   a file instead, which must have the expected BLAKE3.
 * The member refuses a snapshot unless the snapshot goes beyond the member's log, has the expected cluster and entry,
-  and has only valid rows with the source's set hash. The member reports a refusal to the source, which then creates a
-  new snapshot.
+  and has only valid rows that match the source's set hash. The member reports a refusal to the source, which then
+  creates a new snapshot.
 * A fetch changes nothing in the member's journal or database before the marker is written
   (`metaraft.snapshot.install`).
 """
@@ -50,22 +51,23 @@ from metaraft.snapshot.snapshot_file import (
 from metaraft.storage.applier import DiskFailed, failing_disk
 
 PIECE_BYTES = MIB
-"""Bytes per request: few enough for a slow link to respond within `PIECE_S`."""
+"""How many bytes of a snapshot are requested at a time. It is small enough for a slow link to respond within
+`PIECE_S`."""
 
 WRITE_BYTES = 4 * MIB
-"""Bytes that one call in a thread writes."""
+"""How many bytes of a snapshot are written in one call to a thread."""
 
 CALL_S, PIECE_S = 10.0, 40.0
-"""Timeouts of a call to the source, and of one that reads a piece."""
+"""The timeouts for an ordinary call to the snapshot's source, and for a call that downloads a piece of the snapshot."""
 
 RETRY_S = 1.0
 
 FAILURES_MAX = 3
-"""Attempts in a row without progress, after which a member turns to the next source."""
+"""The number of consecutive attempts without progress after which a member tries the next snapshot source."""
 
 ALIVE_S = 10.0
-"""While the member verifies a snapshot, it sends a request at this interval. A source of an earlier release keeps
-its log by that."""
+"""The interval of the keep-alive requests to the source while a snapshot is being verified. They make a source of an
+earlier release retain its log."""
 
 _FULL = (*FULL, errno.EFBIG)
 
@@ -74,34 +76,38 @@ _decode_snapshot = msgspec.msgpack.Decoder(SnapshotInfo).decode
 _decode_batch = msgspec.msgpack.Decoder(Batch).decode
 
 type Call = Callable[[int, Method, bytes, float], Awaitable[bytes]]
-"""Calls the member of a slot: (slot, method, body, deadline)."""
+"""A function that makes an RPC call to another member. Its arguments are (slot, method, body, deadline)."""
 
 type _Group = tuple[Callable[[], None], int | None]
-"""Some pieces that have arrived: a function that writes them, and the `offset` of the next piece if there is one."""
+"""A group of received snapshot pieces: a function that writes them, and the `offset` of the next piece, if any."""
 
 
 def require_log_after(snapshot: SnapshotInfo, index_min: int) -> None:
-    """Raises Refused (LogReleased) for a snapshot before `index_min`: its member would need another one at once."""
+    """Check that the leader still has the log that follows a snapshot, which requires an index of at least `index_min`.
+
+    Raises Refused (LogReleased) otherwise, because the member would immediately need another snapshot.
+    """
     if snapshot.index < index_min:
         raise Refused(
             "LogReleased",
-            "the leader had no room to keep its log during the copy; free space on its drive, or raise "
-            "limits.log_bytes_max or limits.snapshot_bytes_per_s if they are set",
+            "the leader had too little space to keep its log while the snapshot was copied; free space on its drive, "
+            "or raise limits.log_bytes_max or limits.snapshot_bytes_per_s if they are set",
         )
 
 
 class _Partial:
-    """The file of an `offer`. It has `bytes_done` of the offer's size, and then this many `bytes_verified`."""
+    """A snapshot file that is being downloaded. `bytes_done` and `bytes_verified` track its progress."""
 
     def __init__(self, file: Path, offer: SnapshotInfo) -> None:
         self.offer = offer
         self.in_batches = offer.blake3.startswith(IN_BATCHES)
         self.descriptor = os.open(file, os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
-        self.sink = FileSink(self.descriptor, stays_cached=True)  # it is verified next, and then is the database
+        # Kept in the page cache, because it is verified next and then used as the database.
+        self.sink = FileSink(self.descriptor, stays_cached=True)
         self.position = 0
-        """The `offset` of the next piece."""
+        """The `offset` to request for the next piece of the snapshot."""
         self.complete: SnapshotInfo | None = None
-        """What the file is to be, once it has all pieces."""
+        """The description that the finished file must match, or None while pieces are still missing."""
         self.bytes_done = self.bytes_verified = 0
         self._file = file
 
@@ -125,7 +131,7 @@ class _Partial:
 
 
 class SnapshotFetcher:
-    """Fetches snapshots for one member. `set_needed` is called for each note of the leader."""
+    """Fetches a snapshot from another member when this member needs one. Call `set_needed` for each `LeaderNote`."""
 
     def __init__(
         self, member: Path, journal: Journal, *, cluster_id: str, call: Call, disk: Disk | None = None
@@ -140,20 +146,23 @@ class SnapshotFetcher:
         self._source = 0
         self._index_min = 0
         self._failure = ""
-        self._attempts_left = 0  # with the member that was asked last
+        self._attempts_left = 0  # remaining attempts with the current source
         self._needed = trio.Event()
         self._partial: _Partial | None = None
-        self._refused = ""  # BLAKE3 of a refused snapshot, until it was reported to a source
-        self._room_bytes = 0  # what the last offered snapshot has needed in vain
+        self._refused = ""  # BLAKE3 of a refused snapshot, kept until the refusal is reported to a source
+        self._room_bytes = 0  # free space that the last offered snapshot needed but the drive lacked
 
     def awaited_bytes(self) -> int:
-        """The free bytes that a snapshot needs, as long as the drive lacks them; otherwise 0. Blocking."""
+        """Return the free space that a snapshot needs if the drive still lacks it, otherwise 0. Blocks."""
         if self._room_bytes and free_bytes(self._member) >= self._room_bytes:
             self._room_bytes = 0
         return self._room_bytes
 
     def progress(self, entries: int) -> CatchUp | None:
-        """The state of the snapshot, if the member needs one. The member lacks `entries`."""
+        """Return the progress of the snapshot transfer, or None if the member needs no snapshot.
+
+        `entries` is the number of log entries that the member lacks.
+        """
         if not self._needed.is_set():
             return None
         if (file := self._partial) is not None and file.complete is not None:
@@ -163,8 +172,11 @@ class SnapshotFetcher:
         return CatchUp("copy", entries, self._source, done, total, self._failure)
 
     def set_needed(self, leader: int, *, needed: bool, followers: Sequence[int] = (), index_min: int = 0) -> None:
-        """The leader reports whether this member needs a snapshot, which `followers` are current, and that it has the
-        log after a snapshot of entry `index_min`."""
+        """Record whether this member needs a snapshot, as reported by the leader.
+
+        `followers` are the up-to-date followers that can send one. `index_min` is the lowest snapshot index after which
+        the leader still has the log.
+        """
         self._sources, self._index_min = (*followers, leader), index_min
         if needed:
             self._needed.set()
@@ -172,7 +184,10 @@ class SnapshotFetcher:
             self._needed, self._failure = trio.Event(), ""
 
     async def run(self) -> NoReturn:
-        """Fetch when needed. Raises RestartToInstall when a snapshot is complete; DiskFailed."""
+        """Fetch a snapshot whenever one is needed, and retry after failures.
+
+        Raises RestartToInstall when a snapshot is complete, and DiskFailed if the drive fails.
+        """
         turns = itertools.count()
         try:
             while True:
@@ -198,7 +213,10 @@ class SnapshotFetcher:
                 os.close(self._partial.descriptor)
 
     async def _fetch(self, source: int) -> None:
-        """One attempt, which resumes an earlier one. Raises TrilithError: retry later."""
+        """Make one attempt to fetch a snapshot from `source`, resuming an earlier attempt if possible.
+
+        Raises a TrilithError if the attempt fails and should be retried later.
+        """
         snapshot = await self._offered(source)
         partial_file = await self._begin(source, snapshot)
         try:
@@ -207,15 +225,21 @@ class SnapshotFetcher:
         except (Corrupt, Refused) as error:
             self._refused = "" if error.code == "LogReleased" else snapshot.blake3
             raise
-        with contextlib.suppress(TrilithError):  # without this message the source frees the snapshot by a timeout
+        # If this message is lost, the source frees the snapshot after a timeout.
+        with contextlib.suppress(TrilithError):
             await self._ask(source, Method.SNAPSHOT_DONE, encode(SnapshotPiece(snapshot.blake3)))
         if not self._needed.is_set():
             await self._drop()
-            raise Unavailable("CopyNotNeeded", "the leader has the log that this member needs")
+            raise Unavailable(
+                "CopyNotNeeded",
+                "a snapshot is no longer needed, because the leader has the log entries that this member lacks",
+            )
         require_log_after(verified, self._index_min)
         with failing_disk():
             mark(self._member, verified, self._journal, self._disk)
-        raise RestartToInstall(f"a snapshot at entry {verified.index} was fetched and is installed at the next start")
+        raise RestartToInstall(
+            f"a snapshot at log entry {verified.index} was fetched; the member restarts to install it"
+        )
 
     async def _offered(self, source: int) -> SnapshotInfo:
         last_index = max(self._journal.last_index, self._index_min - 1)
@@ -230,11 +254,14 @@ class SnapshotFetcher:
         try:
             return _decode_snapshot(body)
         except UNDECODABLE as error:
-            raise Refused("BadCopy", f"the offer of slot {source} cannot be decoded: {error}") from error
+            raise Refused("BadCopy", f"the snapshot offer from member {source} cannot be decoded: {error}") from error
 
     async def _begin(self, source: int, snapshot: SnapshotInfo) -> _Partial:
         if snapshot.cluster_id != self._cluster_id:
-            raise Refused("WrongStore", f"the snapshot is of cluster {snapshot.cluster_id}, not {self._cluster_id}")
+            raise Refused(
+                "WrongStore",
+                f"the snapshot belongs to cluster {snapshot.cluster_id}, not to cluster {self._cluster_id}",
+            )
         require_beyond(snapshot, self._journal)
         if self._partial is not None and self._partial.offer == snapshot:
             return self._partial
@@ -250,7 +277,8 @@ class SnapshotFetcher:
         return partial_file
 
     async def _receive(self, source: int, partial_file: _Partial) -> None:
-        """Fetch the remaining pieces. Each group of pieces is written while the next one arrives."""
+        """Download the remaining pieces of the snapshot. Each group of pieces is written while the next group
+        arrives."""
         reuse_buffers()
         next_group = self._next_batches if partial_file.in_batches else self._next_bytes
         group = None if partial_file.complete else await next_group(source, partial_file, partial_file.position)
@@ -281,7 +309,7 @@ class SnapshotFetcher:
             try:
                 batches.append(_decode_batch(piece))
             except UNDECODABLE as error:
-                raise damaged(self._file, f"a batch of slot {source} cannot be decoded: {error}") from error
+                raise damaged(self._file, f"a batch of rows from member {source} cannot be decoded: {error}") from error
         return partial(partial_file.add, batches), None if batches[-1].is_last else start + len(batches)
 
     async def _next_bytes(self, source: int, partial_file: _Partial, start: int) -> _Group:
@@ -297,13 +325,13 @@ class SnapshotFetcher:
     async def _read(self, source: int, wanted: SnapshotPiece) -> bytes:
         piece = await self._call(source, Method.SNAPSHOT_READ, encode(wanted), trio.current_time() + PIECE_S)
         if len(piece) != wanted.length:
-            raise damaged(self._file, f"slot {source} sent {len(piece)} bytes, not {wanted.length}")
+            raise damaged(self._file, f"member {source} sent {len(piece)} bytes instead of {wanted.length}")
         return piece
 
     async def _verify(self, source: int, partial_file: _Partial) -> SnapshotInfo:
-        """Sync and verify the complete file, and return its description."""
+        """Sync and verify the downloaded snapshot file, and return its description."""
         snapshot, partial_file.bytes_verified = partial_file.complete, 0
-        assert snapshot is not None, "all pieces have arrived"
+        assert snapshot is not None, "the snapshot must be complete before it is verified"
         if not partial_file.in_batches:
             found = partial_file.sink.blake3
             if (expected := snapshot.blake3).startswith(UNHASHED):
@@ -311,7 +339,7 @@ class SnapshotFetcher:
                 expected = (await self._read(source, last_piece)).decode("latin-1")
             await self._to_disk(partial_file.sink.sync)
             if found != expected:
-                raise damaged(self._file, f"its BLAKE3 is {found}, not {expected}")
+                raise damaged(self._file, f"its BLAKE3 hash is {found}, not {expected}")
             snapshot = replace(snapshot, blake3=found)
         try:
             await run_beside(
@@ -323,8 +351,11 @@ class SnapshotFetcher:
         return snapshot
 
     async def _to_disk(self, work: Callable[[], None]) -> None:
-        """Write or sync. If the disk is full, drop what was fetched so far. A failed write leaves unknown content, and
-        a failed sync may succeed the next time without having written anything."""
+        """Run a write or sync of the snapshot file in a thread, and delete the partial file if the disk is full.
+
+        The file cannot be kept: a failed write leaves unknown content, and a failed sync may succeed the next time
+        without having written anything.
+        """
         try:
             with _full_disk():
                 await trio.to_thread.run_sync(work)
@@ -342,7 +373,7 @@ class SnapshotFetcher:
         return await self._call(source, method, body, trio.current_time() + CALL_S)
 
     async def _drop(self) -> None:
-        """Remove what was fetched. (In a thread: freeing gigabytes takes a disk seconds.)"""
+        """Delete the partially fetched snapshot. This uses a thread, because freeing gigabytes takes a disk seconds."""
         partial_file, self._partial = self._partial, None
 
         def free() -> None:

@@ -1,4 +1,4 @@
-"""Replaces the database of a member by a fetched snapshot, at its next start.
+"""Replaces a member's database with a fetched snapshot, at the member's next start.
 
     store/next.mdb    the snapshot: complete, verified and synced
     install           the marker: which snapshot to install, and so at which entry the journal restarts
@@ -7,8 +7,8 @@
 * With the marker, each start does the remaining steps before it opens anything else. It restarts the journal at the
   snapshot's entry, renames the snapshot to the database's name, and removes the marker. Each step is synced before the
   next.
-* Before the first step, the start checks again that the snapshot goes beyond the log on disk. The process that wrote
-  the marker may have acknowledged additional entries before it ended.
+* Before the first step, the member checks again that the snapshot goes beyond the log on disk. The process that wrote
+  the marker may have acknowledged additional entries before it exited.
 """
 
 from pathlib import Path
@@ -28,7 +28,7 @@ MARKER_FILE = "install"
 NEXT_FILE = "next.mdb"
 _NEW = ".new"
 _KEY = b"install"
-"""The key that the marker's checksum covers together with the marker's content."""
+"""The constant that is mixed into the checksum of the install marker, along with the marker's content."""
 
 _log = get_logger("metaraft")
 _encode = msgspec.msgpack.Encoder().encode
@@ -36,24 +36,35 @@ _decode = msgspec.msgpack.Decoder(SnapshotInfo).decode
 
 
 class RestartToInstall(Exception):
-    """A snapshot was fetched and marked: the process ends, and the next start installs it."""
+    """Raised when a fetched snapshot is ready to be installed. The process exits, and its next start installs the
+    snapshot."""
 
 
 def next_file(member: Path) -> Path:
-    """Path of a fetched snapshot: beside the database that it replaces, and so on its disk."""
+    """Return the path for a fetched snapshot. It is next to the database that it replaces, and so on the same disk."""
     return member / "store" / NEXT_FILE
 
 
 def require_beyond(snapshot: SnapshotInfo, journal: Journal) -> None:
-    """Raises Refused (NotBeyondLog) unless the snapshot goes beyond all entries this member may have acknowledged."""
+    """Check that the snapshot is newer than every entry in this member's log, and raise Refused (NotBeyondLog)
+    otherwise.
+
+    The member may have acknowledged those entries, so it must not lose them.
+    """
     if snapshot.index <= journal.last_index:
-        message = f"the snapshot ends at entry {snapshot.index}, and this member's log at {journal.last_index}"
+        message = (
+            f"the snapshot ends at entry {snapshot.index}, but this member's log already reaches entry "
+            f"{journal.last_index}"
+        )
         raise Refused("NotBeyondLog", message)
 
 
 def mark(member: Path, snapshot: SnapshotInfo, journal: Journal, disk: Disk) -> None:
-    """Write the marker for the synced snapshot in `next_file`. The caller must then end the process. Blocking. Raises
-    as `require_beyond`; OSError."""
+    """Write the marker that makes the next start install the synced snapshot in `next_file`. The process must then
+    exit.
+
+    Blocks. Raises Refused (NotBeyondLog) if the snapshot is not newer than the log, and OSError if the drive fails.
+    """
     require_beyond(snapshot, journal)
     marker = member / MARKER_FILE
     new = member / (MARKER_FILE + _NEW)
@@ -69,8 +80,12 @@ def mark(member: Path, snapshot: SnapshotInfo, journal: Journal, disk: Disk) -> 
 
 
 def finish(member: Path, journal: Journal, disk: Disk) -> SnapshotInfo | None:
-    """At a start, before the database is opened: finish an installation, or remove a snapshot without a marker. Returns
-    the snapshot that was installed now, if any. Blocking. Raises Corrupt (MarkerRot, CopyLost), OSError."""
+    """Finish installing a marked snapshot, or delete a snapshot without a marker. Return the installed snapshot, if
+    any.
+
+    Call this at startup, before the database is opened. Blocks. Raises Corrupt if the marker is damaged (MarkerRot) or
+    the snapshot is missing (CopyLost), and OSError if the drive fails.
+    """
     names = _names(disk, member)
     snapshot = _read_marker(member, disk) if MARKER_FILE in names else None
     if MARKER_FILE + _NEW in names:
@@ -87,14 +102,16 @@ def finish(member: Path, journal: Journal, disk: Disk) -> SnapshotInfo | None:
             _remove_unmarked(member, disk)
             return None
         if NEXT_FILE not in _names(disk, member / "store"):
-            raise Corrupt("CopyLost", f"{next_file(member)}, which is to replace the database, is missing")
+            raise Corrupt(
+                "CopyLost", f"the snapshot {next_file(member)}, which should replace the database, is missing"
+            )
         if journal.term < snapshot.term:
             journal.set_term(snapshot.term, None)
         journal.reset(snapshot.index, snapshot.term)
         journal.sync()
     names = _names(disk, member / "store")
     if NEXT_FILE in names:
-        if LOCK_FILE in names:  # belongs to the old database, which a direct reader may still have open
+        if LOCK_FILE in names:  # the lock file belongs to the old database, which a direct reader may still have open
             disk.unlink(member / "store" / LOCK_FILE)
         disk.rename(next_file(member), member / "store" / DATA_FILE)
         disk.sync_directory(member / "store")
@@ -107,7 +124,7 @@ def finish(member: Path, journal: Journal, disk: Disk) -> SnapshotInfo | None:
 
 
 def _journal_restarted(journal: Journal, snapshot: SnapshotInfo) -> bool:
-    """Whether an earlier start restarted the journal before that start was interrupted."""
+    """Return whether an interrupted earlier installation has already reset the journal to the snapshot's entry."""
     found = (journal.first_index, journal.last_index, journal.term_at(snapshot.index))
     return found == (snapshot.index, snapshot.index, snapshot.term)
 
@@ -136,7 +153,7 @@ def _remove_unmarked(member: Path, disk: Disk) -> None:
 
 
 def _names(disk: Disk, folder: Path) -> set[str]:
-    """Names in a folder; none if it is missing, which is reported elsewhere."""
+    """Return the file names in a folder, or an empty set if the folder is missing, which is reported elsewhere."""
     try:
         return set(disk.names(folder))
     except FileNotFoundError:

@@ -1,12 +1,13 @@
-"""How much of its log a member keeps for other members. No I/O.
+"""Decides how much of its log a member retains for other members. Does no I/O.
 
-* Entries that an absent or slow member lacks are kept up to `Allowance.absent`, so that it returns without a snapshot.
-  A member that does not know what the others lack, after a start or an election, keeps as much.
-* Nothing but the tail is kept for a member that needs a snapshot anyway, until that member responds.
-* From then on the log is held: during the snapshot, and afterwards while the member's lag shrinks. Otherwise the member
-  would need the next snapshot at once. A hold ends after `KEEP_S` without progress.
-* No hold keeps more than `Allowance.most`. The snapshot fails then, and no client is refused for its sake.
-* The leader decides, and its followers keep the same entries, because one of them may be the next leader.
+* Entries that an absent or slow member lacks are retained up to `Allowance.absent`, so that it can return without a
+  snapshot. After a start or an election, a member does not know what the others lack, and retains the same amount.
+* For a member that needs a snapshot anyway, only the tail of the log is retained, until that member responds.
+* From then on there is a **hold** on the log: during the snapshot, and afterwards while the member's lag shrinks.
+  Otherwise the member would immediately need another snapshot. A hold ends after `KEEP_S` without progress.
+* No hold retains more than `Allowance.most`. The snapshot then fails, so that no client request is refused because of
+  it.
+* The leader decides, and its followers retain the same entries, because one of them may be the next leader.
 """
 
 import math
@@ -20,17 +21,23 @@ from metaraft.raft.core import CoreStatus
 from metaraft.raft.membership import LAG_MAX
 
 KEEP_S = 60.0
-"""How long snapshot and log are kept for a member that makes no progress."""
+"""How long a snapshot and the log after it are kept for a member that makes no progress."""
 
 TAIL_BYTES = 64 * MIB
-"""The log that is kept for a mirror, and for members on even the fullest drive."""
+"""The size of the newest part of the log that is always retained for a mirror or a lagging member, even on a full
+drive."""
 
 ABSENT_BYTES_MIN = GIB
-"""The log that is kept for an absent member although the database is smaller (some million changes)."""
+"""The minimum size of the log that is retained for an absent member, even if the database is smaller. This is a few
+million changes."""
 
 
 class Allowance(NamedTuple):
-    """Bytes of log to keep: the `tail` for whatever lags, more for an `absent` member, and the `most` for a hold."""
+    """The limits, in bytes, on how much log is retained.
+
+    `tail` applies to any member or mirror that lags, `absent` to a member that is down, and `most` to a member that is
+    catching up from a snapshot.
+    """
 
     tail: int
     absent: int
@@ -38,9 +45,12 @@ class Allowance(NamedTuple):
 
     @classmethod
     def of(cls, limits: Limits, *, log_bytes: int, database_bytes: int, free: int, total: int) -> Self:
-        """The allowance on a drive with `free` of `total` bytes. Unless the operator has set a size, the log leaves
-        half of the room to the database and its backups."""
-        excess = 2 * limits.journal_segment_bytes  # only whole segments are cut, and only from time to time
+        """Compute the limits for a drive with `free` of `total` bytes.
+
+        Unless the operator has set a size, the log leaves half of the available space to the database and its backups.
+        """
+        # The log overshoots, because it is compacted only periodically and in entire segments.
+        excess = 2 * limits.journal_segment_bytes
         low = max(limits.free_bytes_min, int(total * limits.free_percent_min / 100), limits.disk_reserve_bytes)
         room = max(TAIL_BYTES, log_bytes + free - low * 3 // 2 - excess)
         tail, size_max = limits.journal_tail_bytes, limits.log_bytes_max
@@ -51,7 +61,10 @@ class Allowance(NamedTuple):
 
 
 class _Hold(NamedTuple):
-    """The log is kept from `start` on, until this time. `lag` is the member's smallest since the installation."""
+    """A hold on the log for a member that is catching up: entries from `start` on are retained until the time `until`.
+
+    `lag` is the member's smallest lag since it installed the snapshot.
+    """
 
     start: int
     until: float
@@ -59,22 +72,23 @@ class _Hold(NamedTuple):
 
 
 class LogRetention:
-    """What one member keeps for the others."""
+    """Tracks which log entries this member must retain so that the other members can catch up."""
 
     def __init__(self) -> None:
         self.needed_from = 0
-        """No member that can catch up by the log lacks an earlier entry."""
+        """The lowest log index that is still needed by a member that can catch up without a snapshot."""
         self.safe_cut = 0
-        """All members have acknowledged the entries up to this one."""
+        """The index up to which all members have acknowledged the log."""
         self._holds: dict[int, _Hold] = {}
 
     @property
     def starts(self) -> dict[int, int]:
-        """For each slot that catches up by a snapshot, the index to keep the log from."""
+        """For each member that is catching up from a snapshot, the index from which the log is retained, by slot."""
         return {slot: hold.start for slot, hold in self._holds.items()}
 
     def cut_below(self, journal: Journal, allowance: Allowance, mirrored: int) -> int:
-        """The index from which others need this log. The member's mirror has the entries up to `mirrored`."""
+        """Return the index below which the log may be compacted. The member's mirror has the entries up to
+        `mirrored`."""
         needed = max(self.safe_cut, self.needed_from)
         below = max(
             min(self.safe_cut, mirrored),
@@ -84,13 +98,16 @@ class LogRetention:
         return max(min([below, *self.starts.values()]), journal.tail_from(allowance.most))
 
     def follow(self, note: LeaderNote, now: float) -> None:
-        """Take over the leader's decisions."""
+        """On a follower, adopt the leader's decisions about which entries to retain."""
         self.safe_cut, self.needed_from = max(self.safe_cut, note.safe_cut), note.needed_from
         self._holds = {slot: _Hold(index, now + KEEP_S) for slot, index in note.retained.items()}
 
     def lead(self, status: CoreStatus, lags: Mapping[int, int], first_index: int, now: float) -> None:
-        """Hold and release, as the leader whose log begins at `first_index`. `lags` has the slots that respond, and how
-        many entries each lacks."""
+        """On the leader, create, extend and release the holds on the log for members that need a snapshot.
+
+        The leader's log begins at `first_index`. `lags` has the number of entries that each responding member lacks, by
+        slot.
+        """
         self.safe_cut = max(self.safe_cut, status.safe_cut)
         matches = [match for slot, match in status.match.items() if slot not in status.needs_snapshot]
         self.needed_from = min([status.commit, *matches])

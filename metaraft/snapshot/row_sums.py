@@ -1,7 +1,7 @@
 """Verifies the rows of a snapshot file on several cores, because one core would take longer than the transfer.
 
-Each of n processes checks every n-th row. So all read the same pages at about the same time, and the drive is read
-once. This module is also the program of the child processes, and imports little for that reason.
+Each of n processes checks every n-th row. So all processes read the same pages at about the same time, and the drive is
+read only once. This module is also the main module of the child processes, so it imports little.
 """
 
 import subprocess
@@ -27,30 +27,37 @@ from metaraft.rows.schema import Kind
 from metaraft.rows.tree import Tree
 
 ROWS_MIN = 100_000
-"""Rows for each process: fewer take less time than its start."""
+"""The minimum number of rows for each child process. Checking fewer rows takes less time than starting a process."""
 
 PROCESSES_MAX = 8
-"""Each process steps over all rows, which costs a twelfth of checking them (measured). So more would gain little."""
+"""The maximum number of processes that verify one snapshot.
+
+More would gain little, because each process must step over all rows, which costs a twelfth of checking them (measured).
+"""
 
 SLICE_ROWS = 100_000
-"""After checking this many rows, a process reports them, and maps the file again to free its page tables."""
+"""The number of rows after which a process reports its partial sums, and maps the file again to free its page
+tables."""
 
 _PROCESS_BYTES = 16 * MIB
 
 type OnBytes = Callable[[int], object]
-"""Called with the number of bytes that were done since the last call."""
+"""A progress callback, which gets the number of bytes processed since its last call."""
 
 
 class RowSums(msgspec.Struct, array_like=True):
-    """Of the replicated rows: their set hash, and the number of each kind."""
+    """The combined checksum of a database's replicated rows, and the number of rows of each kind."""
 
     set_hash: int = 0
     kinds: dict[int, int] = {}
 
 
 def sum_rows(file: Path, on_bytes: OnBytes = int) -> RowSums:
-    """Check all rows of a file that this process has not opened. `on_bytes` gets their share of the file's size, and
-    may raise to stop. Blocking. Raises Corrupt (RowRot, StoreRot), OSError."""
+    """Verify all rows of a database file, and return their combined checksum and counts. Blocks; call it in a thread.
+
+    This process must not have the file open. `on_bytes` gets the progress in bytes of the file, and may raise to stop.
+    Raises Corrupt (RowRot, StoreRot) if the file is damaged, and OSError if it cannot be read.
+    """
     with errors(file), closing(open_file(file)) as env:
         rows, size = max(1, env.stat()["entries"]), file.stat().st_size
     most = min(whole_cores(), PROCESSES_MAX, memory_bytes() // (16 * _PROCESS_BYTES)) if IS_LINUX else 1
@@ -66,27 +73,31 @@ def sum_rows(file: Path, on_bytes: OnBytes = int) -> RowSums:
 
     if parts == 1 or not _sum_in_children(file, parts, add):
         total, kinds = 0, Counter()
-        for sums in _slices(file, 0, 1):  # after a child has failed, the repetition raises its error
+        for sums in _slices(file, 0, 1):  # if a child process failed, repeating the check here raises the actual error
             add(sums)
     return RowSums(total % SET_HASH_MODULUS, dict(kinds))
 
 
 def _sum_in_children(file: Path, parts: int, add: Callable[[RowSums], None]) -> bool:
-    """Returns whether all children have succeeded. This process only waits, because it may have requests to serve."""
+    """Verify the rows in `parts` child processes, and return whether all of them succeeded.
+
+    This process only waits, because it may have requests to serve.
+    """
     with ExitStack() as stack:
         children = []
         for part in range(parts):
-            child = subprocess.Popen(  # noqa: S603 - ourselves
+            child = subprocess.Popen(  # noqa: S603 - runs this same module
                 [sys.executable, "-P", "-m", __name__, str(file), str(part), str(parts)],
                 stdout=subprocess.PIPE,
                 stderr=subprocess.DEVNULL,
-                preexec_fn=end_with_parent(),  # noqa: PLW1509 - one prctl, looked up before the fork
+                # safe: only one prctl call, which is looked up before the fork.
+                preexec_fn=end_with_parent(),  # noqa: PLW1509
             )
             children.append(stack.enter_context(child))
             stack.callback(child.kill)
         while children:
             for child in children.copy():
-                assert child.stdout is not None, "it has a pipe"
+                assert child.stdout is not None, "the child process must have a stdout pipe"
                 if (line := child.stdout.readline()).endswith(b"\n"):
                     add(msgspec.json.decode(line, type=RowSums))
                 elif child.wait():
@@ -97,7 +108,10 @@ def _sum_in_children(file: Path, parts: int, add: Callable[[RowSums], None]) -> 
 
 
 def _slices(file: Path, part: int, parts: int) -> Iterator[RowSums]:
-    """Each row is also looked up by its key, as in `metaraft.rows.lmdb.checked_rows`."""
+    """Verify every `parts`-th row, starting with row number `part`, and yield the sums of each group of rows.
+
+    Each row is also looked up by its key, as in `metaraft.rows.lmdb.checked_rows`.
+    """
     start, local = b"", int(Kind.LOCAL)
     while True:
         total, kinds, key = 0, [0] * 256, start
@@ -107,7 +121,9 @@ def _slices(file: Path, part: int, parts: int) -> Iterator[RowSums]:
                 for key, stored in islice(OrderedRows(tree, txn).rows(start, part, parts), SLICE_ROWS):
                     unseal(key, stored)
                     if txn.get(key) != stored:
-                        raise Corrupt("StoreRot", f"the row {key.hex()} exists, but is not found by its key")
+                        raise Corrupt(
+                            "StoreRot", f"the row {key.hex()} exists, but a lookup by its key does not find it"
+                        )
                     kinds[kind := key[0]] += 1
                     if kind != local:
                         total += row_hash(key, stored)

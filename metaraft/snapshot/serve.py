@@ -1,10 +1,12 @@
-"""Sends snapshots of a member's database to members that need entries which the leader has cut from its log.
+"""Sends snapshots of a member's database to members that need entries which the leader has compacted out of its log.
 
-* Any member sends snapshots, whatever its role: its database contains only committed entries.
-* A snapshot is sent in batches while it is made (`metaraft.snapshot.copier`), and has no file here. Each requester gets
-  its own. The newest batches stay in memory, so that a transfer resumes after a lost connection.
-* A member of an earlier release takes only the bytes of a file. So its snapshot is first written to the drive here.
-* A snapshot ends when its requester has it, refuses it, or is silent for `KEEP_S`.
+* Any member can send snapshots, whatever its role, because its database contains only committed entries.
+* A snapshot is sent in batches while it is being made (`metaraft.snapshot.copier`), without a file on the sender. Each
+  requester gets its own snapshot. The newest batches stay in memory, so that a transfer can resume after a lost
+  connection.
+* A member of an earlier release accepts only the bytes of a file. So its snapshot is first written to the sender's
+  drive.
+* A snapshot is discarded when its requester has received it, refuses it, or sends no request for `KEEP_S`.
 """
 
 import os
@@ -29,23 +31,26 @@ from metaraft.storage.applier import failing_disk
 from metaraft.storage.inspect import read_stored
 
 COPY_FILE = "copy.mdb"
-"""The snapshot for a member of an earlier release, until it is complete. It is sent without a name."""
+"""The name of the temporary snapshot file for a member of an earlier release. The file is unlinked once it is complete,
+and sent from its open descriptor."""
 
 RETRY_S = 10.0
-"""Backoff after a snapshot could not be created."""
+"""How long to wait before another attempt after a snapshot could not be created."""
 
 PIECE_BYTES_MAX = MIB
-"""Longest piece of a file that one request can read, and the size of a batch."""
+"""The most bytes of a snapshot that one request can read. This is also the size of a batch of rows."""
 
 PIECES_AHEAD, PIECES_BEHIND = 4, 10
-"""Batches in memory after and before the last requested one. A requester repeats those that it has not written yet."""
+"""How many batches are kept in memory after and before the last requested one. A requester may request a batch again if
+it has not written it yet."""
 
 _BAD_REQUEST = "BadCopyRequest"
 _log = get_logger("metaraft")
 
 
 class _Transfer:
-    """One snapshot on its way to one member, `in_batches` or else from the open `file`."""
+    """The transfer of one snapshot to one member: as batches of rows if `in_batches`, otherwise from the open
+    `file`."""
 
     def __init__(self, *, in_batches: bool) -> None:
         self.in_batches = in_batches
@@ -54,8 +59,8 @@ class _Transfer:
         self.failure: Unavailable | None = None
         self.scope = trio.CancelScope()
         self.is_read = False
-        self._pieces: dict[int, bytes] = {}  # by number
-        self._made = self._requested = 0  # numbers of pieces
+        self._pieces: dict[int, bytes] = {}  # keyed by the piece's number
+        self._made = self._requested = 0  # number of pieces produced, and number of the piece requested last
         self._changed = trio.Event()
 
     def notify(self) -> None:
@@ -72,14 +77,14 @@ class _Transfer:
         self.scope.cancel()
 
     async def wait(self, is_reached: Callable[[], object]) -> None:
-        """Raises the failure of the transfer."""
+        """Wait until `is_reached` returns a true value. Raises the transfer's error if the transfer fails."""
         while self.failure is None and not is_reached():
             await self._changed.wait()
         if self.failure is not None:
             raise self.failure
 
     async def add(self, piece: bytes) -> None:
-        """Add the next piece, and wait until the requester is near it."""
+        """Add the next piece, and wait while the transfer is more than `PIECES_AHEAD` pieces ahead of the requester."""
         self._pieces[self._made] = piece
         self._pieces.pop(self._made - PIECES_AHEAD - PIECES_BEHIND, None)
         self._made += 1
@@ -87,7 +92,11 @@ class _Transfer:
         await self.wait(lambda: self._made <= self._requested + PIECES_AHEAD)
 
     async def read(self, number: int) -> bytes:
-        """Wait for a batch. Raises Unavailable; a batch that is gone ends the transfer."""
+        """Wait for the batch with this number, and return it.
+
+        Raises Unavailable if the transfer has failed. Requesting a batch that was already discarded aborts the
+        transfer.
+        """
         self._requested, self.is_read = number, True
         self.notify()
         await self.wait(lambda: self._made > number)
@@ -98,18 +107,21 @@ class _Transfer:
 
 
 class SnapshotServer:
-    """The snapshots that one member sends."""
+    """Serves snapshots of this member's database to other members."""
 
     def __init__(self, copier: Copier, member: Path, *, slot_of: Callable[[Request], int]) -> None:
         self._copier = copier
         self._store = copier.store
         self._member = member
         self._slot_of = slot_of
-        self._transfers: dict[int, _Transfer] = {}  # by slot
-        self._writing = trio.Lock()  # for `COPY_FILE`
+        self._transfers: dict[int, _Transfer] = {}  # keyed by the requester's slot
+        self._writing = trio.Lock()  # held while `COPY_FILE` is in use
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Create requested snapshots until cancelled. Must be started before the first request. Raises DiskFailed."""
+        """Create the requested snapshots until cancelled. Must be started before the first request.
+
+        Raises DiskFailed if the member's drive fails.
+        """
         async with trio.open_nursery() as self._nursery:
             task_status.started()
             async with self._writing:
@@ -117,10 +129,10 @@ class SnapshotServer:
                     await in_thread(self._remove_file)
             await trio.sleep_forever()
 
-    # ---- requests of members
+    # ---- requests from other members
 
     async def offer(self, request: Request) -> bytes:
-        """SNAPSHOT_OFFER: the requester's current snapshot, or a new one."""
+        """Handle SNAPSHOT_OFFER: describe the requester's current snapshot, starting a new one if necessary."""
         await trio.lowlevel.checkpoint()
         slot, wanted = self._slot_of(request), request.decoded(decode_snapshot_request, _BAD_REQUEST)
         transfer = self._transfers.get(slot)
@@ -132,18 +144,21 @@ class SnapshotServer:
                 transfer.end()
         if transfer is None or transfer.scope.cancel_called:
             if self._store.applied <= wanted.last_index:
-                message = f"nothing beyond entry {wanted.last_index} is applied here"
+                message = (
+                    "this member cannot provide a snapshot, because it has applied nothing beyond entry "
+                    f"{wanted.last_index}"
+                )
                 raise Unavailable("CopyNotNeeded", message, retry_after_s=1.0)
             transfer = self._transfers[slot] = _Transfer(in_batches=wanted.takes_batches)
             self._nursery.start_soon(self._run_transfer, transfer)
         transfer.scope.relative_deadline = KEEP_S
         await transfer.wait(lambda: transfer.offer or not transfer.in_batches)
         if transfer.offer is None:
-            raise Unavailable("CopyUnderWay", "the snapshot is being created", retry_after_s=1.0)
+            raise Unavailable("CopyUnderWay", "the snapshot is still being created", retry_after_s=1.0)
         return encode(transfer.offer)
 
     async def read(self, request: Request) -> bytes:
-        """SNAPSHOT_READ: a batch as soon as it is made, or a piece of the file."""
+        """Handle SNAPSHOT_READ: return a batch of rows as soon as it is ready, or a piece of the snapshot file."""
         await trio.lowlevel.checkpoint()
         slot, piece = self._slot_of(request), request.decoded(decode_snapshot_piece, _BAD_REQUEST)
         transfer = self._transfers.get(slot)
@@ -151,7 +166,9 @@ class SnapshotServer:
             raise _no_such_snapshot()
         size = transfer.offer.size
         if not 0 <= piece.offset <= size or not 0 <= piece.length <= PIECE_BYTES_MAX:
-            raise Refused(_BAD_REQUEST, f"{piece.length} bytes at {piece.offset} of {size} cannot be read")
+            raise Refused(
+                _BAD_REQUEST, f"cannot read {piece.length} bytes at offset {piece.offset} of a snapshot of {size} bytes"
+            )
         transfer.scope.relative_deadline = KEEP_S
         if not piece.length:
             return b""
@@ -159,7 +176,8 @@ class SnapshotServer:
             return await transfer.read(piece.offset)
         if transfer.file is None:
             raise transfer.failure or _no_such_snapshot()
-        began, file = trio.current_time(), os.dup(transfer.file)  # the transfer may end meanwhile
+        # Duplicated, because the transfer may close its descriptor during the read.
+        began, file = trio.current_time(), os.dup(transfer.file)
         try:
             content = await in_thread(os.pread, file, piece.length, piece.offset)
         except OSError as error:
@@ -170,7 +188,7 @@ class SnapshotServer:
         return content
 
     async def done(self, request: Request) -> bytes:
-        """SNAPSHOT_DONE: the requester has the snapshot."""
+        """Handle SNAPSHOT_DONE: discard the snapshot, because the requester has received it."""
         await trio.lowlevel.checkpoint()
         slot, piece = self._slot_of(request), request.decoded(decode_snapshot_piece, _BAD_REQUEST)
         if (transfer := self._transfers.get(slot)) and transfer.offer and transfer.offer.blake3 == piece.blake3:
@@ -178,16 +196,17 @@ class SnapshotServer:
         _log.info("snapshot_fetched", slot=slot)
         return b""
 
-    # ---- creating
+    # ---- creating snapshots
 
     async def _run_transfer(self, transfer: _Transfer) -> None:
         reuse_buffers()
         with transfer.scope, failing_disk():
             try:
                 await (self._send_batches if transfer.in_batches else self._send_file)(transfer)
-            # These are no errors of the member's database, which is read through a memory map.
+            # These errors do not come from the member's own database, which is read through a memory map. So they only
+            # fail the transfer.
             except (Unavailable, OSError) as error:
-                await trio.lowlevel.checkpoint()  # a transfer that was ended has not failed
+                await trio.lowlevel.checkpoint()  # exits here if the transfer was cancelled, which is not a failure
                 _log.warning("snapshot_failed", reason=str(error))
                 transfer.fail(Unavailable("CopyFailed", f"a snapshot could not be created: {error}"))
                 await trio.sleep(RETRY_S)
@@ -200,7 +219,8 @@ class SnapshotServer:
             stored = read_stored(rows, store.directory)
         transfer.offer = SnapshotInfo(stored.cluster_id, stored.index, stored.term, "", store.tree_bytes, name)
         transfer.notify()
-        await transfer.wait(lambda: transfer.is_read)  # the requester may first wait for room
+        # The requester may have to wait for free space before its first read.
+        await transfer.wait(lambda: transfer.is_read)
         with self._copying() as copy:
             await copy.send(PIECE_BYTES_MAX, transfer.add)
         await trio.sleep_forever()
@@ -225,7 +245,8 @@ class SnapshotServer:
         finally:
             descriptor, transfer.file = transfer.file, None
             if descriptor is not None:
-                with trio.CancelScope(shield=True):  # freeing gigabytes takes a disk seconds
+                # Closes in a thread, because freeing gigabytes takes a disk seconds.
+                with trio.CancelScope(shield=True):
                     await in_thread(os.close, descriptor)
 
     @contextmanager

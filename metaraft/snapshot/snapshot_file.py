@@ -1,4 +1,4 @@
-"""Describes, receives and verifies a snapshot: the database of a member at one entry of the log, in one file."""
+"""Describes, writes and verifies a snapshot file, which holds a member's database as of one log entry."""
 
 import contextlib
 import os
@@ -21,16 +21,19 @@ from metaraft.snapshot.row_sums import OnBytes, sum_rows
 from metaraft.storage.inspect import check_cluster, hash_bytes, wrong_set_hash
 
 SYNC_BYTES = 4 * MIB
-"""Bytes written between two syncs, and so the most that the sync of a journal must wait for."""
+"""How many bytes of a snapshot are written between two syncs. This bounds the data that a journal sync may have to wait
+for."""
 
 ROOM_FACTOR = 1.25
-"""A snapshot needs this multiple of the database's size free on its disk, because changes during the copy split full
-pages."""
+"""The free space that a snapshot needs, as a multiple of the database's size. It is above 1 because changes during the
+copy split full pages."""
 
 
 class SnapshotInfo(msgspec.Struct, frozen=True, array_like=True):
-    """A snapshot: the rows of a cluster at entry `index` of its log, of `term`. Hashes are hexadecimal: `set_hash` of
-    the rows, `blake3` of the file's `size` bytes."""
+    """The description of a snapshot, which has a cluster's rows as of the log entry with `index` and `term`.
+
+    `set_hash` is the checksum of all rows, and `blake3` is the hash of the file's `size` bytes. Both are hexadecimal.
+    """
 
     cluster_id: str
     index: int
@@ -41,7 +44,10 @@ class SnapshotInfo(msgspec.Struct, frozen=True, array_like=True):
 
 
 async def run_beside[T](background: Callable[[], Awaitable[object]], work: Callable[[], Awaitable[T]]) -> T:
-    """Run `work`, and run `background` until `work` ends. Errors of `work` are raised as they are, not in a group."""
+    """Run `work` and return its result, while running `background` until `work` finishes.
+
+    Errors from `work` are raised directly, not in an exception group.
+    """
     async with open_tasks() as nursery:
         nursery.start_soon(background)
         done = await work()
@@ -50,24 +56,29 @@ async def run_beside[T](background: Callable[[], Awaitable[object]], work: Calla
 
 
 def verify_snapshot(file: Path, snapshot: SnapshotInfo, on_bytes: OnBytes = int) -> None:
-    """Verify every row of `file`, and that the file is the one that `snapshot` describes, apart from its BLAKE3.
-    Blocking, and slow. Raises Refused (WrongStore), Corrupt (CopyDamaged, RowRot, StoreRot, SetHashWrong), OSError."""
+    """Verify every row of `file`, and check that the file matches `snapshot`, except for its BLAKE3. Slow and blocking.
+
+    Raises Refused (WrongStore) if the file is from another cluster, Corrupt (CopyDamaged, RowRot, StoreRot,
+    SetHashWrong) if it is damaged or differs from the description, and OSError if it cannot be read.
+    """
     size = file.stat().st_size
     if size != snapshot.size:
         raise damaged(file, f"it has {size} bytes, not {snapshot.size}")
     with open_snapshot(file) as txn:
         stored = check_cluster(LmdbReader(txn), file, snapshot.cluster_id)
         if (stored.index, stored.term) != (snapshot.index, snapshot.term):
-            raise damaged(file, f"it ends at entry {stored.index} of term {stored.term}, not at {snapshot.index}")
+            raise damaged(
+                file, f"it ends at log entry {stored.index} of term {stored.term}, not at entry {snapshot.index}"
+            )
     found = hash_bytes(sum_rows(file, on_bytes).set_hash)
     if found != stored.set_hash:
         raise wrong_set_hash(stored.index, found, stored.set_hash)
     if found.hex() != snapshot.set_hash:
-        raise damaged(file, f"its rows have the set hash {found.hex()}, not {snapshot.set_hash}")
+        raise damaged(file, f"the checksum of its rows is {found.hex()}, not {snapshot.set_hash}")
 
 
 async def verify_in_thread(file: Path, snapshot: SnapshotInfo, on_bytes: OnBytes) -> None:
-    """As `verify_snapshot`. A cancel takes effect at the next report."""
+    """Run `verify_snapshot` in a thread. A cancellation takes effect at the next progress report."""
 
     def report(count: int) -> None:
         trio.from_thread.check_cancelled()
@@ -78,14 +89,18 @@ async def verify_in_thread(file: Path, snapshot: SnapshotInfo, on_bytes: OnBytes
 
 @contextlib.contextmanager
 def open_snapshot(file: Path) -> Iterator["lmdb.Transaction[bytes]"]:
-    """A read transaction on a snapshot in place; nothing is written, neither to the file nor beside it."""
+    """Open a read transaction directly on a snapshot file, without changing the file or creating any file next to
+    it."""
     with errors(file), contextlib.closing(open_file(file)) as env, env.begin() as txn:
         yield txn
 
 
 def roomy_folder(own: Path, spare: Path, size: int = 0) -> Path:
-    """A folder for a temporary snapshot of this size, if that is known. If the drive of `own` is read-only or lacks
-    the room, this is whichever has the most room: that folder, the system's temporary folder, or `spare`."""
+    """Choose a folder for a temporary snapshot of `size` bytes, where 0 means that the size is unknown.
+
+    The result is `own`, unless its drive is read-only or has too little free space. Then it is the folder with the most
+    free space among `own`, the system's temporary folder and `spare`.
+    """
 
     def room(folder: Path) -> int:
         if not os.access(folder, os.W_OK) or is_read_only(folder) or has_aborted(folder):
@@ -94,24 +109,29 @@ def roomy_folder(own: Path, spare: Path, size: int = 0) -> Path:
 
     if room(own) >= ROOM_FACTOR * (size or 64 * MIB):
         return own
-    return max((own, Path(os.environ.get("TMPDIR") or "/tmp"), spare), key=room)  # noqa: S108 - callers use `tempfile`
+    # Callers create their files there with `tempfile`.
+    return max((own, Path(os.environ.get("TMPDIR") or "/tmp"), spare), key=room)  # noqa: S108
 
 
 def require_room(folder: Path, size: int) -> None:
-    """Raises Unavailable (NoRoom) unless there is enough free space for a snapshot of `size` bytes."""
+    """Check that a folder has enough free space for a snapshot of `size` bytes, and raise Unavailable (NoRoom)
+    otherwise."""
     free, needed = free_bytes(folder), int(ROOM_FACTOR * size)
     if free < needed:
-        raise Unavailable("NoRoom", f"{folder} has {free} bytes free; a snapshot of {size} bytes needs {needed}")
+        raise Unavailable("NoRoom", f"{folder} has {free} bytes free, but a snapshot of {size} bytes needs {needed}")
 
 
 def damaged(file: Path, what: str) -> Corrupt:
-    """The error of a file that is not the expected snapshot."""
+    """Build the error for a file that is not the expected snapshot. `what` says what is wrong with it."""
     return Corrupt("CopyDamaged", f"{file} is not a valid snapshot of the metadata: {what}")
 
 
 class FileSink:
-    """Writes a file from its start, hashes it, and syncs it every few MiB. Unless it `stays_cached`, its pages are
-    dropped from the page cache: a backup is read again much later or never, and the cache is for the members' data."""
+    """Writes a file sequentially, hashes it, and syncs it every few MiB.
+
+    Unless `stays_cached` is set, the written pages are dropped from the page cache. A backup is read again much later
+    or never, and the members' data needs the cache.
+    """
 
     def __init__(self, descriptor: int, *, stays_cached: bool = False) -> None:
         self._stays_cached = stays_cached
@@ -126,7 +146,7 @@ class FileSink:
         return self._hasher.hexdigest()
 
     def write(self, data: memoryview | bytes) -> None:
-        """Write all of `data`. After an OSError here or in `sync` the file is useless."""
+        """Append all of `data` to the file. After an OSError here or in `sync`, the file is unusable."""
         view = memoryview(data)
         while view:
             written = os.pwrite(self._descriptor, view, self.size)

@@ -1,1 +1,1 @@
-"""The database of one member: apply loop, integrity checks."""
+"""A member's database, with the loop that applies log entries to it and its integrity checks."""

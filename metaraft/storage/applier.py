@@ -1,17 +1,19 @@
-"""The apply loop: executes committed entries of the journal on the database, in a task apart from the Ready loop.
+"""The apply loop, which executes committed journal entries on the database, in a task separate from the Ready loop.
 
-* Entries are applied in order, in slices of bounded size. Only one runs at a time: on the event loop if it is short, in
-  a thread if it is long or may be heavy, if the disk is slow, or if the database is cold
-  (`metaraft.rows.cold_pages`). The thread first fetches the cold pages of its slice (`metaraft.storage.prefetch`).
-* A slice is one transaction. But while clients only write objects and there is space, the leader's transaction stays
-  open for the slices that follow, for a moment (`OPEN_S`). A query ends it at once. On the event loop `commit_to`
-  executes these slices itself, because a change of tasks costs more than a command.
-* A result is reported once its slice is executed, before the database's own sync: the entry is durable in the journals
-  of a majority and has the same result wherever and whenever it is executed. Reads wait for the end of the transaction.
-* The Ready loop never waits for a slow disk. It passes on only the commit index: entries are read from the journal, and
+* Entries are applied in order, in **slices**: groups of consecutive entries with a bounded size. Only one slice runs at
+  a time. A short slice runs on the event loop. A slice runs in a thread if it is long or may be heavy, if the disk is
+  slow, or if the database is cold (`metaraft.rows.cold_pages`). The thread first prefetches the slice's uncached pages
+  (`metaraft.storage.prefetch`).
+* A slice is one transaction. But while clients only write objects and there is free space, the leader's transaction
+  stays open for a moment (`OPEN_S`) to take in the following slices. A query ends the transaction immediately. On the
+  event loop, `commit_to` executes these slices itself, because a task switch costs more than a command.
+* A result is reported as soon as its slice is executed, before the database's own sync. This is safe because the entry
+  is durable in the journals of a majority, and has the same result wherever and whenever it is executed. Reads wait for
+  the end of the transaction.
+* The Ready loop never waits for a slow disk. It passes on only the commit index. Entries are read from the journal, so
   a backlog takes no memory.
-* Where no client waits for a result, a short delay gathers more entries into one slice, which saves fsyncs.
-* A full disk is no failure: smaller slices are tried, then the loop waits for free space.
+* If no client is waiting for a result, a short delay gathers more entries into one slice, which saves fsyncs.
+* A full disk is not a failure. The loop tries smaller slices, and then waits for free space.
 """
 
 import threading
@@ -46,40 +48,55 @@ from metaraft.storage.latency import LatencyEstimate
 from metaraft.storage.prefetch import prefetch_batches
 
 SLICE_BYTES_MAX = 1024 * 1024
-"""Entries in one slice, and after which a transaction takes no more: some ten milliseconds of work."""
+"""The maximum size of the log entries that are applied in one go, and after which a transaction accepts no more. This
+is a few tens of milliseconds of work."""
 
 SLICE_ENTRIES_MAX = 4096
-"""The same limit in entries: a small one costs 16 us and has 60 bytes, and an empty one has a place in the log."""
+"""The maximum number of log entries that are applied in one go.
+
+The limit in bytes is not enough: a small entry has 60 bytes and costs 16 us, and an empty entry has no bytes at all.
+"""
 
 INLINE_BYTES_MAX = 32 * 1024
-"""Entries executed on the event loop at once: some milliseconds of work at most."""
+"""The maximum size of the entries that are executed on the event loop in one go. This is a few milliseconds of work at
+most."""
 
 INLINE_ENTRIES_MAX = 1024
-"""More commands than this never fit into those bytes, so a backlog is not decoded to find that out."""
+"""The maximum number of entries that are executed on the event loop in one go.
+
+More commands than this never fit in `INLINE_BYTES_MAX`, so a backlog need not be decoded to find that out.
+"""
 
 CONTENT_BYTES_MAX = 480 * 1024
-"""The content of small objects in them is only copied, and counts apart."""
+"""The additional bytes of small objects' content that entries executed on the event loop may have. Content is only
+copied, so it is counted separately."""
 
 LINGER_S = 0.1
-"""How long a follower gathers committed entries before it applies them (one heartbeat)."""
+"""How long a follower gathers committed entries before it applies them. This is one heartbeat interval."""
 
 LINGER_ENTRIES_MAX = 32
-"""This many entries end that delay, because direct reads of their keys go to the leader meanwhile."""
+"""The number of gathered entries at which a follower stops waiting and applies them. Until they are applied, direct
+reads of their keys have to go to the leader."""
 
 OPEN_S = 0.05
-"""How long the leader's transaction takes additional slices (watches of feeds wait for its end)."""
+"""How long the leader's write transaction stays open for additional entries. Watches of feeds have to wait until it
+ends."""
 
 LARGE_BYTES_MIN = 32 * 1024
-"""The leader commits this many bytes of entries in a thread, and proposes additional entries meanwhile."""
+"""The transaction size, in bytes of entries, from which the leader commits in a thread, so that it can propose more
+entries meanwhile."""
 
 ROOM_PAUSE_S = 1.0
-"""Retry interval on a full disk (the member preallocates as often)."""
+"""How long the apply loop waits before it retries on a full disk. The member preallocates space at the same
+interval."""
 
 _SHARES_MAX = 4
-"""A commit of several slices counts as one sync for each slice, up to this number, when the disk's speed is judged."""
+"""The most syncs that one commit counts as when the disk's speed is estimated. A commit counts once for each group of
+entries in it."""
 
 _ALONE_FACTOR = 3
-"""The transaction of the only voter stays open this many times as long, because its commits also cost thread hops."""
+"""How many times longer a sole voter's transaction stays open, because each of its commits also costs thread
+switches."""
 
 _OBJECT_WRITES = frozenset({PutObject, PutPart, DeleteObject, AddHolders})
 
@@ -89,13 +106,13 @@ _log = get_logger("applier")
 
 
 class DecodedEntry(Entry, frozen=True):
-    """An entry whose commands need not be decoded again."""
+    """A log entry together with its decoded commands, so that they need not be decoded again."""
 
     batch: DecodedBatch
 
 
 class Executed(msgspec.Struct, frozen=True):
-    """The outcome of one committed entry: its place in the log, and the encoded result of each envelope."""
+    """The outcome of one committed entry: its index and term, and the encoded result of each command."""
 
     index: int
     term: int
@@ -103,12 +120,12 @@ class Executed(msgspec.Struct, frozen=True):
 
 
 class DiskFailed(EndsProcess):
-    """The journal or the database is unreliable: end the process and do not restart it."""
+    """Raised when the journal or the database is unreliable. The process must exit and must not be restarted."""
 
 
 @contextmanager
 def failing_disk() -> Iterator[None]:
-    """Raises DiskFailed, which ends the process, for each error of the journal or the database inside."""
+    """Convert any error of the journal or the database inside this context into DiskFailed, which stops the process."""
     try:
         yield
     except (OSError, lmdb.Error, Corrupt) as error:
@@ -119,26 +136,30 @@ def failing_disk() -> Iterator[None]:
 class Database(Protocol):
     @property
     def applied(self) -> int:
-        """Index of the last entry applied."""
+        """The index of the last applied log entry."""
 
     def execute(self, entries: Sequence[Entry]) -> list[list[bytes]]:
-        """Begin or continue a transaction with these entries; returns the results of each. `commit` must follow, in
-        the same thread. Raises OSError: if the disk was full (`cluster.disk.FULL`) the whole transaction is undone."""
+        """Execute the entries in a new or the open transaction, and return the results of each entry.
+
+        Call `commit` afterwards, in the same thread. Raises OSError if the drive fails. If the disk was full
+        (`cluster.disk.FULL`), the entire transaction is rolled back.
+        """
 
     def begin_in_thread(self) -> DriveThread:
-        """Begin a transaction for `execute`, whose `commit` must run in the returned thread."""
+        """Begin a transaction for `execute`, and return the thread in which its `commit` must run."""
 
     def commit(self) -> None:
-        """End the transaction (blocking). Raises OSError, as `execute`."""
+        """Commit the open transaction. Blocks. Raises OSError if the drive fails or is full."""
 
 
 class _Work(Enum):
     HEAVY = auto()
     LIGHT = auto()
     OBJECT_WRITES = auto()
-    """Light, and only queries see the effect: unlike a new level or member, it need not be committed at once."""
+    """Light object writes whose effect only queries see. Unlike a new feature level or member, they need not be
+    committed immediately."""
     MANY_OBJECT_WRITES = auto()
-    """The same, but too many for the event loop."""
+    """Like OBJECT_WRITES, but too many to execute on the event loop."""
 
 
 _IN_THREAD = frozenset({_Work.HEAVY, _Work.MANY_OBJECT_WRITES})
@@ -147,24 +168,26 @@ _STAYING_OPEN = frozenset({_Work.OBJECT_WRITES, _Work.MANY_OBJECT_WRITES})
 
 @dataclass(slots=True)
 class _Transaction:
-    """What an open transaction has executed: the last index, the size of the entries, and the number of slices."""
+    """The progress of an open transaction: its last executed index, the size of its entries, and its number of
+    slices."""
 
     last: int
     size: int
     slices: int = 1
     failure: Exception | None = None
-    """The error of a slice that another task has executed."""
+    """An error that occurred while another task executed entries in this transaction."""
 
 
 def _decoded(entries: Sequence[Entry]) -> list[Entry]:
-    """The entries with their batches, up to the first batch that cannot be decoded."""
+    """Return the entries with their batches decoded. Entries from the first undecodable batch on are left as they
+    are."""
     decoded = [*entries]
     for at, entry in enumerate(entries):
         if type(entry) is not DecodedEntry and is_batch(entry.data):
             try:
                 decoded[at] = DecodedEntry(entry.index, entry.term, entry.data, decode_batch(entry.data))
             except UnknownMeaning:
-                break  # the database raises this error too, and then applies nothing more
+                break  # the database will raise the same error at this entry, and then stop applying
     return decoded
 
 
@@ -188,7 +211,10 @@ def _work_of(entries: Sequence[Entry], size: int) -> _Work:
 
 
 class Applier:
-    """The apply loop of one member. On the event loop it calls `on_executed` for each slice, then `on_applied`."""
+    """The loop that applies a member's committed log entries to its database.
+
+    It calls `on_executed` for each group of entries, and `on_applied` after each transaction, both on the event loop.
+    """
 
     def __init__(
         self,
@@ -207,17 +233,24 @@ class Applier:
         on_full: Callable[[], None] = lambda: None,
         proposed: Callable[[int, int], DecodedBatch | None] = lambda _index, _term: None,
     ) -> None:
-        """`on_executed` gets the results of a slice, before its transaction ends; `on_applied` is called after that.
-        `has_space`: whether there is much preallocated space; what an open transaction needs is not counted yet.
-        `is_awaited`: whether a client waits for an entry up to an index; if not, `on_executed` gets no results.
-        `readers` prefetch for a cold database.
-        `watched` runs each commit. `may_block`: whether a quick disk may be synced on the event loop. `is_alone`:
-        whether this is the only voter, which commits in a thread. `on_full` is called while no entry fits.
-        `proposed` returns the batch with an index and a term, if that is decoded already."""
+        """Create the apply loop with its callbacks.
+
+        * `on_executed` gets the results of a slice before its transaction ends. `on_applied` is called after the end.
+        * `has_space` returns whether there is plenty of preallocated space, not counting what an open transaction
+          needs.
+        * `is_awaited` returns whether a client is waiting for an entry up to an index. If not, `on_executed` gets no
+          results.
+        * `readers` prefetch pages for a cold database.
+        * `watched` runs each commit.
+        * `may_block` returns whether a fast disk may be synced on the event loop.
+        * `is_alone` returns whether this member is the only voter, which commits in a thread.
+        * `on_full` is called while no entry fits on the disk.
+        * `proposed` returns the batch with a given index and term, if it is already decoded.
+        """
         self._proposed = proposed
-        self._open: _Transaction | None = None  # on the event loop, while it takes additional slices
+        self._open: _Transaction | None = None  # the event loop's transaction, while it stays open for more entries
         self._is_alone = is_alone
-        self._was_large = False  # the last transaction on the event loop
+        self._was_large = False  # True if the last transaction on the event loop was large
         self._on_full = on_full
         self._commit = partial(watched, database.commit)
         self._may_block = may_block
@@ -239,25 +272,25 @@ class Applier:
         self._hurried = trio.Event()
         self._hurry_to = 0
         self._read_to = 0
-        self._is_read = False  # since the last transaction ended
+        self._is_read = False  # True if a read has arrived since the last transaction ended
         self._entries_max = SLICE_ENTRIES_MAX
         self._disk_full = False
         self._is_in_slice = False
         self._resumed: trio.Event | None = None
         self.commit = database.applied
-        """Highest index that may be applied."""
+        """The commit index: the highest log index that may be applied."""
         self.applied = database.applied
-        """Highest index whose transaction has ended."""
+        """The highest log index whose transaction has been committed to the database."""
 
     def commit_to(self, index: int) -> None:
-        """Entries up to `index` are committed. May call `on_executed`."""
+        """Advance the commit index to `index`. This may execute entries and call `on_executed` before it returns."""
         if index > self.commit:
             self.commit = index
             if (transaction := self._open) is not None:
                 try:
                     if self._execute_following(transaction, self._executed):
                         return
-                except Exception as error:  # noqa: BLE001 - carried to the applier's task, which raises it
+                except Exception as error:  # noqa: BLE001 - passed to the applier's task, which raises it
                     transaction.failure = error
                 self._open = None
             self._wake()
@@ -265,20 +298,24 @@ class Applier:
                 self._hurried.set()
 
     def hurry(self, index: int) -> None:
-        """A client waits for `index`: apply it without delay."""
+        """Apply the entries up to `index` without the usual batching delay, because a client is waiting for them."""
         if index > self._hurry_to:
             self._hurry_to = index
             self._hurried.set()
 
     def note_read(self, index: int) -> None:
-        """A read needs the entries up to `index`; additional reads are likely."""
+        """Record that a read needs the entries up to `index`, and that more reads are likely. This ends an open
+        transaction."""
         self._is_read = True
         if index > self.applied:
             self._read_to = max(self._read_to, index)
             self._wake()
 
     async def wait_applied(self, index: int) -> None:
-        """Apply the entries up to `index` as soon as they are committed. Returns at once if they are too many."""
+        """Wait until the entries up to `index` are applied, and skip their batching delay.
+
+        Returns immediately if too many entries are still missing.
+        """
         while self.applied < index <= self.applied + SLICE_ENTRIES_MAX:
             self.hurry(index)
             self.note_read(index)
@@ -286,10 +323,11 @@ class Applier:
 
     @asynccontextmanager
     async def paused(self) -> AsyncIterator[None]:
-        """A context in which no transaction is open, and none begins."""
+        """Pause applying: wait for the open transaction to end, and begin no new one until the context exits."""
         self._resumed = resumed = trio.Event()
         try:
-            while self._is_in_slice:  # noqa: ASYNC110 - an event would cost time in each slice
+            # Polls, because setting an event would slow down every transaction.
+            while self._is_in_slice:  # noqa: ASYNC110
                 await trio.sleep(OPEN_S / 10)
             yield
         finally:
@@ -302,8 +340,8 @@ class Applier:
             self._wake_thread.set()
 
     async def run(self) -> None:
-        """Apply what is committed, until cancelled. Raises DiskFailed."""
-        lingered_to = 0  # an entry is delayed only once, however many slices come before it
+        """Apply committed entries until cancelled. Raises DiskFailed if the journal or the database fails."""
+        lingered_to = 0  # last index that has had its batching delay; each entry is delayed only once
         while True:
             while self.applied == self.commit:
                 self._committed = trio.Event()
@@ -325,7 +363,8 @@ class Applier:
             self._is_in_slice = False
 
     async def _on_full_disk(self, error: OSError) -> None:
-        """A slice did not fit: try half of it; with a single entry, wait."""
+        """Handle a full disk by halving the number of entries per attempt, or by waiting if even one entry did not
+        fit."""
         if self._entries_max > 1:
             self._entries_max //= 2
             await trio.lowlevel.checkpoint()
@@ -356,7 +395,7 @@ class Applier:
             self._executed(entries, self._execute(entries))
             if stays_open and self._execute_following(transaction, self._executed):
                 await self._keep_open(transaction, factor * self._open_s)
-            await trio.lowlevel.cancel_shielded_checkpoint()  # lets the responses be sent
+            await trio.lowlevel.cancel_shielded_checkpoint()  # yields, so that the responses are sent before the commit
             commit = partial(self.latency.timed, self._commit, min(transaction.slices, factor * _SHARES_MAX))
             self._was_large = transaction.size >= LARGE_BYTES_MIN
             if thread is None:
@@ -375,7 +414,10 @@ class Applier:
             self._awaiting.unpark_all()
 
     async def _keep_open(self, transaction: _Transaction, seconds: float) -> None:
-        """Let `commit_to` add slices, until one does not fit, a read needs them, or the time has passed."""
+        """Keep the transaction open so that `commit_to` can add entries to it.
+
+        Returns when the next entries do not fit, a read needs them, or `seconds` have passed.
+        """
         self._open, self._committed = transaction, trio.Event()
         with trio.move_on_after(seconds, shield=True):
             await self._committed.wait()
@@ -384,11 +426,12 @@ class Applier:
             raise transaction.failure
 
     def _slice_after(self, index: int) -> tuple[list[Entry], int, _Work]:
-        """The next slice, its size and its kind."""
+        """Return the next group of committed entries after `index`, their total size, and the kind of work they
+        need."""
         first = index + 1
         entries = self._journal.entries(first, min(self.commit + 1, first + self._entries_max), SLICE_BYTES_MAX)
-        assert entries, "a committed entry is in the journal"
-        assert entries[0].index == first, "entries are applied in order"
+        assert entries, "a committed entry is missing from the journal"
+        assert entries[0].index == first, "entries must be applied in order"
         size = sum([len(entry.data) for entry in entries])
         is_long = size > INLINE_BYTES_MAX + CONTENT_BYTES_MAX or len(entries) > INLINE_ENTRIES_MAX
         for at, entry in enumerate(entries):
@@ -400,7 +443,11 @@ class Applier:
         return entries, size, _work_of(entries, size)
 
     def _execute(self, entries: Sequence[Entry]) -> list[list[bytes]]:
-        """The first cold pages can block the event loop. The watch then tells the others that this member is alive."""
+        """Execute the entries on the event loop, under the sync watch.
+
+        The first uncached pages can block the event loop. The watch then notifies the other members that this one is
+        running.
+        """
         execute = partial(self._pages.measured, self._database.execute, entries)
         results: list[list[bytes]] = self._watched(execute)
         return results
@@ -417,7 +464,8 @@ class Applier:
         return self._entries_max == SLICE_ENTRIES_MAX and self._has_space()
 
     def _execute_following(self, transaction: _Transaction, report: _Report, *, is_in_thread: bool = False) -> bool:
-        """Add the writes that are committed by now to the open transaction. Returns whether it may stay open."""
+        """Execute the object writes that have been committed meanwhile in the open transaction. Return whether it may
+        stay open."""
         commit = self.commit
         while self._read_to <= self.applied and transaction.size < SLICE_BYTES_MAX:
             if transaction.last >= commit:
@@ -443,6 +491,6 @@ class Applier:
         self.latency.timed(self._commit, min(transaction.slices, _SHARES_MAX))
 
     def _executed(self, entries: Sequence[Entry], results: list[list[bytes]]) -> None:
-        assert len(entries) == len(results), "each entry has its results"
+        assert len(entries) == len(results), "the database must return one list of results for each entry"
         awaited = zip(entries, results, strict=True) if self._is_awaited(entries[-1].index) else ()
         self._on_executed([Executed(entry.index, entry.term, each) for entry, each in awaited])

@@ -1,14 +1,18 @@
-"""The database of one member: the rows in LMDB, the state machine that changes them, and the queries that read them.
+"""A member's database: the rows in LMDB, the state machine that changes them, and the queries that read them.
 
-* All entries up to a `commit` share a write transaction, which also stores the applied index, the set hash and the
-  state time. Entries at or below the applied index are skipped. A transaction ends in the thread in which it began.
-* The journal is the point of durability. LMDB runs with `metasync=False`: a power failure may cost its last
-  transactions (never its integrity), and the journal keeps their entries until `sync` reports them durable.
-* Engine 1 of py-lmdb (`lib_version=1`): keys up to 1,978 bytes. The map has a fixed size, which is only address space.
-* Readers never wait for the writer: a query is one read transaction, without an await in it.
-* On a full disk `execute` or `commit` raises OSError (`cluster.disk.FULL`) and nothing is changed, because LMDB writes
-  new pages before the page that refers to them. Both can be repeated once there is space. A full map counts as one.
-* After any other error of theirs nothing more is applied: the process ends, and the next one applies the entries again.
+* All entries up to a `commit` share a write transaction, which also stores the applied index, the set hash (a checksum
+  of all rows) and the state time. Entries at or below the applied index are skipped. A transaction ends in the thread
+  in which it began.
+* The journal is the point of durability. LMDB runs with `metasync=False`, so a power failure may lose its last
+  transactions, but never corrupts it. The journal keeps their entries until `sync` reports them durable.
+* The database uses engine 1 of py-lmdb (`lib_version=1`), which allows keys of up to 1,978 bytes. The map has a fixed
+  size, which uses only address space.
+* Readers never wait for the writer. A query is one read transaction, without an await in it.
+* On a full disk, `execute` or `commit` raises OSError (`cluster.disk.FULL`) and nothing is changed, because LMDB writes
+  new pages before the page that refers to them. Both can be repeated once there is space. A full map is treated as a
+  full disk.
+* After any other error in `execute` or `commit`, nothing more is applied. The process exits, and the next process
+  applies the entries again.
 """
 
 import contextlib
@@ -65,19 +69,29 @@ from metaraft.storage.scrub import Scrub
 from metaraft.storage.spool import Spool, Spools
 
 _NO_END = 1 << 62
-_READER = re.compile(r"^ *([0-9]+) [0-9a-f]+ ([0-9]+|-)$", re.MULTILINE)  # of mdb_reader_list: pid, thread, transaction
+# Parses a line of mdb_reader_list: pid, thread, transaction.
+_READER = re.compile(r"^ *([0-9]+) [0-9a-f]+ ([0-9]+|-)$", re.MULTILINE)
 
 VERIFIED_S = 0.05
-"""For this long, writes rely on an earlier verification of their pages. Each commit rewrites the same few pages, and
-would otherwise verify them again (tens of commits, and too short for a page to leave the memory)."""
+"""How long writes rely on an earlier verification of their pages.
+
+Each commit rewrites the same few pages, and would otherwise verify them again. This time covers tens of commits, and is
+too short for a page to be evicted from memory.
+"""
 
 ORIGIN_INDEX = 2
-"""The last entry that a database made from an `Origin` stands for. No log contains its rows, so no log may start at
-entry 1, as that of a new empty member does: such a member lags too far, and fetches a snapshot."""
+"""The applied index of a database that was created from a snapshot (an `Origin`).
+
+No log contains the rows of such a database, so no log may start at entry 1, as the log of a new empty member does. With
+this index such a member lags too far, and fetches a snapshot.
+"""
 
 
 class StoreFacts(msgspec.Struct, frozen=True):
-    """The state of a database. `set_hash` is hexadecimal, and equal on all members at equal `applied`."""
+    """A summary of a database's state.
+
+    `set_hash` is the hexadecimal checksum of all rows, which is the same on all members at the same `applied` index.
+    """
 
     applied: int
     state_time_ms: int
@@ -89,8 +103,11 @@ class StoreFacts(msgspec.Struct, frozen=True):
 
 
 class Origin(NamedTuple):
-    """What a new database is made from, if it does not start empty: `lay` writes a snapshot of the database of cluster
-    `cluster_id` to a path, and `begin` turns its rows into those of a new cluster."""
+    """The snapshot from which a new database is created, if it does not start empty.
+
+    `lay` writes a snapshot of the database of cluster `cluster_id` to a path. `begin` then converts its rows into those
+    of a new cluster.
+    """
 
     cluster_id: str
     lay: Callable[[Path], None]
@@ -101,7 +118,7 @@ _encode = msgspec.msgpack.Encoder().encode
 
 
 class _Open(msgspec.Struct):
-    """A write transaction, its rows, and the last entry in it."""
+    """An open write transaction, with its rows and the index and term of the last entry executed in it."""
 
     txn: "lmdb.Transaction[memoryview]"
     rows: LmdbRows
@@ -112,7 +129,8 @@ class _Open(msgspec.Struct):
 
 
 class _CurrentRows:
-    """The rows of the current transaction, for the state machine, which outlives transactions."""
+    """Forwards the state machine's row operations to the current transaction, because the machine outlives
+    transactions."""
 
     def __init__(self, rows: LmdbRows) -> None:
         self.bind(rows)
@@ -127,13 +145,15 @@ class _CurrentRows:
 
 
 class Store:
-    """An open database, by one process at a time; `apply` and `sync` are each called by one thread at a time."""
+    """A member's open LMDB database. Only one process may open it, and one thread at a time may call `apply` or
+    `sync`."""
 
-    _open: _Open | None = None  # executed and not committed yet
-    _is_in_thread = False  # the write transaction belongs to `_thread`
+    _open: _Open | None = None  # the transaction that is executed but not committed yet
+    _is_in_thread = False  # True if the write transaction belongs to `_thread`
 
     lock_table: int | None = None
-    """What other processes need to read the database (`metaraft.rows.lock_table`)."""
+    """The file descriptor of LMDB's lock table, which other processes need to read the database
+    (`metaraft.rows.lock_table`)."""
 
     def __init__(
         self, directory: Path, env: lmdb.Environment, lock: int, limits: Limits, initial_membership: Membership
@@ -143,12 +163,14 @@ class Store:
         self._env = env
         with errors(directory):
             self._tree = tree = Tree(env)
-        self._gaps: Gaps | None = None  # of the writes
+        # Verifies pages for write transactions, and remembers recently verified key ranges.
+        self._gaps: Gaps | None = None
         self._gaps_until = 0.0
         self._lock = lock
         self._thread = DriveThread()
         self._limits = limits
-        self._scans: list[None] = []  # an item for each, because threads change a list atomically
+        # One item per open reader; a list, because append and pop are atomic across threads.
+        self._scans: list[None] = []
         self.spools = Spools()
         self._read_ahead = ReadAhead(env)
         self._cached_bytes_max = cached_bytes_max()
@@ -156,13 +178,14 @@ class Store:
         self.pages = ColdPages()
         self.readers = Readers(tree, self.pages)
         self.map_bytes = int(env.info()["map_size"])
-        """Less than `limits.map_bytes` or its default if the process lacks the address space."""
+        """The size of LMDB's memory map. It is less than `limits.map_bytes` or its default if the process lacks the
+        address space."""
         self.is_map_full = False
-        """Whether the last transaction did not fit into the map."""
+        """Whether the last transaction failed because LMDB's memory map is full."""
         self._scan_rows_max = max(1, limits.scan_rows_max)
         self._room_bytes = limits.preallocate_bytes
         found = (directory / DATA_FILE).stat()
-        # What an earlier process has preallocated is still there, less the holes of the file.
+        # Space that an earlier process has preallocated is still available, except for holes in the file.
         self._room_end = min(found.st_size, found.st_blocks * 512)
         self._applied_at = time.monotonic()
         applied = self._load_machine()
@@ -170,21 +193,23 @@ class Store:
         """Index of the last entry whose effects are visible to readers."""
         self._term = applied.term
         self.acknowledged = applied.acknowledged
-        """An entry that all voters have once had. The member raises it, and each commit stores it."""
+        """The index of a log entry that all voters have acknowledged. The member advances it, and each commit stores
+        it."""
         self.verified_ms = applied.verified_ms
-        """The wall clock time at which a scrub has last ended, or 0. Each commit stores it too."""
+        """The wall-clock time at which the last scrub finished, or 0. Each commit stores it."""
         with self.reader() as rows:
             self._cluster_id = inspect.read_stored(rows, directory).cluster_id
             self.landmarks = inspect.read_landmarks(rows, self._cluster_id)
-            """Some applied entries, by which a fork is recognized (`metaraft.raft.history`)."""
+            """Fingerprints of some applied log entries, used to recognize a forked cluster
+            (`metaraft.raft.history`)."""
         self.points: tuple[HashPoint, ...] = ()
-        """The newest points, to be compared with those of other members."""
+        """The most recent (index, checksum of all rows) pairs, which are compared with those of the other members."""
         self._set_hash = int.from_bytes(applied.set_hash, "big")
         self.scrub = Scrub(tree, self._read_ahead, directory, applied)
         self._publish()
 
     def _load_machine(self) -> Applied:
-        """Create the state machine from the rows as they were last committed."""
+        """Create the state machine from the last committed rows."""
         with errors(self._directory), self._env.begin(write=True, buffers=True) as txn:
             rows = GapVerifyingRows(txn, 0, Gaps(self._tree, self._tree.root(txn.id() - 1)))
             applied = inspect.read_applied(rows)
@@ -196,7 +221,7 @@ class Store:
 
     @contextlib.contextmanager
     def _applying(self) -> Iterator[None]:
-        """After an error in here nothing more is applied, unless the disk was full."""
+        """Wrap a write transaction, so that any error other than a full disk prevents all later writes."""
         self._failed = True
         try:
             with errors(self._directory):
@@ -218,14 +243,17 @@ class Store:
         initial_membership: Membership = NO_MEMBERS,
         founding_level: int = 1,
     ) -> None:
-        """Create a database: empty, or with the rows of `origin`, which stand for the entries up to `ORIGIN_INDEX`.
+        """Create a database, either empty or with the rows of `origin`, which count as the entries up to
+        `ORIGIN_INDEX`.
 
-        `initial_membership` are the slot assignments of a new cluster, if this is a member's database; `founding_level`
-        is the level at which the cluster began. Raises Refused (StoreExists, WrongStore), Corrupt. A crash leaves no
-        database.
+        `initial_membership` is the membership of a new cluster, if this is a member's database. `founding_level` is the
+        feature level at which the cluster began. A crash leaves no partial database.
+
+        Raises Refused if the directory is not empty (StoreExists) or the origin is from another cluster (WrongStore),
+        and Corrupt if the origin is damaged.
         """
         if directory.exists() and any(directory.iterdir()):
-            raise Refused("StoreExists", f"{directory} is not empty; a database is created only once")
+            raise Refused("StoreExists", f"{directory} is not empty; a new database needs an empty directory")
         new = directory.with_name(directory.name + ".new")
         if new.exists():
             shutil.rmtree(new)
@@ -253,12 +281,19 @@ class Store:
         limits: Limits | None = None,
         initial_membership: Membership = NO_MEMBERS,
     ) -> Self:
-        """Open what `create` made. `initial_membership` are the slot assignments of a database older than the row for
-        them. Raises Refused (NoStore, StoreInUse, WrongStore, CannotLock), Corrupt (RowRot, StoreRot), OSError."""
+        """Open an existing database. `initial_membership` is used if the database is too old to store its membership.
+
+        Raises Refused if the database is missing (NoStore), open in another process (StoreInUse), from another cluster
+        (WrongStore) or cannot be locked (CannotLock). Raises Corrupt (RowRot, StoreRot) if it is damaged, and OSError
+        if the drive fails.
+        """
         if not (directory / DATA_FILE).is_file():
-            raise Refused("NoStore", f"{directory} has no database; only creating a cluster or a member makes one")
+            raise Refused(
+                "NoStore",
+                f"{directory} has no database; a database is created only when a cluster or a member is created",
+            )
         refuse_quarantined(directory)
-        if (directory / DATA_FILE).stat().st_size == 0:  # LMDB would create an empty database in it
+        if (directory / DATA_FILE).stat().st_size == 0:  # LMDB would silently create a new database in an empty file
             raise Corrupt("StoreRot", f"the database {directory / DATA_FILE} is empty")
         with contextlib.ExitStack() as opened:
             lock = lock_folder(
@@ -291,9 +326,11 @@ class Store:
         os.close(self._lock)
 
     def exchange(self, other: "Store") -> None:
-        """Exchange files with a database that has equal rows, while neither applies. `other` is then only to be closed,
-        once `has_scans` is false. Blocking."""
-        self.spools.fail(Unavailable("CopyStopped", "the database was compacted during its copy"))
+        """Swap files with `other`, a database with the same rows. Neither may be applying entries. Blocks.
+
+        Afterwards the only use of `other` is to close it, once `has_scans` is false.
+        """
+        self.spools.fail(Unavailable("CopyStopped", "the database was compacted while it was being copied"))
         self._env, other._env = other._env, self._env
         self._tree, other._tree, self._gaps = other._tree, self._tree, None
         self.readers.tree = self._tree
@@ -305,7 +342,7 @@ class Store:
 
     @property
     def has_scans(self) -> bool:
-        """Whether a `reader`, a `preview` or a `spooled` database is open."""
+        """Whether any long-running reader of the database is open: a `reader`, a `preview` or a `spooled` copy."""
         return bool(self._scans)
 
     @contextlib.contextmanager
@@ -318,22 +355,23 @@ class Store:
             self._scans.pop()
 
     def apply(self, entries: Sequence[Entry]) -> list[list[bytes]]:
-        """`execute` and `commit`."""
+        """Execute the entries and commit them in one transaction, and return the results of each entry."""
         results = self.execute(entries)
         self.commit()
         return results
 
     def execute(self, entries: Sequence[Entry]) -> list[list[bytes]]:
-        """Begin or continue a transaction with these committed entries; returns for each the encoded results of its
-        envelopes.
+        """Execute committed entries in a new or the open transaction, and return each entry's encoded command results.
 
-        Blocking. Readers see nothing of it before `commit`, which must follow in the same thread. Entries at or below
-        `applied` are skipped (no results); the others must follow it without a gap. Raises UnknownMeaning, Corrupt
-        (RowRot, StoreRot), OSError: the process must end then, unless the disk was full.
+        Blocks. Readers see no effect before `commit`, which must follow in the same thread. Entries at or below
+        `applied` are skipped and have no results. The other entries must follow `applied` without a gap.
+
+        Raises UnknownMeaning if a later release wrote an entry, Corrupt (RowRot, StoreRot) if the database is damaged,
+        and OSError if the drive fails. The process must then exit, unless the disk was only full.
         """
         begun, self._open = self._open, None
         if self._failed and begun is None:
-            raise OSError("the database failed before, and applies nothing more")
+            raise OSError("the database accepts no more changes because of an earlier failure")
         if begun is None:
             with self._applying():
                 begun = self._begin()
@@ -350,7 +388,7 @@ class Store:
         results: list[bytes] = []
         if entry.index <= begun.applied:
             return results
-        assert entry.index == begun.applied + 1, "entries are applied in order, without a gap"
+        assert entry.index == begun.applied + 1, "entries must be applied in order, without a gap"
         begun.landmarks = with_entry(begun.landmarks, begun.term, entry)
         begun.applied, begun.term = entry.index, entry.term
         if isinstance(entry, DecodedEntry):
@@ -367,15 +405,17 @@ class Store:
         return results
 
     def begin_in_thread(self) -> DriveThread:
-        """Begin a transaction in which the caller may `execute`, and whose `commit` must run in the returned thread.
-        LMDB's write lock belongs to the thread that has taken it. Raises as `execute`."""
+        """Begin a transaction for `execute`, and return the thread in which its `commit` must run.
+
+        LMDB's write lock belongs to the thread that acquired it. Raises the same errors as `execute`.
+        """
 
         def begin() -> None:
             with self._applying():
                 self._open = self._begin()
             self._is_in_thread = True
 
-        if not self._failed:  # otherwise `execute` refuses
+        if not self._failed:  # after a failure, the following `execute` raises the error
             self._thread.call(begin)
         return self._thread
 
@@ -398,8 +438,12 @@ class Store:
         return _Open(txn, rows, self.applied, self._term, [], self.landmarks)
 
     def commit(self) -> None:
-        """Commit what `execute` began. Blocking. Raises Corrupt (StoreRot), OSError: as `execute`."""
-        assert self._open is not None, "something was executed"
+        """Commit the transaction that `execute` began. Blocks.
+
+        Raises Corrupt (StoreRot) if the database is damaged, and OSError if the drive fails. The process must then
+        exit, unless the disk was only full.
+        """
+        assert self._open is not None, "commit was called without an open transaction"
         done, self._open = self._open, None
         with self._applying():
             try:
@@ -433,35 +477,47 @@ class Store:
         if self._has_new_members:
             with self.reader() as rows:
                 self.membership = machine.membership(rows) or self._first_seats
-                """The slot assignments as of `applied`."""
+                """The Raft membership at the applied index."""
             self._has_new_members = False
 
     def run_query(self, ask: bytes) -> Answer:
-        """Run an encoded `QueryRequest` in one read transaction. Blocking, but it never waits for `apply`.
-        Raises Refused (BadQuery), Corrupt (RowRot, StoreRot), OSError."""
+        """Run an encoded `QueryRequest` in one read transaction. Blocks on the disk, but never waits for `apply`.
+
+        Raises Refused (BadQuery) for an invalid query, Corrupt (RowRot, StoreRot) if the database is damaged, and
+        OSError if the drive fails.
+        """
         with self.reader() as rows:
             return self.answer(rows, ask)
 
     def run_query_nowait(self, ask: bytes) -> Answer:
-        """As `run_query`, for the event loop. Also raises MayBlock."""
+        """Run an encoded `QueryRequest` on the event loop.
+
+        Raises MayBlock if the query might have to wait for the disk, and the same errors as `run_query`.
+        """
         try:
             return self.readers.read_nowait(self.answer, ask)
         except lmdb.Error as error:
             raise translated(error, self._directory) from error
 
     async def read[*A, T](self, read: Callable[[Reader, *A], T], *arguments: *A) -> T:
-        """Call a function with the current rows, in a thread if the database is cold. Raises Corrupt, OSError."""
+        """Call `read` with a reader of the current rows, in a thread if the database's pages may not be cached.
+
+        Raises Corrupt if the database is damaged, and OSError if the drive fails.
+        """
         with errors(self._directory):
             with contextlib.suppress(MayBlock):
                 return self.readers.read_nowait(read, *arguments)
             return await self.readers.read_in_thread(read, *arguments)
 
     def answer(self, rows: Reader, ask: bytes) -> Answer:
-        """Run an encoded `QueryRequest` on rows of this database."""
+        """Run an encoded `QueryRequest` with the given reader of this database's rows."""
         return dispatch.run_query(rows, ask, self._scan_rows_max, 1000 * int(time.monotonic() - self._applied_at))
 
     def preview(self) -> Preview:
-        """What is applied, to be continued in memory. The caller closes it. Raises Corrupt, OSError."""
+        """Return a view of the applied rows on which later entries can be executed in memory. The caller must close it.
+
+        Raises Corrupt if the database is damaged, and OSError if the drive fails.
+        """
         preview = Preview(self._tree, self._directory, self._limits, self._first_seats)
         self._scans.append(None)
         preview.on_close = self._scans.pop
@@ -469,14 +525,16 @@ class Store:
 
     @contextlib.contextmanager
     def reader(self) -> Iterator[Reader]:
-        """The current rows, in a read transaction that lasts as long as the context; keep it short."""
+        """Open a read transaction for the duration of the context, and yield a reader of the current rows. Keep it
+        short."""
         with self._scan() as tree:
             txn, gaps = tree.begin()
             with txn:
                 yield GapVerifyingReader(txn, gaps)
 
     def release_dead_readers(self) -> bool:
-        """Free the reader slots of processes that no longer exist; returns whether one was in a transaction."""
+        """Free the LMDB reader slots of processes that have died, and return whether any of them was in a
+        transaction."""
         with errors(self._directory):
             reading = {pid for pid, transaction in _READER.findall(self._env.readers()) if transaction != "-"}
             if not self._env.reader_check():
@@ -484,7 +542,8 @@ class Store:
             return not reading.issubset(pid for pid, _ in _READER.findall(self._env.readers()))
 
     def sync(self) -> int:
-        """Make all that is applied durable; returns its last index. Blocking. Raises OSError."""
+        """Make all applied entries durable, and return the index of the last one. Blocks. Raises OSError if the drive
+        fails."""
         applied = self.applied
         with errors(self._directory):
             self._env.sync(True)
@@ -492,14 +551,17 @@ class Store:
 
     @property
     def preallocated(self) -> Preallocation:
-        """The space allocated after the last page; the free space of the disk where none can be allocated."""
+        """The preallocated space after the last page, or the disk's free space if the file system cannot
+        preallocate."""
         if self._room_end == _NO_END:
             return Preallocation(free_bytes(self._directory), self._room_bytes)
         return Preallocation(self._room_end - self.used_bytes, self._room_bytes)
 
     def preallocate(self) -> None:
-        """Preallocate space after the last page (see `preallocated`), so that applying does not fail when others fill
-        the disk. Blocking. Raises OSError, but not for a full disk, nor for a file system that cannot preallocate."""
+        """Preallocate space after the last page, so that applying does not fail when other files fill the disk.
+
+        Blocks. Raises OSError if the drive fails, but not if the disk is full or the file system cannot preallocate.
+        """
         if not self.preallocated.wanted or not can_preallocate(free_bytes(self._directory), self._room_bytes):
             return
         used = self.used_bytes
@@ -514,9 +576,10 @@ class Store:
             os.close(file)
 
     def facts(self) -> StoreFacts:
-        """The current state. Cheap."""
+        """Return a summary of the database's current state. This is cheap."""
         with errors(self._directory):
-            rows = self._env.stat()["entries"] - bool(self.landmarks)  # as a member of an earlier release counts
+            # Excludes the landmarks row, so that the count matches that of earlier releases.
+            rows = self._env.stat()["entries"] - bool(self.landmarks)
         return StoreFacts(
             applied=self.applied,
             state_time_ms=self.state_time_ms,
@@ -528,13 +591,19 @@ class Store:
         )
 
     def verify_rows(self) -> ScrubResult:
-        """`walk_rows` of what is applied. Blocking, and slow. Raises Corrupt (RowRot, StoreRot, SetHashWrong)."""
+        """Read and verify all rows of the database with `walk_rows`. Slow and blocking.
+
+        Raises Corrupt (RowRot, StoreRot, SetHashWrong) if a row, a page or the checksum of all rows is wrong.
+        """
         with errors(self._directory), self._env.begin() as txn, self._read_ahead:
             return inspect.walk_rows(txn)
 
     @contextlib.contextmanager
     def spooled(self) -> Iterator[tuple[Tree, Spool]]:
-        """The database to be copied, and the keys that commits change from now on. Raises Corrupt, OSError."""
+        """Yield the database's tree for copying, and a spool that records the keys which later commits change.
+
+        Raises Corrupt if the database is damaged, and OSError if the drive fails.
+        """
         with self._scan() as tree, self.spools.spool() as spool:
             yield tree, spool
 
@@ -557,8 +626,11 @@ def _first_rows(
 
 
 def _restore_length(directory: Path, env: lmdb.Environment) -> None:
-    """Make the file as long as its header says. Reading the map beyond its end would kill the process; LMDB reports
-    zeros as a damaged page. (The file of a healthy database may lack its last pages, if they are unused.)"""
+    """Extend the database file to the length that its header specifies.
+
+    Reading the map beyond the end of the file would kill the process, whereas LMDB reports zeros as a damaged page. The
+    file of a healthy database may lack its last pages if they are unused.
+    """
     with errors(directory):
         size = used_bytes(env)
     if (directory / DATA_FILE).stat().st_size < size:

@@ -1,16 +1,18 @@
-"""Detects members whose rows differ, by the set hashes that they report, and decides which of them must stop. Pure.
+"""Detects members whose rows differ, by comparing set hashes (checksums of all rows), and decides which must stop.
 
-* A **point** is an index of the log and the set hash right after that entry. All members have points at the same
-  entries, however they cut the log into transactions: at the first entry of each second of state time.
-* Followers report their newest points to the leader each second. The leader sends all members the current **dispute**:
-  an index with two different hashes. Each member compares its own point with it, and trusts no other member's verdict.
-* The hash that a majority of the slots has is right. Without such a majority the leader's is taken, because clients
-  have seen its rows: members that differ from it stop. That is decided once all hashes are known, or the others had
-  time to report theirs.
-* Memory is bounded: a lagging member is compared again when it has caught up.
+* A **point** is a log index with the set hash right after that entry. All members have points at the same entries,
+  however they divide the log into transactions: at the first entry of each second of state time.
+* Followers report their newest points to the leader every second. The leader sends all members the current **dispute**,
+  which is an index with two different hashes. Each member compares its own point with the dispute, and trusts no other
+  member's verdict.
+* The hash that a majority of the slots has is correct. Without such a majority, the leader's hash is used, because
+  clients have seen the leader's rows. Members with another hash stop. This is decided once all hashes are known, or
+  once the other members have had time to report theirs.
+* Memory is bounded, so a lagging member is compared again only when it has caught up.
 
-The set hash follows each change of a row, so it reveals commands that had another effect on one member, and a row that
-was altered and then written or removed. The scrub finds altered rows that are not touched again.
+The set hash is updated with each change of a row. So it reveals commands that had a different effect on one member, and
+a row that was corrupted and then written or removed. The scrub finds corrupted rows that are not touched again. This
+module does no I/O.
 """
 
 from collections import Counter
@@ -20,31 +22,36 @@ from typing import NamedTuple
 from metaraft.protocol.messages import Dispute, HashPoint
 
 POINT_MS = 1000
-"""State time between points: one flush of the counters a second costs nothing."""
+"""The interval, in state time, at which a member records the checksum of all rows. Each time it must flush its
+counters, which costs nothing once a second."""
 
 POINTS_REPORTED = 8
-"""Newest points in a report: reports may be lost, or be ahead of what the leader has applied."""
+"""How many of its newest row checksums a member puts in each report. It sends several because reports may be lost, or
+may be ahead of what the leader has applied."""
 
 POINTS_KEPT = 64
-"""Points in memory: members may be this many seconds of writes apart and still be compared."""
+"""How many row checksums are kept in memory. Members can be compared while they are at most this many seconds of writes
+apart."""
 
 WAIT_S = 5.0
-"""How long a dispute without a majority of equal hashes waits for the missing reports."""
+"""How long the leader waits for missing reports when row checksums differ and no majority agrees yet."""
 
 
 class Difference(NamedTuple):
-    """A description of a difference; `certain`: a majority has other rows."""
+    """A description of how a member's rows differ from the others'. `certain` means that a majority has other rows."""
 
     text: str
     certain: bool
 
 
 class StateDiverged(Exception):
-    """This member's rows differ from the others': end the process and do not restart it."""
+    """Raised when this member's rows differ from the other members'. The process must exit and must not be
+    restarted."""
 
 
 class DivergenceDetector:
-    """The points of all members, as far as one of them knows."""
+    """Compares the row checksums that the members report for the same log indexes, to find a member whose rows
+    differ."""
 
     def __init__(self, slot: int, slots: Collection[int]) -> None:
         self._slot = slot
@@ -52,12 +59,14 @@ class DivergenceDetector:
         self._differs_since: dict[int, float] = {}
         self._dispute: tuple[Dispute, bytes] | None = None
         self.compared = 0
-        """Newest index at which a majority of the slots is known to have equal rows."""
+        """The newest log index at which a majority of the members is known to have the same rows."""
         self.set_slots(slots)
 
     def set_slots(self, slots: Collection[int]) -> None:
-        """Set the slots of which a majority decides. The points of other members are dropped: they would count
-        towards a majority that they do not belong to."""
+        """Set the slots whose majority decides which checksum is correct.
+
+        The checksums of other members are dropped, because they must not count towards that majority.
+        """
         self._slots = frozenset(slots)
         self._majority = len(self._slots) // 2 + 1
         for index, hashes in self._known.items():
@@ -79,7 +88,8 @@ class DivergenceDetector:
             self._differs_since.pop(index, None)
 
     def decide(self, now: float) -> Dispute | None:
-        """At the leader: the newest dispute that can be decided now. It is also remembered, as by `set_dispute`."""
+        """On the leader, return the newest checksum mismatch that can be decided now, or None. Also store it with
+        `set_dispute`."""
         for index in sorted(self._differs_since, reverse=True):
             hashes = self._known[index]
             most = max(Counter(hashes.values()).values())
@@ -91,13 +101,13 @@ class DivergenceDetector:
         return None
 
     def set_dispute(self, dispute: Dispute | None, leader: int) -> None:
-        """Take over the dispute that the leader reports."""
+        """Store the checksum mismatch that the leader reports, together with the checksum that counts as correct."""
         right = None if dispute is None else dispute.correct_hash(leader, self._majority)
         if dispute is not None and right is not None:
             self._dispute = (dispute, right)
 
     def verdict(self) -> Difference | None:
-        """Why this member must stop, or None."""
+        """Return the difference that requires this member to stop, or None if its rows are not known to be wrong."""
         if self._dispute is None:
             return None
         dispute, right = self._dispute
@@ -107,7 +117,8 @@ class DivergenceDetector:
         return difference(dispute, self._slot, mine, right, self._majority)
 
     def differing(self) -> dict[int, str]:
-        """At the leader, by slot: how members differ, until their hashes agree again."""
+        """On the leader, describe each member whose rows differ, by slot. A member is listed until its checksums agree
+        again."""
         if self._dispute is None:
             return {}
         dispute, right = self._dispute
@@ -124,13 +135,17 @@ class DivergenceDetector:
 
 
 def difference(dispute: Dispute, slot: int, found: bytes, right: bytes, majority: int) -> Difference:
-    """Describe how a slot's rows differ from those taken as right."""
+    """Describe how the rows of the member in `slot` differ from the rows that count as correct."""
     equal = [at for at, theirs in sorted(dispute.hashes.items()) if theirs == right and at != slot]
-    whose = f"slot{'s' if len(equal) > 1 else ''} {' and '.join(map(str, equal))}"
+    whose = f"member{'s' if len(equal) > 1 else ''} {' and '.join(map(str, equal))}"
     certain = len(equal) >= majority
-    doubt = "" if certain else "; no majority has equal rows, so the leader's were taken, which may be corrupt"
+    doubt = (
+        ""
+        if certain
+        else "; no majority agrees, so the leader's rows were assumed to be correct, although they may be corrupt"
+    )
     text = (
-        f"the rows of slot {slot} differ: at index {dispute.index} their set hash is {found.hex()}, "
-        f"that of {whose} is {right.hex()}{doubt}"
+        f"the rows of member {slot} differ: at log index {dispute.index} their checksum is {found.hex()}, "
+        f"but it is {right.hex()} on {whose}{doubt}"
     )
     return Difference(text, certain)

@@ -1,7 +1,7 @@
-"""A thread for calls that usually return at once, but block for as long as their drive is frozen.
+"""A thread for calls that usually return immediately, but block for as long as their drive is frozen.
 
-The event loop blocks for such a call too, but only for a moment. That costs a fraction of a round trip through the
-loop (`metaraft.storage.latency`). The only voter syncs this way, because no other member can answer reads for it.
+The event loop blocks on such a call too, but only for a moment. That costs a fraction of a round trip through the loop
+(`metaraft.storage.latency`). A sole voter syncs this way, because no other member can answer reads for it.
 """
 
 import threading
@@ -11,7 +11,7 @@ from queue import SimpleQueue
 from cluster.tasks import in_thread
 
 BLOCK_S_MAX = 0.05
-"""How long the event loop blocks for a call."""
+"""The longest time that the event loop blocks while it waits for a call in the drive thread."""
 
 
 class DriveThread:
@@ -25,27 +25,30 @@ class DriveThread:
         self.is_busy = False
 
     def call(self, function: Callable[[], None]) -> None:
-        """Block until the call has ended."""
+        """Run the function in the thread, and block until it has returned."""
         self._start(function)
         self._join(-1)
 
     def call_briefly(self, function: Callable[[], None], *, blocks: bool = True) -> bool:
-        """Returns whether the call has ended. Otherwise `wait` must follow, as it must without `blocks`."""
+        """Start the function in the thread, block for at most `BLOCK_S_MAX`, and return whether it has finished.
+
+        With `blocks=False`, return False immediately. After False, the caller must await `wait`.
+        """
         self._start(function)
         return blocks and self._join(BLOCK_S_MAX)
 
     async def wait(self) -> None:
-        """Wait for the end of the running call, and raise its error."""
+        """Wait until the running call has finished, and re-raise its error, if any."""
         await in_thread(self._join, -1)
 
     def close(self) -> None:
-        """End the thread after its running call."""
+        """Stop the thread once its current call has finished."""
         if self._calls is not None:
             self._calls.put(None)
             self._calls = None
 
     def _start(self, function: Callable[[], None]) -> None:
-        assert not self.is_busy, "calls do not overlap"
+        assert not self.is_busy, "a call was started while the previous one was still running"
         if self._calls is None:
             self._calls = SimpleQueue()
             threading.Thread(target=self._work, args=(self._calls,), name="drive", daemon=True).start()
@@ -64,6 +67,6 @@ class DriveThread:
         while (function := calls.get()) is not None:
             try:
                 function()
-            except BaseException as error:  # noqa: BLE001 - raised in the caller's thread
+            except BaseException as error:  # noqa: BLE001 - re-raised in the caller's thread
                 self._error = error
             self._ended.release()

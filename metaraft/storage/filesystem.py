@@ -1,8 +1,8 @@
-"""Whether the file system of a member can write preallocated space later, on a full disk.
+"""Determines whether a member's file system can still write to preallocated space once the disk is full.
 
-Copy-on-write file systems (btrfs, ZFS) need new space for each write, also into a file that was allocated: on a full
-disk the journal fails, and LMDB's map gets SIGBUS. On btrfs a folder can be marked so that its files are written in
-place (`chattr +C`), but only before they are created. Source: btrfs(5), ioctl_iflags(2), mountinfo in proc(5).
+Copy-on-write file systems (btrfs, ZFS) need new space for each write, even into a preallocated file. On a full disk,
+the journal then fails, and LMDB's map gets SIGBUS. On btrfs, a folder can be marked so that its files are written in
+place (`chattr +C`), but only before the files are created. Source: btrfs(5), ioctl_iflags(2), mountinfo in proc(5).
 """
 
 import os
@@ -23,11 +23,11 @@ _COPY_ON_WRITE = frozenset({"btrfs", "zfs", "bcachefs"})
 _SERVED = ("nfs", "cifs", "smb", "9p", "fuse")
 
 _UNKNOWN = (*_SERVED, "overlay")
-"""Prefixes of file systems that do not reveal how the disk below them writes."""
+"""The name prefixes of file systems that hide whether the underlying storage is copy-on-write."""
 
 
 def type_of(folder: Path) -> str:
-    """The type of the file system of a folder, as mount(8) names it; empty if unknown."""
+    """Return the type of a folder's file system, as mount(8) shows it, or the empty string if it is unknown."""
     best, found = -1, ""
     real = os.path.realpath(folder)
     try:
@@ -37,37 +37,39 @@ def type_of(folder: Path) -> str:
     for line in lines:
         before, _, after = line.partition(" - ")
         point = _unescaped(before.split(" ")[4])
-        # Of two mounts at one point the later one is visible.
+        # If two file systems are mounted at the same point, the later one is visible.
         if len(point) >= best and os.path.commonpath([real, point]) == point:
             best, found = len(point), after.split(" ")[0]
     return found
 
 
 def has_server(folder: Path) -> bool:
-    """Whether a process or another host serves the folder's file system, which hangs whenever that server does."""
+    """Return whether the folder is on a network or FUSE file system, which hangs whenever its server does."""
     return type_of(folder).startswith(_SERVED)
 
 
 def write_in_place(folder: Path) -> None:
-    """Turn off copy-on-write for new files in a folder. Does nothing unless it is on btrfs."""
+    """Turn off copy-on-write for new files in a folder. Does nothing unless the folder is on btrfs."""
     if type_of(folder) == "btrfs":
         _change(folder, _NO_COPY_ON_WRITE)
 
 
 def unsafe_when_full(folder: Path) -> str:
-    """Why a member with its files in this folder may crash when the disk is full; empty if it does not."""
+    """Return the reason why a member in this folder may crash when the disk is full, or the empty string if it is
+    safe."""
     kind = type_of(folder)
     if kind == "btrfs" and _change(folder, 0) & _NO_COPY_ON_WRITE:
         return ""
     if kind in _COPY_ON_WRITE:
         return f"{kind} is copy-on-write, and needs free space for each write"
     if kind.startswith(_UNKNOWN):
-        return f"on {kind} it is unknown whether preallocated space can be written"
+        return f"{kind} does not guarantee that preallocated space can be written on a full disk"
     return ""
 
 
 def _change(folder: Path, flags: int) -> int:
-    """Add flags to those of a folder; returns the previous ones. Raises OSError."""
+    """Add inode flags (as with chattr) to a folder, and return its previous flags. Raises OSError if the ioctl
+    fails."""
     handle = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         (before,) = _FLAGS.unpack(fcntl.ioctl(handle, _GET_FLAGS, bytes(_FLAGS.size)))
@@ -79,5 +81,5 @@ def _change(folder: Path, flags: int) -> int:
 
 
 def _unescaped(text: str) -> str:
-    """Decode a path of mountinfo, where white space and backslashes are octal."""
+    """Decode a path from /proc/self/mountinfo, in which white space and backslashes are escaped as octal."""
     return _OCTAL.sub(lambda match: chr(int(match[1], 8)), text)

@@ -1,4 +1,4 @@
-"""Reads a database as a whole, without the state machine: its format, how far it is applied, and all its rows."""
+"""Reads a database directly, without the state machine: its format, its applied index, and all its rows."""
 
 import lmdb
 import msgspec
@@ -19,8 +19,11 @@ class Format(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Bookmark(msgspec.Struct, frozen=True, array_like=True):
-    """How far a scrub has come in the file with this `inode`. When the database has `index` and `set_hash`, the `rows`
-    below `place` have the sum `total`. The scrub began at `began_ms` (wall clock), and has run for `took_ms`."""
+    """The saved progress of a scrub of the database file with this `inode`.
+
+    When the database is at `index` with the checksum `set_hash`, there are `rows` rows below the key `place`, and their
+    hashes sum to `total`. The scrub began at the wall-clock time `began_ms`, and has run for `took_ms`.
+    """
 
     inode: int
     index: int
@@ -33,8 +36,11 @@ class Bookmark(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Applied(msgspec.Struct, frozen=True, array_like=True):
-    """The last entry applied. All voters once had the entry `acknowledged`. A scrub last ended at `verified_ms`,
-    and a long scrub continues at its `bookmark`."""
+    """The row that records the last applied log entry, along with the member's local bookkeeping.
+
+    `acknowledged` is the index of an entry that all voters have acknowledged. `verified_ms` is when the last scrub
+    finished. `bookmark` is where a long scrub continues.
+    """
 
     index: int
     set_hash: bytes
@@ -45,7 +51,8 @@ class Applied(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Stored(msgspec.Struct, frozen=True):
-    """The cluster of a database, the last entry applied to it (`index`, `term`), and its set hash."""
+    """The identity of a database's content: its cluster, its last applied entry (`index`, `term`) and its row
+    checksum."""
 
     cluster_id: str
     index: int
@@ -54,7 +61,7 @@ class Stored(msgspec.Struct, frozen=True):
 
 
 class ScrubResult(msgspec.Struct, frozen=True):
-    """The number of replicated rows, and their set hash at `applied`."""
+    """The result of verifying a database: the number of replicated rows, and their checksum at the index `applied`."""
 
     applied: int
     rows: int
@@ -67,48 +74,68 @@ _decode_landmarks = msgspec.msgpack.Decoder(tuple[str, tuple[Landmark, ...]]).de
 
 
 def read_stored(rows: Reader, name: object) -> Stored:
-    """Read what a database holds. Raises Refused (WrongStore), Corrupt (RowRot)."""
+    """Read a database's cluster id, last applied entry and row checksum.
+
+    Raises Refused (WrongStore) if it is not a metadata database of this schema, and Corrupt (RowRot) if a row is
+    damaged.
+    """
     row = rows.get(FORMAT_KEY)
     if row is None:
         raise Refused("WrongStore", f"{name} is not a metadata database")
     known = _decode_format(row)
     if known.schema != SCHEMA:
-        raise Refused("WrongStore", f"the database in {name} has schema {known.schema}; this program reads {SCHEMA}")
+        raise Refused(
+            "WrongStore",
+            f"the database in {name} has schema {known.schema}, but this version of Trilith reads only schema {SCHEMA}",
+        )
     applied = read_applied(rows)
     return Stored(known.cluster_id, applied.index, applied.term, applied.set_hash)
 
 
 def check_cluster(rows: Reader, name: object, cluster_id: str) -> Stored:
-    """`read_stored` of a database that must belong to this cluster. Raises Refused (WrongStore), Corrupt (RowRot)."""
+    """Check that a database belongs to this cluster, and return the result of `read_stored`.
+
+    Raises Refused (WrongStore) if it does not, and Corrupt (RowRot) if a row is damaged.
+    """
     stored = read_stored(rows, name)
     if stored.cluster_id != cluster_id:
-        raise Refused("WrongStore", f"the database in {name} is of cluster {stored.cluster_id}, not {cluster_id}")
+        raise Refused(
+            "WrongStore", f"the database in {name} belongs to cluster {stored.cluster_id}, not to cluster {cluster_id}"
+        )
     return stored
 
 
 def read_applied(rows: Reader) -> Applied:
-    """The last entry applied. Raises Corrupt (RowRot)."""
+    """Read the row that records the last applied log entry. Raises Corrupt (RowRot) if it is missing or damaged."""
     row = rows.get(APPLIED_KEY)
     if row is None:
-        raise Corrupt("RowRot", "the row of the applied index is missing")
+        raise Corrupt("RowRot", "the database is missing the row that records its last applied log entry")
     return _decode_applied(row)
 
 
 def read_landmarks(rows: Reader, cluster_id: str) -> tuple[Landmark, ...]:
-    """The stored landmarks. A restored cluster begins a new history, so landmarks that were stored under another
-    cluster id are ignored. Raises Corrupt (RowRot)."""
+    """Read the stored landmarks (fingerprints of log entries). Raises Corrupt (RowRot) if their row is damaged.
+
+    A restored cluster begins a new history, so landmarks that were stored under another cluster id are ignored.
+    """
     owner, landmarks = _decode_landmarks(row) if (row := rows.get(LANDMARKS_KEY)) else ("", ())
     return landmarks if owner == cluster_id else ()
 
 
 def applied_landmarks(rows: Reader, stored: Stored) -> tuple[Landmark, ...]:
-    """The stored landmarks, and the last entry applied. Raises Corrupt (RowRot)."""
+    """Return the stored landmarks (fingerprints of log entries), followed by one for the last applied entry.
+
+    Raises Corrupt (RowRot) if their row is damaged.
+    """
     return (*read_landmarks(rows, stored.cluster_id), Landmark(stored.index, stored.term))
 
 
 def walk_rows(txn: "lmdb.Transaction[bytes]") -> ScrubResult:
-    """Read all rows, and compare their set hash with the stored one, which alone reveals missing rows. Raises Corrupt
-    (RowRot, StoreRot, SetHashWrong)."""
+    """Read all rows, and compare their combined checksum with the stored one. Only that comparison reveals missing
+    rows.
+
+    Raises Corrupt if a row (RowRot), a page (StoreRot) or the combined checksum (SetHashWrong) is wrong.
+    """
     total = count = 0
     applied = read_applied(LmdbReader(txn))
     for key, stored, _ in checked_rows(txn):
@@ -122,7 +149,9 @@ def walk_rows(txn: "lmdb.Transaction[bytes]") -> ScrubResult:
 
 
 def wrong_set_hash(index: int, found: bytes, stored: bytes) -> Corrupt:
-    return Corrupt("SetHashWrong", f"the rows at index {index} have the set hash {found.hex()}, not {stored.hex()}")
+    return Corrupt(
+        "SetHashWrong", f"the checksum of all rows at log index {index} is {found.hex()}, but should be {stored.hex()}"
+    )
 
 
 def hash_bytes(set_hash: int) -> bytes:

@@ -1,4 +1,4 @@
-"""The folder of a member: paths of its journal and database, and how those of a new member are created."""
+"""A member's folder: the paths of its journal and database, and their creation for a new member."""
 
 import contextlib
 from pathlib import Path
@@ -22,7 +22,7 @@ def store_directory(config: Config, node: MemberConfig) -> Path:
 
 
 def open_journal(config: Config, node: MemberConfig) -> Journal:
-    """Open the journal of a stopped member that has the incarnation of the configuration."""
+    """Open the journal of a stopped member, and check that it has the incarnation given in the configuration."""
     folder = journal_directory(config, node)
     return Journal.open(
         folder, cluster_id=config.cluster_id, slot=node.slot, incarnation=node.incarnation, limits=config.limits
@@ -32,13 +32,18 @@ def open_journal(config: Config, node: MemberConfig) -> Journal:
 def prepare(
     config: Config, node: MemberConfig, origin: Origin | None = None, *, incarnation: str = "", listen: str = ""
 ) -> None:
-    """Create the journal and database of a new member: of the first incarnation, or of a successor in its slot, which
-    may have another `listen` address. Blocking. Raises Refused (MemberExists), OSError, and what `origin` raises."""
+    """Create the journal and the database of a new member. Blocks; call it in a thread.
+
+    For a member that replaces another, pass its `incarnation`, and its `listen` address if that differs. Raises Refused
+    (MemberExists) if the folder already has a member, OSError if the drive fails, and any error from `origin`.
+    """
     directory = config.path(node.directory)
     if (directory / "journal").exists() or (directory / "store").exists():
-        raise Refused("MemberExists", f"{directory} already holds a member; a new one would forget its votes")
+        raise Refused(
+            "MemberExists", f"{directory} already holds a member; replacing its files would lose its Raft votes"
+        )
     directory.mkdir(parents=True, exist_ok=True)
-    with contextlib.suppress(OSError):  # `metaraft.__main__` warns of the consequence at each start
+    with contextlib.suppress(OSError):  # if this fails, `metaraft.__main__` logs a warning at each start
         write_in_place(directory)
     if listen:
         write_listen(directory, listen)
@@ -60,5 +65,5 @@ def prepare(
 
 
 def initial_membership(config: Config) -> Membership:
-    """The slot assignments that a cluster is created with."""
+    """Return the membership with which the cluster was created."""
     return Membership({slot: SlotAssignment(incarnation) for slot, incarnation in config.first_incarnations.items()})

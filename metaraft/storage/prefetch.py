@@ -1,11 +1,12 @@
-"""Brings the pages that commands will need into the page cache, in parallel threads. It changes no row.
+"""Loads the pages that commands will need into the page cache, in parallel threads. It changes no rows.
 
-Commands are applied one after the other, so they would also wait for their cold pages one after the other.
+Commands are applied one after the other, so without this they would also wait for their uncached pages one after the
+other.
 
-* The keys of the frequent commands are computed (`_KEYS`). Each member fetches them once for a slice of entries, just
-  before it executes the slice. It probes a sample first, and starts threads only if that meets a cold page.
-* Any other command is rehearsed, which doubles its work. The leader does that before it proposes the command, so that
-  later commands pass it. A follower does it together with the rest of the slice.
+* For the frequent commands, the keys are computed (`_KEYS`). Each member fetches them once for a slice of entries, just
+  before it executes the slice. It probes a sample first, and starts threads only if the sample hits an uncached page.
+* Any other command gets a dry run, which doubles its work. The leader does the dry run before it proposes the command,
+  so that later commands can overtake it. A follower does it together with the rest of the slice.
 """
 
 import threading
@@ -52,22 +53,27 @@ from metaraft.state.chunks import ROWS_MAX
 from metaraft.state.machine import rehearse
 
 PREFETCH_S_MAX = 1.0
-"""A rehearsed command is proposed after this time in any case (half of a client's attempt)."""
+"""The time limit for a command's prefetching dry run, after which the command is proposed anyway. This is half the
+timeout of a client's attempt."""
 
 PREFETCHING_MAX = 48
-"""Commands that the leader rehearses at a time. It proposes additional commands at once."""
+"""The maximum number of commands for which the leader prefetches pages concurrently. Additional commands are proposed
+without prefetching."""
 
 THREADS_MAX = 16
-"""Reads for one slice that wait for the drive at the same time."""
+"""The maximum number of threads that prefetch pages for one group of log entries."""
 
 PROBES = 24
-"""If about this many keys from all parts of a slice are cached, the few cold pages among the other keys cost less than
-the lookups of all keys."""
+"""About how many keys are sampled to decide whether prefetching is worthwhile.
+
+If this many evenly spread keys are cached, the few uncached pages among the other keys cost less than looking up all
+keys.
+"""
 
 type _Cursor = lmdb.Cursor[memoryview]
 
 type _Job = bytes | Envelope
-"""A key to look up, or a command to rehearse."""
+"""A unit of prefetching: a key to look up, or a command to execute as a dry run."""
 
 
 class _Tagged(msgspec.Struct):
@@ -87,7 +93,7 @@ _decode_envelope = msgspec.msgpack.Decoder(Envelope).decode
 
 
 def needs_rehearsal(envelope: bytes) -> bool:
-    """Whether the leader should call `prefetch_command` for an encoded envelope, which may be invalid."""
+    """Return whether the leader should call `prefetch_command` for an encoded envelope. The envelope may be invalid."""
     try:
         return _decode_start(envelope).command.type not in _TAGS
     except UNDECODABLE:
@@ -95,7 +101,11 @@ def needs_rehearsal(envelope: bytes) -> bool:
 
 
 async def prefetch_command(readers: Readers, envelope: bytes) -> None:
-    """Rehearse an encoded envelope, which may be invalid. Raises lmdb.Error."""
+    """Load the pages that an encoded command needs, by executing it as a dry run in a thread. The envelope may be
+    invalid.
+
+    Raises lmdb.Error if the database cannot be read.
+    """
 
     def prefetch(rows: Reader) -> None:
         with suppress(*UNDECODABLE):
@@ -106,14 +116,18 @@ async def prefetch_command(readers: Readers, envelope: bytes) -> None:
 
 
 def prefetch_batches(readers: Readers, batches: Iterable[DecodedBatch]) -> None:
-    """Prefetch for the batches of a slice. Blocking. Errors are left to the state machine, which meets them too."""
+    """Load the pages that the commands in these batches will need. Blocks; call it in a thread.
+
+    Errors are ignored, because the state machine will encounter and report them too.
+    """
     waiting: Iterator[_Job] = iter(())
 
     def probe(rows: Reader, cursor: _Cursor) -> None:
         nonlocal waiting
-        if len(jobs := _jobs_of(rows, batches)) < 2:  # the state machine does a single job just as fast
+        # Prefetching a single key or command is no faster than just executing it.
+        if len(jobs := _jobs_of(rows, batches)) < 2:
             return
-        stride = len(jobs) // PROBES | 1  # odd, because the keys of versions and of chunks alternate
+        stride = len(jobs) // PROBES | 1  # an odd stride samples both version keys and chunk keys, which alternate
         probes, faults = jobs[::stride], cold_pages.major_faults()
         for done, job in enumerate(probes, 1):
             _fetch(rows, cursor, (job,))
@@ -145,11 +159,11 @@ def _fetch(rows: Reader, cursor: _Cursor, jobs: Iterable[_Job]) -> None:
         if isinstance(job, Envelope):
             _rehearse(rows, job)
         elif cursor.set_range(job):
-            cursor.prev()  # the state machine verifies the rows on both sides of a key
+            cursor.prev()  # also loads the previous row, because the state machine verifies both neighbours of a key
 
 
 def _rehearse(rows: Reader, envelope: Envelope) -> None:
-    with suppress(Exception):  # nothing has checked the command, and these rows may be older than it assumes
+    with suppress(Exception):  # may fail: the command is unchecked, and these rows may be older than it assumes
         rehearse(overlay := Overlay(rows, {}), envelope.space, envelope.command)
         for key in overlay.written:
             rows.first(key, key)
@@ -161,11 +175,12 @@ def _jobs_of(rows: Reader, batches: Iterable[DecodedBatch]) -> list[_Job]:
     for batch in batches:
         for envelope in batch.envelopes:
             if (keys_of := _KEYS.get(type(envelope.command))) is not None:
-                try:  # noqa: SIM105 - `suppress` would cost as much as the keys
+                try:  # noqa: SIM105 - `suppress` would cost as much as computing the keys
                     jobs += keys_of(planning, envelope.space, envelope.command)
                 except Exception:  # noqa: BLE001, S110 - the state machine will refuse this command
                     pass
-            elif not batch.has_checked_versions:  # otherwise this member has rehearsed it before its proposal
+            # Otherwise this member already did a dry run of the command before proposing it.
+            elif not batch.has_checked_versions:
                 jobs.append(envelope)
     return jobs
 
@@ -174,12 +189,16 @@ def _jobs_of(rows: Reader, batches: Iterable[DecodedBatch]) -> list[_Job]:
 
 
 class _Planning(dict[str, int]):
-    """The rows from before a slice, and the id of each bucket by its name. A missing bucket has the id 0."""
+    """The context for computing the keys to prefetch: the current rows, and a cache of bucket ids by name.
+
+    A missing bucket has the id 0.
+    """
 
     def __init__(self, rows: Reader) -> None:
         self.rows = rows
         self.trashed: dict[int, Iterator[bytes]] = {}
-        """For each space, the keys of the chunks in the trash that no earlier command of the slice takes."""
+        """For each space, the remaining keys of trashed chunks, without those that earlier commands in this group will
+        process."""
 
     def __missing__(self, name: str) -> int:
         row = self.rows.get(name_key(name))
@@ -261,6 +280,9 @@ _KEYS: dict[type[msgspec.Struct], Callable[[_Planning, int, Any], list[bytes]]] 
     MarkGarbage: _mark_garbage,
     DropGarbage: _drop_garbage,
 }
-"""The rows of a command that are likely to be cold. The rows that most commands use stay cached without help."""
+"""For each frequent command type, a function that returns the keys of its rows that are probably not cached.
+
+The rows that most commands use stay cached without prefetching.
+"""
 
 _TAGS = frozenset(kind.__struct_config__.tag for kind in _KEYS)

@@ -1,6 +1,7 @@
-"""The rows that a database will have after additional entries, for reads while its drive takes no writes.
+"""An in-memory view of a database with additional entries applied, for reads while the drive rejects writes.
 
-Apply is a pure function, so executing the entries in memory gives the same rows. Memory holds only the changed ones.
+Applying is a pure function, so executing the entries in memory gives the same rows. Only the changed rows are in
+memory.
 """
 
 import heapq
@@ -26,7 +27,10 @@ from metaraft.storage.inspect import Applied, Stored, hash_bytes, read_applied, 
 
 
 class Preview:
-    """One read transaction, and the entries up to `applied` on top of it. Methods raise Corrupt, OSError."""
+    """A read transaction on the database, with the log entries up to `applied` executed on top of it in memory.
+
+    The methods raise Corrupt if the database is damaged, and OSError if the drive fails.
+    """
 
     def __init__(self, tree: Tree, directory: Path, limits: Limits, initial_membership: Membership) -> None:
         self.on_close: Callable[[], None] = lambda: None
@@ -47,10 +51,11 @@ class Preview:
         self.on_close()
 
     def apply(self, entries: Iterable[Entry]) -> None:
-        """Execute the entries that follow `applied`. Also raises UnknownMeaning."""
+        """Execute the entries that follow `applied`, in memory. Raises UnknownMeaning if a later release wrote one of
+        them."""
         with errors(self._directory):
             for entry in entries:
-                assert entry.index == self.applied + 1, "entries are applied in order, without a gap"
+                assert entry.index == self.applied + 1, "entries must be applied in order, without a gap"
                 if is_batch(entry.data):
                     self.machine.apply(entry.data)
                 elif entry.data[:1] == CHANGE:
@@ -65,16 +70,18 @@ class Preview:
 
     @property
     def size(self) -> int:
-        """About the size of a copy."""
+        """The approximate size of a copy of this database, in bytes."""
         return tree_bytes(self._txn)
 
     def copier(self) -> Callable[[Path], Stored]:
-        """A blocking function that writes the present rows to a file, as a compact database. Nothing may change the
-        stored database meanwhile. It needs room for two copies."""
+        """Return a blocking function that writes the current rows to a file, as a compact database.
+
+        The stored database must not change while that function runs. It needs free space for two copies.
+        """
         changes, index, term = self.rows.changes(), self.applied, self._term
 
         def copy(file: Path) -> Stored:
-            import tempfile  # a member at rest does not need it
+            import tempfile  # imported late, because an idle member does not need it
 
             with errors(file), tempfile.TemporaryDirectory(dir=file.parent) as draft:
                 _copy(self._env, Path(draft, DATA_FILE))
@@ -94,7 +101,7 @@ class Preview:
         return copy
 
     def run_query(self, query: bytes) -> Answer:
-        """Run an encoded `QueryRequest`. Also raises Refused (BadQuery)."""
+        """Run an encoded `QueryRequest` on this view. Raises Refused (BadQuery) if the query is invalid."""
         with errors(self._directory):
             return dispatch.run_query(self.rows, query, self._scan_rows_max)
 
@@ -106,7 +113,7 @@ def _copy(env: lmdb.Environment, file: Path) -> None:
 
 
 class _ChangedRows:
-    """Implements `metaraft.rows.schema.Rows` without changing the stored rows."""
+    """An implementation of `metaraft.rows.schema.Rows` that keeps its changes in memory, on top of the stored rows."""
 
     def __init__(self, stored: Reader) -> None:
         self._stored = stored

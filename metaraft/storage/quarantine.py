@@ -1,7 +1,8 @@
-"""A marker file that stops a corrupt database from being opened again.
+"""A marker file that prevents a corrupt database from being opened again.
 
-Without it, a restarted supervisor would start the member again, and it could serve corrupt rows until they are detected
-again. The file is in the database's folder and goes with it when the member is replaced or repaired.
+Without the marker, a restarted supervisor would start the member again, and the member could serve corrupt rows until
+it detects them again. The file is in the database's folder, and is removed with it when the member is replaced or
+repaired.
 """
 
 import contextlib
@@ -14,11 +15,15 @@ from cluster.tasks import leaves
 FILE = "condemned"
 
 CORRUPTION_CODES = frozenset({"RowRot", "StoreRot", "SetHashWrong"})
-"""Error codes of corrupt rows. (The journal needs no marker: each read of it verifies what it returns.)"""
+"""The error codes that mean that a database is corrupt and must be quarantined.
+
+The journal needs no quarantine, because each read of it verifies what it returns.
+"""
 
 
 def quarantine(store: Path, why: str) -> None:
-    """Quarantine the database in this folder. Blocking; does nothing if the disk takes no more."""
+    """Quarantine the database in the folder `store`, with `why` as the reason. Blocks. Does nothing if the write
+    fails."""
     with contextlib.suppress(OSError):
         write_file(store / FILE, why.encode())
 
@@ -36,13 +41,15 @@ def is_quarantined(store: Path) -> bool:
 
 
 def quarantine_reason(store: Path) -> str:
-    """Why a database is quarantined; empty if it is not."""
+    """Return the reason why a database is quarantined, or the empty string if it is not quarantined."""
     if not is_quarantined(store):
         return ""
     return (store / FILE).read_text(errors="replace").strip("\0") or "the database is corrupt"
 
 
 def refuse_quarantined(store: Path) -> None:
-    """Raises Corrupt (StoreCondemned) for a database that is quarantined."""
+    """Check that a database is not quarantined, and raise Corrupt (StoreCondemned) if it is."""
     if why := quarantine_reason(store):
-        raise Corrupt("StoreCondemned", f"{why} (found earlier; the database is quarantined by {store / FILE})")
+        raise Corrupt(
+            "StoreCondemned", f"{why} (found earlier; the database is quarantined by the file {store / FILE})"
+        )

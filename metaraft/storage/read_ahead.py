@@ -1,7 +1,8 @@
-"""Turns the kernel's read-ahead on for a database, only while something reads all of its rows.
+"""Turns on the kernel's read-ahead for a database, but only while all of its rows are being read.
 
-A lookup in a cold database needs a few scattered pages, and read-ahead multiplies what it reads. A scan needs all
-pages, and is much slower without it. LMDB sets the advice only when it opens the database. Source: madvise(2).
+A lookup in an uncached database needs a few scattered pages, and read-ahead multiplies the amount that it reads. A scan
+needs all pages, and is much slower without read-ahead. LMDB sets the advice only when it opens the database. Source:
+madvise(2).
 """
 
 import ctypes
@@ -14,15 +15,18 @@ from cluster.linux import libc
 
 
 class ReadAhead:
-    """A context with read-ahead, which several threads may be in."""
+    """A context manager that turns on read-ahead for a database while at least one thread is inside it."""
 
     def __init__(self, env: lmdb.Environment) -> None:
         self._map = ctypes.c_size_t(env.info()["map_addr"]), ctypes.c_size_t(env.info()["map_size"])
         self._lock = threading.Lock()
         self._scans = 0
         self.is_allowed = True
-        """False if the database does not stay in the page cache. Its pages are scattered, so the cache would drop those
-        that were read ahead before their turn, and a scan would read the file dozens of times (measured)."""
+        """Whether read-ahead may be turned on. This is False if the database does not fit in the page cache.
+
+        The pages of a database are scattered, so the cache would evict pages that were read ahead before they are
+        needed. A scan would then read the file dozens of times (measured).
+        """
 
     def __enter__(self) -> None:
         self._count(1)
@@ -34,4 +38,4 @@ class ReadAhead:
         with self._lock:
             self._scans += scans
             advice = mmap.MADV_NORMAL if self._scans and self.is_allowed else mmap.MADV_RANDOM
-            libc.madvise(*self._map, advice)  # a failure costs speed
+            libc.madvise(*self._map, advice)  # errors are ignored, because a failure only costs speed

@@ -1,16 +1,21 @@
-"""The scrub: reads all rows again in the background, in small pieces, and verifies each row and the set hash of all.
+"""The scrub, which rereads all rows in the background, in small pieces, and verifies each row and the set hash.
+
+The set hash is the sum of the hashes of all rows.
 
 * A piece is one short read transaction, so a scrub that takes hours pins no page of the database and blocks no writer.
-  Between pieces it sleeps `REST` times as long as the piece took, without its waits for commits.
-* The sum stays exact while writes go on. Each commit reports the rows that it changed and by how much the set hash; a
-  change below the place that the scrub has reached is added to its sum, and so is one up to the end of the piece that
-  was being read. So at the end the sum is the set hash of the rows as they are then, whenever each was read.
-* A long scrub continues after a restart, and still proves the set hash. Each commit stores the place and the sum as a
-  **bookmark**, in the transaction for which they are exact. Without commits the bookmark goes into a file of its own.
-  A bookmark counts only in the same file, at the same index and set hash. The next scrub follows a continued scrub at
-  once, because the event that ended the process may have damaged the rows below the place.
-* Each finding ends the member: a row that does not match its checksum, a row that is not found by its key, a damaged
-  page, or a sum that differs from the stored set hash. Only the last reveals a page that has an earlier content.
+  Between pieces, the scrub sleeps `REST` times as long as the piece took, not counting its waits for commits.
+* The scrub's sum stays exact while writes continue. Each commit reports which rows it changed, and by how much each
+  changed the set hash. A change is added to the sum if its key is below the position that the scrub has reached, or
+  within the piece that was being read. So the final sum is the set hash of the rows as they are at the end, whenever
+  each row was read.
+* A long scrub continues after a restart, and still verifies the set hash. Each commit stores the position and the sum
+  as a **bookmark**, in the transaction for which they are exact. If there are no commits, the bookmark goes into a
+  separate file. A bookmark is valid only for the same database file, at the same index and set hash. After a continued
+  scrub, the next scrub starts immediately, because the event that stopped the process may have damaged the rows below
+  the bookmark.
+* Any finding stops the member: a row that does not match its checksum, a row that is not found by its key, a damaged
+  page, or a sum that differs from the stored set hash. Only the last of these reveals a page that has reverted to an
+  earlier content.
 """
 
 import threading
@@ -38,46 +43,51 @@ from metaraft.storage.inspect import Applied, Bookmark, hash_bytes, wrong_set_ha
 from metaraft.storage.read_ahead import ReadAhead
 
 PIECE_S = 0.001
-"""Duration of a piece: some hundred rows, about as long as one commit."""
+"""How long the scrub reads rows before it pauses. This covers a few hundred rows, and takes about as long as one
+commit."""
 
 REST = 19
-"""The sleep after a piece, as a multiple of its duration: a twentieth of one core."""
+"""How long the scrub sleeps after each piece of work, as a multiple of the piece's duration. This limits it to a
+twentieth of one core."""
 
 LONG_S = 60.0
-"""A scrub has a bookmark once it has run this long, and a crash loses at most this much of it."""
+"""The interval at which a scrub saves its progress. Shorter scrubs save none, and a crash loses at most this much
+work."""
 
 PAUSED_S_MAX = 7 * 86_400.0
-"""A scrub begins again if its member was stopped for longer, because its first findings are too old then."""
+"""The longest time that a member may be stopped and still resume its scrub. After that the scrub starts over, because
+its first results are too old."""
 
 BOOKMARK_FILE = "scrub"
 
-_CLOCK_EVERY = 16  # rows between readings of the clock
+_CLOCK_EVERY = 16  # number of rows to read between two checks of the clock
 
 type Change = tuple[bytes, int]
-"""Key of a changed row, and by how much the set hash changed."""
+"""The key of a changed row, and the amount by which the change altered the sum of all row hashes."""
 
 
 class Tally:
-    """The sum of a scrub while rows change. Pure."""
+    """The running sum of row hashes in a scrub, kept exact while rows change. Does no I/O."""
 
     def __init__(self, place: bytes = b"", rows: int = 0, total: int = 0) -> None:
         self.place = place
-        """All rows below this key are counted."""
+        """The scrub's position: all rows below this key have been counted."""
         self.rows = rows
         self._sum = total
         self._meanwhile: list[Change] | None = None
 
     @property
     def set_hash(self) -> int:
-        """Of the counted rows, as they are now."""
+        """The sum of the hashes of the counted rows, in their current state."""
         return self._sum % SET_HASH_MODULUS
 
     def set_hash_after(self, changes: Sequence[Change]) -> int:
-        """Of the counted rows, once these changes are committed."""
+        """Return the sum of the hashes of the counted rows as it will be once `changes` are committed."""
         return (self._sum + _sum_within(changes, b"", self.place)) % SET_HASH_MODULUS
 
     def begin_piece(self) -> None:
-        """A read transaction begins, which sees the rows as they are now."""
+        """Start collecting concurrent changes, because a read transaction has just begun for the next piece of the
+        scrub."""
         self._meanwhile = []
 
     def changed(self, changes: Sequence[Change]) -> None:
@@ -87,8 +97,9 @@ class Tally:
             self._sum = self.set_hash_after(changes)
 
     def end_piece(self, place: bytes, rows: int, total: int) -> None:
-        """The transaction has read `rows` rows up to `place`, whose sum was `total` when it began."""
-        assert self._meanwhile is not None, "only a piece that was begun can end"
+        """Add a finished piece of the scrub: `rows` rows up to the key `place`, whose hashes summed to `total` at its
+        start."""
+        assert self._meanwhile is not None, "end_piece was called without begin_piece"
         self._sum += total + _sum_within(self._meanwhile, self.place, place)
         self.place, self._meanwhile = place, None
         self.rows += rows
@@ -99,27 +110,29 @@ def _sum_within(changes: Sequence[Change], start: bytes, stop: bytes) -> int:
 
 
 class Scrub:
-    """The scrubs of one database, one after the other. The writer calls `commit`; one other thread calls `piece`."""
+    """Scrubs one database repeatedly. The writer calls `commit`, and one other thread calls `piece`."""
 
     def __init__(self, tree: Tree, read_ahead: ReadAhead, path: Path, applied: Applied) -> None:
         self._tree = tree
         self._read_ahead = read_ahead
         self._path = path
-        self._lock = threading.Lock()  # held while a transaction becomes visible, or a piece begins or ends
+        self._lock = threading.Lock()  # held during a commit, and while a piece of the scrub begins or ends
         self._reading = threading.Lock()
         self._index = applied.index
         self._set_hash = int.from_bytes(applied.set_hash)
         self._tally = Tally()
         self._inode = self._read_inode()
-        self._began_ms, self._began_at = 0, 0.0  # by the wall clock; by the monotonic clock, less the time stopped
+        # Start of the scrub: wall-clock time, and monotonic time excluding downtime.
+        self._began_ms, self._began_at = 0, 0.0
         self._stored_at = time.monotonic()
         self._took_s = 0.0
         self._has_file = False
         self.rounds = 0
         self.waited_s = 0.0
-        """How long the latest piece has waited for commits. That costs no client anything, so it earns no rest."""
+        """How long the latest piece of the scrub has waited for commits. That time delays no client, so it does not
+        lengthen the following pause."""
         self.is_continued = False
-        """Whether an earlier process has begun the latest scrub."""
+        """Whether the latest scrub was begun by an earlier process and resumed by this one."""
         valid = [one for one in (applied.bookmark, self._read_file()) if one and self._is_valid(one)]
         if bookmark := max(valid, key=lambda one: (one.began_ms, one.place), default=None):
             self._tally = Tally(bookmark.place, bookmark.rows, int.from_bytes(bookmark.total))
@@ -131,36 +144,48 @@ class Scrub:
         return self._tally.rows
 
     def duration_s(self, rows: int) -> float:
-        """How long a scrub of this many rows takes with its rests: as the last one, or else as the present one
-        suggests. It is 0 while that is not known."""
+        """Estimate how long a scrub of `rows` rows takes, including its pauses. Return 0 if that is not known yet.
+
+        The estimate is the duration of the last scrub, or else an extrapolation from the current one.
+        """
         running_s = self._running_s()
         if self._took_s or running_s < LONG_S:
             return max(self._took_s, running_s if self._took_s else 0.0)
         return running_s * max(1.0, rows / max(1, self.rows))
 
     def bookmark(self, changes: Sequence[Change], index: int, set_hash: int) -> Bookmark | None:
-        """The bookmark for a transaction whose `changes` lead to `index` and `set_hash`; None unless a long scrub is
-        running."""
+        """Return the scrub's progress, to be stored in the transaction whose `changes` lead to `index` and `set_hash`.
+
+        Return None unless a long scrub is running.
+        """
         with self._lock:
             return self._bookmark(changes, index, set_hash)
 
     def commit(self, commit: Callable[[], None], changes: Sequence[Change], index: int, set_hash: int) -> None:
-        """Commit a transaction whose `changes` lead to `index` and `set_hash`. Blocking."""
+        """Call `commit` under the scrub's lock, and add the transaction's `changes` to the scrub's sum. Blocks.
+
+        `index` and `set_hash` are the database's state after the transaction.
+        """
         with self._lock:
             commit()
             self._index, self._set_hash = index, set_hash
             self._tally.changed(changes)
 
     def continue_in(self, tree: Tree, read_ahead: ReadAhead) -> None:
-        """Read the next pieces from a database with equal rows. Blocks until the present piece has ended."""
+        """Continue the scrub in another database file that has the same rows. Blocks until the current piece has
+        finished."""
         with self._reading:
             self._tree, self._read_ahead = tree, read_ahead
 
     def piece(self, seconds: float) -> bool:
-        """Read on for this long; whether this scrub is complete. Blocking. Raises Corrupt (as `walk_rows`), OSError."""
+        """Verify the next rows for about `seconds`, and return whether the scrub is complete. Blocks; call it in a
+        thread.
+
+        Raises Corrupt if a row, a page or the checksum of all rows is wrong, and OSError if the drive fails.
+        """
         self.waited_s = 0.0
         with self._reading, errors(self._path):
-            self._inode = self._read_inode()  # compaction replaces the file
+            self._inode = self._read_inode()  # read each time, because a compaction replaces the file
             with self._between_commits():
                 if not self._tally.place:
                     self._began_ms, self._began_at, self.is_continued = _wall_ms(), time.monotonic(), False
@@ -170,7 +195,8 @@ class Scrub:
                 faults = cold_pages.major_faults()
                 place, rows, total = _read(copying(txn), self._tally.place, time.perf_counter() + seconds)
                 gaps.verify(self._tally.place, place or END)
-                if place is not None and cold_pages.major_faults() > faults:  # the drive reads during the rest
+                # Not cached, so prefetch the next pages during the pause.
+                if place is not None and cold_pages.major_faults() > faults:
                     OrderedRows(self._tree, txn).request_from(place)
         with self._between_commits():
             self._tally.end_piece(place or b"\xff", rows, total)
@@ -178,7 +204,7 @@ class Scrub:
                 self._end()
             is_unstored = time.monotonic() >= self._stored_at + LONG_S
             bookmark = self._bookmark((), self._index, self._set_hash) if is_unstored else None
-        with suppress(OSError):  # a full or read-only drive only costs the progress
+        with suppress(OSError):  # on a full or read-only drive, only the saved progress is lost
             if bookmark is not None:
                 self._has_file = True
                 write_file(self._path / BOOKMARK_FILE, seal(b"", msgspec.msgpack.encode(bookmark)), 0o600)
@@ -214,7 +240,10 @@ class Scrub:
         return Bookmark(self._inode, index, *sums, self._began_ms, int(1000 * running_s))
 
     def _is_valid(self, bookmark: Bookmark) -> bool:
-        """A copy of the database has the bookmark of its source, but another inode."""
+        """Return whether a bookmark is recent enough and matches this database's file and state.
+
+        The inode is compared because a copy of a database has the bookmark of its source.
+        """
         is_recent = _wall_ms() - bookmark.began_ms - bookmark.took_ms <= 1000 * PAUSED_S_MAX
         here = self._inode, self._index, hash_bytes(self._set_hash)
         return is_recent and (bookmark.inode, bookmark.index, bookmark.set_hash) == here
@@ -237,7 +266,10 @@ def _wall_ms() -> int:
 
 
 def _read(txn: "lmdb.Transaction[bytes]", place: bytes, until: float) -> tuple[bytes | None, int, int]:
-    """Read rows from `place` on. Returns the next key (None at the end), the number of rows, and their sum."""
+    """Verify rows from the key `place` on, until the time `until`.
+
+    Return the next key (None at the end of the database), the number of rows, and the sum of their hashes.
+    """
     rows = total = 0
     for key, stored, _ in checked_rows(txn, place):
         if key[0] != Kind.LOCAL:
@@ -249,8 +281,11 @@ def _read(txn: "lmdb.Transaction[bytes]", place: bytes, until: float) -> tuple[b
 
 
 async def scrub_forever(scrub: Scrub, every_s: float, done: Callable[[], None]) -> None:
-    """Scrub until cancelled, starting one each `every_s` unless the process sleeps, and call `done` after each. Raises
-    DiskFailed."""
+    """Start a scrub every `every_s` seconds until cancelled, and call `done` after each. None starts while the process
+    sleeps.
+
+    Raises DiskFailed if the scrub finds damage or the drive fails.
+    """
     thread = trio.CapacityLimiter(1)
     while True:
         began = trio.current_time()

@@ -1,8 +1,8 @@
-"""Notes the keys that commits change while the database is copied (`metaraft.snapshot.copier`).
+"""Records the keys that commits change while the database is being copied (`metaraft.snapshot.copier`).
 
-* The keys of a transaction are noted before it becomes visible. So whoever sees a transaction finds its keys.
-* A key that has not changed is harmless, and so a commit may fail after its keys were noted.
-* A spool has a limit. Beyond the limit its copy fails, and no commit waits.
+* The keys of a transaction are recorded before it becomes visible. So a reader that sees a transaction finds its keys.
+* Recording a key that has not changed is harmless, so a commit may fail after its keys were recorded.
+* Each copy has a **spool** of keys, with a size limit. Beyond the limit the copy fails, so that no commit has to wait.
 """
 
 import threading
@@ -17,19 +17,21 @@ from cluster.limits import MIB
 from cluster.memory import memory_budget
 
 BYTES_MAX = 64 * MIB
-"""The limit of a spool without a memory limit: about a million keys, or a minute at the highest rate."""
+"""The most memory that one database copy may use for changed keys, if the process has no memory limit. This is about a
+million keys, or a minute of writes at the highest rate."""
 
-_ENTRY_BYTES = 128  # what Python needs beside the keys of a transaction
+_ENTRY_BYTES = 128  # Python's memory overhead for each transaction, in addition to its keys
 
 _encode = msgspec.msgpack.Encoder().encode
 decode_keys = msgspec.msgpack.Decoder(list[bytes]).decode
 
 
 class Spool:
-    """The keys that one copy has yet to take. One thread adds, and another one may take."""
+    """A queue of the changed keys that one database copy has yet to reread. One thread adds keys, and another may take
+    them."""
 
     def __init__(self) -> None:
-        self._entries = deque[tuple[int, bytes]]()  # LMDB's number of a transaction, and its encoded keys
+        self._entries = deque[tuple[int, bytes]]()  # (LMDB transaction id, encoded keys that it changed)
         self._added_bytes = self._taken_bytes = 0
         self._bytes_max = memory_budget.size(1 / 2, BYTES_MAX, min(BYTES_MAX, 4 * MIB))
         self.failure: Unavailable | None = None
@@ -42,8 +44,10 @@ class Spool:
             self._entries.append((transaction, keys))
 
     def take(self, transaction: int, size: int) -> tuple[list[bytes], bool]:
-        """Remove about `size` bytes of encoded keys that have changed up to a visible transaction. Also returns whether
-        these are all. Raises `failure`."""
+        """Remove and return about `size` bytes of encoded keys from the transactions up to the visible `transaction`.
+
+        The second result is whether no such keys remain. Raises the error in `failure` if the copy has failed.
+        """
         if self.failure is not None:
             raise self.failure
         taken: list[bytes] = []
@@ -57,7 +61,7 @@ class Spool:
 
 
 class Spools:
-    """The spools of one database."""
+    """Distributes the keys that each commit changes to the queues of all running copies of one database."""
 
     def __init__(self) -> None:
         self.open: list[Spool] = []
@@ -65,7 +69,7 @@ class Spools:
         self._latest: tuple[int, Sequence[tuple[bytes, int]]] = 0, ()
 
     def note(self, transaction: int, changes: Sequence[tuple[bytes, int]]) -> None:
-        """A transaction with these `LmdbRows.changes` is about to be committed."""
+        """Record the keys in `changes` (`LmdbRows.changes`) for a transaction that is about to be committed."""
         with self._lock:
             self._latest = transaction, changes
             if self.open:
@@ -73,10 +77,11 @@ class Spools:
 
     @contextmanager
     def spool(self) -> Iterator[Spool]:
-        """A spool with the keys of all transactions that are not visible yet."""
+        """Open a new spool for the duration of the context. It receives the keys of all transactions that are not
+        visible yet."""
         with self._lock:
             self.open.append(spool := Spool())
-            self._add_latest([spool])  # its commit may still run
+            self._add_latest([spool])  # the latest transaction's commit may still be running
         try:
             yield spool
         finally:
@@ -84,7 +89,7 @@ class Spools:
                 self.open.remove(spool)
 
     def fail(self, error: Unavailable) -> None:
-        """End the running copies."""
+        """Make all running copies fail with `error`."""
         with self._lock:
             self._latest = 0, ()
             for spool in self.open:

@@ -1,6 +1,7 @@
-"""The file `stamp` in a member's folder: what one process of the member leaves for the next. All functions block.
+"""The file `stamp` in a member's folder, in which one run of the member leaves information for the next run.
 
-It names the database's inode, which a crash keeps and a copy does not. Losing the stamp loses no data.
+The stamp records the database's inode, which a crash preserves and a copy does not. Losing the stamp loses no data. All
+functions block.
 """
 
 import ctypes
@@ -21,14 +22,18 @@ from metaraft.rows.lmdb import DATA_FILE
 FILE = "stamp"
 
 SMALL_BYTES = 32 * MIB
-"""Each start verifies all of a database or mirror up to this size (less than a second)."""
+"""The size up to which a database or mirror is verified completely at each start. That takes less than a second."""
 
 _KEY = b"stamp"
 _AT_FDCWD, _STATX_BTIME, _STATX_BYTES, _BTIME = -100, 0x800, 256, slice(80, 92)  # statx(2)
 
 
 class Stop(msgspec.Struct, frozen=True):
-    """A clean stop: the journal's last entry, and the database's last entry, size and time. A small one has a hash."""
+    """The record of a clean stop: the journal's last index, and the database's applied index, size and modification
+    time.
+
+    `digest` is the hash of the database file if the file is small, otherwise empty.
+    """
 
     last_index: int
     applied: int
@@ -38,8 +43,11 @@ class Stop(msgspec.Struct, frozen=True):
 
 
 class Stamp(msgspec.Struct, frozen=True):
-    """`stop` is None while the member runs, and after a crash. `damage` is what the last process has found, and
-    `restarts_s` has the Unix times of such findings since the last clean stop."""
+    """The information that one run of a member leaves for the next run.
+
+    `stop` is None while the member runs, and after a crash. `damage` describes the damage that the last process has
+    found. `restarts_s` has the Unix times of such findings since the last clean stop.
+    """
 
     inode: str = ""
     stop: Stop | None = None
@@ -48,7 +56,7 @@ class Stamp(msgspec.Struct, frozen=True):
     mended: Mended | None = None
 
     def has_moved(self, folder: Path) -> bool:
-        """Whether another file has taken the place of the database that the member has used."""
+        """Return whether the database file was replaced, for example by a copy, since the member last used it."""
         return bool(self.inode) and inode_of(database_of(folder)) not in ("", self.inode)
 
 
@@ -57,28 +65,30 @@ def database_of(folder: Path) -> Path:
 
 
 def read_stamp(folder: Path) -> Stamp:
-    """An empty stamp if the file is missing or damaged."""
+    """Read the stamp file in a member's folder. Return an empty stamp if the file is missing or damaged."""
     with suppress(OSError, Corrupt, *UNDECODABLE):
         return msgspec.msgpack.decode(unseal(_KEY, (folder / FILE).read_bytes()), type=Stamp)
     return Stamp()
 
 
 def write_stamp(folder: Path, stamp: Stamp) -> None:
-    """Write durably. Raises OSError."""
+    """Write the stamp file in a member's folder durably. Raises OSError if the drive fails."""
     content = seal(_KEY, msgspec.msgpack.encode(stamp))
     try:
         write_file(folder / FILE, content, 0o600)
-    except OSError:  # a full drive still has the block of the old file
+    except OSError:  # overwrite in place, because on a full drive the old file's block is still available
         with (folder / FILE).open("r+b", buffering=0) as file:
             file.truncate(file.write(content))
             sync_file(file)
 
 
 def inode_of(file: Path) -> str:
-    """The number of a file's inode, with its time of birth if the system knows that; empty if there is no file. Numbers
-    alone repeat, and the device's number may change with each boot."""
+    """Return an id for a file, made of its inode number and, if available, its birth time. Empty if there is no file.
+
+    Inode numbers alone are reused, and the device number may change with each boot.
+    """
     facts = ctypes.create_string_buffer(_STATX_BYTES)
-    with suppress(AttributeError):  # an old C library
+    with suppress(AttributeError):  # an old C library has no statx
         ctypes.CDLL(None).statx(_AT_FDCWD, os.fsencode(file), 0, _STATX_BTIME, facts)
     with suppress(OSError):
         return f"{file.stat().st_ino}.{facts.raw[_BTIME].hex()}"
@@ -86,7 +96,10 @@ def inode_of(file: Path) -> str:
 
 
 def digest_of(file: Path, used_bytes: int) -> bytes:
-    """The hash of a small database, which covers the pages that have no checksum; else empty. Raises OSError."""
+    """Return the hash of a small database file, or empty bytes for a large one. Raises OSError if the read fails.
+
+    The hash also covers the pages that have no checksum.
+    """
     if used_bytes > SMALL_BYTES:
         return b""
     with file.open("rb") as opened:

@@ -1,7 +1,8 @@
-"""Notices a slow sync while it lasts, so that the member can tell the others that it is alive.
+"""Detects a slow sync while it is still running, so that the member can notify the others that it is alive.
 
-The watch has a thread of its own, because a disk that was quick so far is synced on the event loop. The thread sleeps
-while nothing is synced. It counts its own ticks and not the time, so a paused process is not taken for a slow disk.
+The watch has its own thread, because a disk that has been fast so far is synced on the event loop. The thread sleeps
+while no sync is running. It counts its own ticks instead of elapsed time, so that a paused process is not mistaken for
+a slow disk.
 """
 
 import threading
@@ -13,24 +14,27 @@ import trio
 
 class _Sync(msgspec.Struct):
     stops_steps: bool
-    ticks: int = -1  # the first tick may come at once
+    ticks: int = -1  # starts at -1, because the first tick may come immediately
 
 
 class SyncWatch:
-    """The running syncs of one member."""
+    """Monitors a member's running syncs, and reports those that are slow."""
 
     def __init__(self, tick_s: float, on_slow: Callable[[float, bool], None]) -> None:
-        """`on_slow` is called once a tick for each slow sync. It gets how long the sync has lasted, and whether that
-        stops the steps of Raft. It runs on the event loop, or in the watch's thread while the event loop is blocked."""
+        """Create a watch that calls `on_slow` every `tick_s` seconds for each slow sync.
+
+        `on_slow` gets how long the sync has lasted, and whether the sync holds up Raft steps. It runs on the event
+        loop, or in the watch's thread while the event loop is blocked.
+        """
         self._tick_s = tick_s
         self._on_slow = on_slow
         self._lock = threading.Lock()
-        self._syncs: dict[int, _Sync] = {}  # by thread
+        self._syncs: dict[int, _Sync] = {}  # keyed by thread id
         self._begun = threading.Event()
         self._stopped = threading.Event()
 
     def call[T](self, sync: Callable[[], T], *, stops_steps: bool = True) -> T:
-        """Call a blocking function under the watch, in any thread."""
+        """Call a blocking function and report it if it is slow. May be used from any thread."""
         thread = threading.get_ident()
         with self._lock:
             self._syncs[thread] = _Sync(stops_steps)
@@ -39,18 +43,21 @@ class SyncWatch:
         try:
             return sync()
         finally:
-            with self._lock:  # a blocked event loop stays blocked until `on_slow` has returned
+            with self._lock:  # keeps the event loop from resuming while `on_slow` runs in the watch's thread
                 del self._syncs[thread]
 
     def waited_s(self, *, stops_steps: bool | None = None) -> float:
-        """How long the oldest running sync of this kind, or of any kind, has lasted; 0 if none is slow."""
+        """Return how long the oldest running sync has lasted, or 0 if none is slow.
+
+        If `stops_steps` is given, only the syncs with that value count.
+        """
         if not self._syncs:
             return 0.0
         ticks = [sync.ticks for sync in self._syncs.copy().values() if stops_steps in (None, sync.stops_steps)]
         return max([0, *ticks]) * self._tick_s
 
     async def run(self) -> None:
-        """Watch until cancelled."""
+        """Run the watch's thread until cancelled."""
         loop = threading.get_ident(), trio.lowlevel.current_trio_token()
         threading.Thread(target=self._watch, args=loop, name="sync-watch", daemon=True).start()
         try:
