@@ -55,8 +55,8 @@ nav:
           - clients.md
           - tls.md
           - console.md
+      - Move data in and out:
           - import.md
-          - import-minio.md
           - minio-deployments.md
           - export.md
       - Control access:
@@ -67,7 +67,6 @@ nav:
           - temporary-credentials.md
           - ldap.md
           - quotas.md
-          - load.md
       - Protect data:
           - backup.md
           - snapshots.md
@@ -75,7 +74,6 @@ nav:
           - encryption.md
           - replication.md
       - Work with objects:
-          - search.md
           - inventory.md
           - jobs.md
           - transactions.md
@@ -85,7 +83,6 @@ nav:
       - Serve the public:
           - website.md
           - edge.md
-          - cdn.md
       - Operate:
           - operating.md
           - monitoring.md
@@ -96,8 +93,7 @@ nav:
           - laptop.md
           - apply.md
           - members.md
-          - manual-setup.md
-      - Plan space:
+      - Plan capacity:
           - capacity.md
           - coding.md
           - compression.md
@@ -123,6 +119,7 @@ nav:
       - internals/benchmarks.md
   - Internals:
       - architecture.md
+      - internals/glossary.md
       - internals/testing.md
       - internals/simulation.md
       - internals/fault-injection.md
@@ -130,16 +127,16 @@ nav:
       - internals/raft-snapshots.md
       - internals/corruption.md
       - internals/mirrors.md
-      - internals/salvage.md
       - internals/bucket-snapshots.md
       - internals/version-ids.md
       - internals/minio-format.md
       - internals/garbage-collection.md
       - internals/repair.md
+      - internals/data-path.md
       - internals/packs.md
-      - internals/disk-budget.md
       - internals/slices.md
       - internals/rewrites.md
+      - internals/idle.md
       - internals/fragments.md
       - internals/compression-format.md
       - internals/encryption-format.md

@@ -56,6 +56,31 @@ def test_the_front_page_links_every_page_and_the_navigation_has_each_once() -> N
     assert sorted(ROOT / "docs" / page for page in navigation) == MANUAL
 
 
+SEARCHES = {
+    "reverse proxy": "tls.md",
+    "Let's Encrypt": "tls.md",
+    "rebalance": "disks.md",
+    "bit rot": "disks.md",
+    "self-healing": "disks.md",
+    "HDD": "drives.md",
+    "SSD": "drives.md",
+    "high availability": "failover.md",
+    "disaster recovery": "recovery.md",
+    "decommission": "changing-hosts.md",
+    "dry run": "commands.md",
+    "SSO": "console.md",
+    "environment variable": "configuration.md",
+    "requirements": "install.md",
+}
+"""What administrators search for, and the page that answers it."""
+
+
+@pytest.mark.parametrize("term", SEARCHES)
+def test_a_search_term_is_in_a_heading_of_the_page_that_answers_it(term: str) -> None:
+    prose = re.sub(r"```.*?```", "", (ROOT / "docs" / SEARCHES[term]).read_text(encoding="utf-8"), flags=re.DOTALL)
+    assert any(re.search(rf"\b{term}", heading, re.IGNORECASE) for heading in _HEADING.findall(prose))
+
+
 def test_pages_that_the_source_names_exist() -> None:
     files = (file for top in (*PRODUCT, "chaos") for file in (ROOT / top).rglob("*.py"))
     named = {page for file in files for page in re.findall(r"docs/[\w/-]+\.md", file.read_text(encoding="utf-8"))}

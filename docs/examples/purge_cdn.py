@@ -1,4 +1,4 @@
-"""A webhook that purges each changed object from a CDN. docs/cdn.md describes its setup.
+"""A webhook that purges each changed object from a CDN. docs/website.md describes its setup.
 
 `purge` calls the API of Cloudflare. Change that function for another CDN.
 """

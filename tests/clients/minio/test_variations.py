@@ -32,7 +32,7 @@ DECISIONS = {
         r'dates: asctime|values: ("\*"|"x", "ETAG"|W/"ETAG"|unit of Bytes)|errors: missing key and If-Match'
         "|numbers: zero: max-uploads"
     ),
-    "an anonymous DeleteObjects without rights": "errors: anonymous.*: DeleteObjects",
+    "an anonymous DeleteObjects without permissions": "errors: anonymous.*: DeleteObjects",
     "aborting an upload that does not exist": "errors: missing (key|upload): AbortMultipartUpload",
     "the XML of responses": "answers: elements: (?!CompleteMultipartUpload)|words: other case: encoding-type",
 }
