@@ -1,4 +1,4 @@
-"""Says on which host to run a command that cannot work through a profile."""
+"""Builds the hint that says on which host to run a command that does not work through a remote profile."""
 
 import shlex
 from collections.abc import Sequence
@@ -13,7 +13,10 @@ _OF_ONE_HOST = frozenset({"disk", "node", "process", "down", "up", "service"})
 
 
 def with_hosts(refusal: Refused, words: Sequence[str]) -> Refused:
-    """The refusal NeedsShell with the hosts for the command line `words`, if the profile's key may read the status."""
+    """Return the NeedsShell error with the hosts on which to run the command line `words`.
+
+    The error is returned unchanged if the cluster status cannot be read with the profile's key.
+    """
     try:
         with Client(find_operator(None, None), attempts=1) as client:
             hosts = decode(client.call("GET", "/status"), StatusFacts).hosts
@@ -24,7 +27,7 @@ def with_hosts(refusal: Refused, words: Sequence[str]) -> Refused:
     elif len(hosts) == 1:
         where = _places(hosts)
     elif words[0] in _OF_ONE_HOST:
-        where = f"the host that it concerns: {_places(hosts)}"
+        where = f"the affected host, one of: {_places(hosts)}"
     else:
         where = f"any of {_places([one for one in hosts if one.state != 'down'])}"
     return Refused(refusal.code, f"{refusal.message}. Run it on {where}") if hosts else refusal

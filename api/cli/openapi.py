@@ -1,4 +1,4 @@
-"""`trilith openapi`: the OpenAPI document of the REST API or the operator API, as the cluster serves it."""
+"""`trilith openapi`: prints the OpenAPI document of the REST API or the operator API, as the cluster serves it."""
 
 import click
 import msgspec
@@ -9,12 +9,15 @@ from api.cli.options import NamedCluster, dir_option, takes_cluster
 @click.command()
 @click.argument("api", type=click.Choice(["rest", "operator"]))
 @dir_option("a local cluster")
-@click.option("--endpoint", help="URL of that API's port; keys from AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY.")
+@click.option(
+    "--endpoint", help="URL of that API's port. Credentials are read from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY."
+)
 @takes_cluster
 def openapi(api: str, cluster: NamedCluster) -> None:
     """Print the OpenAPI document of an API.
 
-    Tools generate clients from it. It comes from the running cluster, so it describes that version.
+    You can generate clients from the document. It comes from the running cluster, so it describes the version that the
+    cluster runs.
 
     \b
     trilith openapi rest > rest.json
@@ -22,5 +25,5 @@ def openapi(api: str, cluster: NamedCluster) -> None:
     """
     with cluster.client() if api == "rest" else cluster.operator() as client:
         if api == "rest":
-            client.learn_server()  # an earlier release takes a signed request for this path for a request of S3
+            client.learn_server()  # an earlier release would treat a signed request for this path as an S3 request
         click.echo(msgspec.json.format(b"".join(client.call("GET", "/openapi.json").pieces())))

@@ -23,13 +23,13 @@ from cluster.typed_files import read_bytes, read_required
 def dir_option[F: Callable[..., Any]](
     what: str = "the cluster, on one of its hosts", name: str = "directory"
 ) -> Callable[[F], F]:
-    """The option --dir, for the folder of `what`."""
+    """Return the option --dir. `what` describes the cluster in the help text."""
     text = f"Folder of {what} (or TRILITH_DIR)."
     return click.option("--dir", name, shell_complete=complete_folder, help=text)
 
 
 def _note_json(context: click.Context, _option: click.Parameter, as_json: bool) -> bool:
-    context.meta["as_json"] = as_json  # for `reporting_errors`
+    context.meta["as_json"] = as_json  # lets `reporting_errors` print errors as JSON too
     return as_json
 
 
@@ -38,40 +38,46 @@ plan_option = click.option(
     "--plan", "--dry-run", "-n", is_flag=True, help="Print what would happen, and change nothing."
 )
 bypass_option = click.option(
-    "--bypass", is_flag=True, help="Override governance retention, if your key has that right."
+    "--bypass", is_flag=True, help="Override governance retention, if your key has that permission."
 )
 yes_option = click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 
 
-def version_option[F: Callable[..., Any]](text: str = "This version, not the current one.") -> Callable[[F], F]:
-    """The option --version-id, for the parameter `version`."""
+def version_option[F: Callable[..., Any]](
+    text: str = "Use this version instead of the current one.",
+) -> Callable[[F], F]:
+    """Return the option --version-id, which sets the parameter `version`."""
     return click.option("--version-id", "version", cls=Renamed, formerly="--version", metavar="ID", help=text)
 
 
 def with_options[F](function: F, options: Sequence[Callable[[F], F]]) -> F:
-    """Give a command these options, in the order of its help."""
+    """Apply the option decorators to a command, so that its help lists them in the given order."""
     for option in reversed(options):
         function = option(function)
     return function
 
 
 def refuse_version_of_many(version: str | None, *, recursive: bool) -> None:
-    """Raises click.UsageError if both are given."""
+    """Check that --version-id is not combined with --recursive, and raise click.UsageError if it is."""
     if recursive and version is not None:
         raise click.UsageError("--version-id selects one version of one key; leave out --recursive")
 
 
 def object_or_prefix(name: str, version: str | None, *, recursive: bool) -> Name:
-    """What a name means with --version-id and --recursive."""
+    """Parse a BUCKET/KEY argument: as a prefix with --recursive, and otherwise as one object or version."""
     refuse_version_of_many(version, recursive=recursive)
     return parse(name) if recursive else with_key(name, version)
 
 
 def config_of(directory: str | None) -> Config:
-    """The configuration in the folder that --dir names. The command continues as the owner of that cluster. Raises
-    Refused (BadConfig, CopiedFolder, WrongOwner)."""
+    """Load the cluster configuration from the folder in --dir, and continue as the Unix user who owns the cluster.
+
+    Raises Refused if the configuration is missing or invalid (BadConfig), the folder is a copy (CopiedFolder), or its
+    files have the wrong owner (WrongOwner).
+    """
     folder = existing_directory(directory)
-    from cluster.local.owner import act_as_owner, refuse_files_of_root  # only for Linux
+    # Imported here because the module works only on Linux.
+    from cluster.local.owner import act_as_owner, refuse_files_of_root
 
     act_as_owner(folder)
     refuse_files_of_root(folder)
@@ -81,19 +87,19 @@ def config_of(directory: str | None) -> Config:
 
 
 def warn(warning: str) -> None:
-    """Print a result of `api.client.value_warnings`, except while a shell completes the command line."""
+    """Print a warning from `api.client.value_warnings`, unless it is empty or the shell is doing tab completion."""
     context = click.get_current_context(silent=True)
     if warning and not (context and context.resilient_parsing):
         click.echo(f"warning: {warning}", err=True)
 
 
 class Size(click.ParamType[int]):
-    """A number of bytes: 16777216, 16M, 16MiB."""
+    """A click type for a number of bytes, such as 16777216, 16M or 16MiB."""
 
     name = "size"
 
     def convert(self, value: str | int, param: click.Parameter | None, ctx: click.Context | None) -> int:
-        """Parse the value."""
+        """Return the size in bytes."""
         size = parse_size(str(value))
         if size is None:
             self.fail(f"{value!r} is not a size such as 16M or 16777216", param, ctx)
@@ -102,7 +108,8 @@ class Size(click.ParamType[int]):
 
 
 class Duration(click.ParamType[int]):
-    """A duration in seconds: 90s, 15m, 12h, 30d, 2 weeks. With `never`, that word is 0."""
+    """A click type for a duration in seconds, such as 90s, 15m, 12h, 30d or 2 weeks. If `never` is set, the word
+    "never" is accepted and means 0."""
 
     name = "duration"
 
@@ -110,7 +117,7 @@ class Duration(click.ParamType[int]):
         self._never = never
 
     def convert(self, value: str | int, param: click.Parameter | None, ctx: click.Context | None) -> int:
-        """Parse the value."""
+        """Return the duration in seconds."""
         text = str(value).strip()
         if self._never and text.lower() == "never":
             return 0
@@ -122,24 +129,24 @@ class Duration(click.ParamType[int]):
 
 
 class Text(click.ParamType[str]):
-    """A text argument that is valid UTF-8: command lines may have any bytes."""
+    """A click type for text that must be valid UTF-8, because a command line can contain arbitrary bytes."""
 
     name = "text"
 
     def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> str:
-        """Check the value."""
+        """Return the value, and fail if it is not valid UTF-8."""
         try:
             value.encode()
         except UnicodeEncodeError:
-            self.fail("it is not UTF-8", param, ctx)
+            self.fail("the value is not UTF-8", param, ctx)
         return value
 
 
 class Prefix(Text):
-    """The beginning of the keys that a rule or a job selects."""
+    """A click type for the key prefix that a rule or a job selects."""
 
     def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> str:
-        """Check the value."""
+        """Return the prefix, and print a warning if it looks like a mistake."""
         warn(prefix_warning(prefix := super().convert(value, param, ctx)))
         return prefix
 
@@ -148,7 +155,7 @@ TEXT, PREFIX = Text(), Prefix()
 
 
 class Bucket(Text):
-    """The name of a bucket: photos, s3://photos, s3://photos/."""
+    """A click type for a bucket name, written as photos, s3://photos or s3://photos/."""
 
     name = "bucket"
 
@@ -156,7 +163,7 @@ class Bucket(Text):
         """Return the name without a scheme or trailing slash. The server validates the name."""
         bucket = without_scheme(super().convert(value, param, ctx)).removesuffix("/")
         if not bucket:
-            self.fail(f"{value!r} names no bucket", param, ctx)
+            self.fail(f"{value!r} contains no bucket name", param, ctx)
         return bucket
 
 
@@ -164,14 +171,15 @@ BUCKET = Bucket()
 
 
 def directory_argument(*, required: bool = False) -> Callable[[Callable[..., None]], Callable[..., None]]:
-    """The argument DIRECTORY, which can also be given by --dir, as for all other commands."""
+    """Return a decorator that adds the argument DIRECTORY. It can also be given as --dir, as with all other
+    commands."""
 
     def decorate(function: Callable[..., None]) -> Callable[..., None]:
         @functools.wraps(function)
         def run(*, directory: str | None, by_option: str | None, **others: Any) -> None:
             given = [text for text in (directory, by_option) if text is not None]
             if len(set(map(Path, given))) > 1:
-                raise click.UsageError("DIRECTORY and --dir name two clusters; give one of them")
+                raise click.UsageError("DIRECTORY and --dir specify two clusters; give only one of them")
             if required and not given:
                 raise click.UsageError("Missing argument 'DIRECTORY'.")
             function(directory=given[0] if given else None, **others)
@@ -184,27 +192,28 @@ def directory_argument(*, required: bool = False) -> Callable[[Callable[..., Non
 
 
 class NamedCluster(NamedTuple):
-    """The running cluster that --dir and --endpoint name. The end of the command closes its clients."""
+    """The running cluster that --dir and --endpoint select. Its clients are closed when the command finishes."""
 
     directory: str | None
     endpoint: str | None
 
     def client(self) -> Client:
-        """A client of the object port. Raises Refused if the options lead to no cluster or to no keys."""
+        """Open a client for the object port. Raises Refused if no cluster or no credentials are found."""
         return click.get_current_context().with_resource(Client(find(*self)))
 
     def operator(self) -> Client:
-        """A client of the operator port. Raises Refused if the options lead to no cluster or to no keys."""
+        """Open a client for the operator port. Raises Refused if no cluster or no credentials are found."""
         return click.get_current_context().with_resource(Client(find_operator(*self)))
 
 
 def reaches_cluster[**P, R](function: Callable[P, R], port: str = "the object port") -> Callable[P, R]:
-    """The options --dir, --endpoint and --json of a command that uses a port of a running cluster."""
+    """Add the options --dir, --endpoint and --json to a command that connects to a running cluster."""
     return dir_option("a local cluster")(endpoint_option(port)(json_option(function)))
 
 
 def takes_cluster(function: Callable[..., None]) -> Callable[..., None]:
-    """Give a command its options --dir and --endpoint as a `NamedCluster`, in the parameter `cluster`."""
+    """Decorate a command so that it receives its options --dir and --endpoint as one `NamedCluster`, in the parameter
+    `cluster`."""
 
     @functools.wraps(function)
     def run(*arguments: Any, directory: str | None, endpoint: str | None, **others: Any) -> None:
@@ -214,21 +223,27 @@ def takes_cluster(function: Callable[..., None]) -> Callable[..., None]:
 
 
 def uses_object_port(function: Callable[..., None]) -> Callable[..., None]:
-    """The options of `reaches_cluster`, for a command that takes a `NamedCluster`."""
+    """Add --dir, --endpoint and --json to a command that uses the object port. The command receives a
+    `NamedCluster`."""
     return reaches_cluster(takes_cluster(function))
 
 
 def uses_operator_port(function: Callable[..., None]) -> Callable[..., None]:
-    """The same options for a command that uses the operator port."""
-    return reaches_cluster(takes_cluster(function), "either port")
+    """Add --dir, --endpoint and --json to a command that uses the operator port. The command receives a
+    `NamedCluster`."""
+    return reaches_cluster(takes_cluster(function), "the object port or the operator port")
 
 
-def endpoint_option[F: Callable[..., Any]](port: str = "either port") -> Callable[[F], F]:
-    """The option --endpoint."""
-    text = f"URL of {port}, or several with commas; keys from AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY."
+def endpoint_option[F: Callable[..., Any]](port: str = "the object port or the operator port") -> Callable[[F], F]:
+    """Return the option --endpoint. `port` describes the port in the help text."""
+    text = (
+        f"URL of {port}, or several comma-separated URLs. Credentials are read from AWS_ACCESS_KEY_ID and "
+        "AWS_SECRET_ACCESS_KEY."
+    )
     return click.option("--endpoint", help=text)
 
 
 def read_document(file: str, what: str) -> bytes:
-    """Read JSON or XML from a file, or from standard input (-). Raises Refused (EmptyFile), OSError."""
+    """Read JSON or XML from a file, or from standard input (-). Raises Refused (EmptyFile) if it is empty, and OSError
+    if it cannot be read."""
     return read_required(read_bytes, file, what)

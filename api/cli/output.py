@@ -16,7 +16,8 @@ from cluster.volumes import Capacity
 __all__ = ["Skipped", "confirm", "describe_space", "meter", "print_json", "say", "table"]
 
 _ONE_OBJECT = frozenset({"NoGoodCopy", "NoCopyReached", "BrokenBody", "ObjectGone", "ChunkShort"})
-"""Codes of Unavailable that concern one object. After others, such as NoQuorum, the next object would fail too."""
+"""The codes of Unavailable errors that affect only one object, so that a command can skip it. After other errors, such
+as NoQuorum, the next object would fail too."""
 
 
 class Skipped:
@@ -28,7 +29,7 @@ class Skipped:
 
     @contextlib.contextmanager
     def errors_of(self, name: str) -> Iterator[None]:
-        """Record an error that concerns only this object. Other errors are raised."""
+        """Catch and record an error that affects only the object `name`. Other errors propagate."""
         try:
             yield
         except TrilithError as error:
@@ -39,11 +40,11 @@ class Skipped:
             self.errors[name] = error
 
     def as_json(self) -> list[dict[str, str]]:
-        """The errors for JSON output."""
+        """Return the name, error code and message of each skipped object, for JSON output."""
         return [{"name": name, "code": error.code, "message": error.message} for name, error in self.errors.items()]
 
     def finish(self) -> None:
-        """List the errors on standard error, and end the command with INCOMPLETE if there are any."""
+        """If any objects were skipped, list their errors on standard error and exit with INCOMPLETE."""
         if self.errors:
             say(f"trilith: {len(self.errors)} {self._what}:")
             for name, error in self.errors.items():
@@ -54,23 +55,23 @@ class Skipped:
 def confirm(otherwise: str = "nothing was changed", *, option: str = "--yes") -> None:
     """Ask the user to confirm what was printed.
 
-    Raises Refused (NotConfirmed) if the user declines or no answer can be read. Its message has `otherwise`, and the
-    `option` that a script needs. Close all connections first, because the user may take a long time.
+    Raises Refused (NotConfirmed) if the user declines or no answer can be read. The error message includes `otherwise`,
+    and the `option` that skips the prompt. Close all connections first, because the user may take a long time.
     """
     with contextlib.suppress(click.Abort):  # Ctrl-C, or no terminal
         if click.confirm("Continue?", err=True):
             return
-    raise Refused("NotConfirmed", f"{otherwise}; {option} goes on without this question")
+    raise Refused("NotConfirmed", f"{otherwise}; {option} skips this confirmation")
 
 
 def table(rows: Sequence[Sequence[str]]) -> str:
-    """The rows as lines with aligned columns."""
+    """Format the rows as text with aligned columns."""
     cells = [[*map(shown, row)] for row in rows]
     widths = [max(map(len, column)) for column in zip(*cells, strict=True)]
     return "\n".join("  ".join(map(str.ljust, row, widths)).rstrip() for row in cells)
 
 
 def describe_space(space: Capacity) -> str:
-    """The line with the space of all disks."""
+    """Format the free and total space of all disks as one line."""
     where = plural(space.file_systems, "file system")
     return f"space: {human_bytes(space.bytes_free)} free of {human_bytes(space.bytes_total)} on {where}"

@@ -1,4 +1,4 @@
-"""Prints what an action of `api.operator.admin` does, and asks its questions."""
+"""Prints the progress of an action from `api.operator.admin`, and shows its confirmation prompts."""
 
 import functools
 from collections.abc import Callable
@@ -14,7 +14,8 @@ from api.operator.admin.schema import DiskOutcome
 
 
 class Printer(Observer):
-    """Prints the result line by line. With `as_json` it only collects the `outcome`. With `yes` it asks no question."""
+    """Prints the output of an admin action line by line. With `as_json`, the output is only collected in `outcome`.
+    With `yes`, confirmation prompts are skipped."""
 
     def __init__(self, *, as_json: bool = False, yes: bool = False) -> None:
         self.as_json, self.is_confirmed = as_json, yes
@@ -40,7 +41,8 @@ class Printer(Observer):
 
 
 def takes_printer(function: Callable[..., None]) -> Callable[..., None]:
-    """Gives a command the parameter `printer`, and the option --json, which prints the JSON of the operator API."""
+    """Decorate a command so that it receives a `Printer` as `printer`, and add the option --json, which prints the
+    outcome in the operator API's JSON format."""
 
     @functools.wraps(function)
     def run(*, as_json: bool, **others: object) -> None:

@@ -1,4 +1,4 @@
-"""The options that set quotas and rate limits, and the lines that show them. Buckets and users share them."""
+"""The options that set quotas and rate limits for buckets and users, and the output lines that show them."""
 
 from collections.abc import Callable
 
@@ -10,18 +10,19 @@ from api.protocols.rest.schema import RATE_BYTES_MIN, QuotaEntry, RateLimits
 from cluster.text import human_bytes, plural
 
 _NONE = 0
-"""The value of an option that removes its limit."""
+"""The parsed value of `none`, which removes a limit."""
 
 
 class _Limit(click.ParamType[int]):
-    """A limit of at least `least`, or the word `none`. `rule` says so in the error."""
+    """A click type for a limit: a number of at least `least`, or the word `none`. `rule` is the error message for a
+    smaller number."""
 
     def __init__(self, number: click.ParamType[int], rule: str = "a quota must be above 0", least: int = 1) -> None:
         self._rule, self._least = rule, least
         self.name, self._number = number.name, number
 
     def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> int:
-        """Parse the value."""
+        """Return the limit, or 0 for `none`."""
         if value.strip().lower() == "none":
             return _NONE
         limit = self._number.convert(value, param, ctx)
@@ -31,20 +32,22 @@ class _Limit(click.ParamType[int]):
 
 
 def takes_quota[**P, R](function: Callable[P, R]) -> Callable[P, R]:
-    """Options of a quota. The command passes them to `quota_body`."""
-    size = click.option("--quota", type=_Limit(Size()), help="Most bytes, such as 500GiB, or none.")
-    count = click.option("--quota-objects", type=_Limit(click.INT), help="Most objects with their versions, or none.")
+    """Add the options --quota and --quota-objects to a command. The command passes them to `quota_body`."""
+    size = click.option("--quota", type=_Limit(Size()), help="Maximum total size, such as 500GiB, or none.")
+    count = click.option(
+        "--quota-objects", type=_Limit(click.INT), help="Maximum number of objects, counting all versions, or none."
+    )
     return size(count(function))
 
 
 def quota_body(quota: int | None, quota_objects: int | None) -> dict[str, int | None]:
-    """The fields of a request that changes a quota; empty if no option was given."""
+    """Return the request fields that change a quota. The result is empty if no option was given."""
     given = {"bytes_max": quota, "objects_max": quota_objects}
     return {name: value or None for name, value in given.items() if value is not None}
 
 
 def describe_quota(quota: QuotaEntry) -> str:
-    """The usage against each limit."""
+    """Format a quota as one line, with the current usage against each limit."""
     limits = []
     if quota.bytes_max:
         share = 100 * quota.bytes // quota.bytes_max
@@ -58,22 +61,22 @@ def describe_quota(quota: QuotaEntry) -> str:
 
 
 def takes_rates[**P, R](function: Callable[P, R]) -> Callable[P, R]:
-    """Options of the rate limits. The command passes them to `rates_body`."""
+    """Add the options --limit-requests and --limit-bytes to a command. The command passes them to `rates_body`."""
     number = _Limit(click.INT, "a rate limit must be above 0")
     amount = _Limit(Size(), f"a rate limit must be at least {human_bytes(RATE_BYTES_MIN)}", RATE_BYTES_MIN)
-    requests = click.option("--limit-requests", type=number, help="Most requests a second, or none.")
-    size = click.option("--limit-bytes", type=amount, help="Most bytes a second, such as 50MiB, or none.")
+    requests = click.option("--limit-requests", type=number, help="Maximum requests per second, or none.")
+    size = click.option("--limit-bytes", type=amount, help="Maximum bytes per second, such as 50MiB, or none.")
     return requests(size(function))
 
 
 def rates_body(limit_requests: int | None, limit_bytes: int | None) -> dict[str, int | None]:
-    """The fields of a request that changes rate limits; empty if no option was given."""
+    """Return the request fields that change rate limits. The result is empty if no option was given."""
     given = {"requests_per_s": limit_requests, "bytes_per_s": limit_bytes}
     return {name: value or None for name, value in given.items() if value is not None}
 
 
 def describe_rates(rates: RateLimits) -> str:
-    """One line for the rate limits."""
+    """Format the rate limits as one line."""
     limits = [plural(rates.requests_per_s, "request")] if rates.requests_per_s else []
     limits += [human_bytes(rates.bytes_per_s)] if rates.bytes_per_s else []
-    return f"at most {' and '.join(limits)} a second" if limits else "no rate limit"
+    return f"at most {' and '.join(limits)} per second" if limits else "no rate limit"

@@ -1,4 +1,4 @@
-"""Sends a request whose work may take hours (`api.operator.maintenance.slow_work`)."""
+"""Sends an operator API request that may take hours to complete (`api.operator.maintenance.slow_work`)."""
 
 from typing import Any
 
@@ -19,14 +19,20 @@ def post_slow[T](
     changes: bool,
     headers: dict[str, str] | None = None,
 ) -> T:
-    """The result. Raises as `Client.call`. If the request `changes` something, a lost connection is OutcomeUnknown."""
+    """Send a long-running POST request, wait for it, and return its result decoded as `shape`.
+
+    Raises the errors of `Client.call`. A lost connection raises OutcomeUnknown if the request `changes` something, and
+    Unavailable otherwise.
+    """
     with Client(access) as client:
         response = client.send_json("POST", path, body, headers=headers)
         try:
             document = msgspec.json.decode(response.body(), type=dict[str, Any])
         except (Unavailable, msgspec.DecodeError) as error:
             lost = OutcomeUnknown if changes else Unavailable
-            raise lost("ConnectionLost", "the response ended before the result; run this again") from error
+            raise lost(
+                "ConnectionLost", "the connection was lost before the result arrived; run this command again"
+            ) from error
     if "error" in document:
         late = msgspec.convert(document, LateFailure).error
         raise from_wire(WireError(late.kind, late.code, late.message, detail={"status": str(late.status)}))

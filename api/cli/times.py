@@ -1,6 +1,7 @@
-"""Times as people type them, for all commands: `2h ago`, `14:30`, `yesterday 6pm`, `2026-12-26 14:30 Europe/Berlin`.
+"""Parses times as people type them, for all commands: `2h ago`, `14:30`, `yesterday 6pm`,
+`2026-12-26 14:30 Europe/Berlin`.
 
-A time without a zone is in the zone of this machine. Text that could mean two moments is refused, never guessed.
+A time without a time zone is in this machine's zone. An ambiguous time is refused, never guessed.
 """
 
 import re
@@ -34,8 +35,8 @@ _CHARS_MAX = 100
 
 
 def read_time(typed: str, *, takes_day: bool = False) -> int | None:
-    """As `parse_time`, by the clock of this machine. Says on standard error how it has read the time, unless that was
-    written in UTC."""
+    """Parse a time relative to this machine's clock; see `parse_time`. Unless the time was written in UTC, print how it
+    was interpreted to standard error."""
     time_ms = parse_time(typed, datetime.now(UTC).timestamp(), takes_day=takes_day)
     if time_ms is not None and (not typed.endswith("Z") or parse_iso_ms(typed) != time_ms):
         say(f"{shown(typed)} is {iso_time(time_ms)}")
@@ -43,7 +44,8 @@ def read_time(typed: str, *, takes_day: bool = False) -> int | None:
 
 
 def read_end(option: str, typed: str) -> int:
-    """The value of an option for a time to come. It must begin with a date, because `2h` means two hours ago."""
+    """Parse the value of an option that specifies a future time. The value must begin with a date, because `2h` would
+    mean two hours ago."""
     time_ms = read_time(typed, takes_day=True) if re.match(r"\s*[0-9]{4}-?[0-9]{2}-?[0-9]{2}(?![0-9])", typed) else None
     if time_ms is None:
         raise click.UsageError(f"{option} {typed!r} is not a time such as 2040-01-31 or 2040-01-31T12:00:00Z")
@@ -51,10 +53,10 @@ def read_end(option: str, typed: str) -> int:
 
 
 def parse_time(typed: str, now_s: float, *, takes_day: bool = False) -> int | None:
-    """The milliseconds since the epoch, or None if the text does not look like a time. With `takes_day`, a day without
-    a time means the start of that day.
+    """Parse a time, and return it in milliseconds since the epoch, or None if the text does not look like a time. With
+    `takes_day`, a date without a time means the start of that day.
 
-    Raises Refused (InvalidTime) if it looks like one, but names no moment, or two.
+    Raises Refused (InvalidTime) if the text looks like a time, but is invalid or ambiguous.
     """
     text = " ".join(typed.split())
     if takes_day and re.fullmatch(_DAY, text.lower()):
@@ -85,7 +87,7 @@ def parse_time(typed: str, now_s: float, *, takes_day: bool = False) -> int | No
 
 
 def _of_clock(given: re.Match[str], now_s: float) -> float:
-    """The Unix time of a time of day, with or without a day and a zone."""
+    """Return the Unix time for a matched time of day, with an optional date and time zone."""
     text, name = given[0], given["zone"]
     zone = None if name is None else _zone(name)
     today = datetime.fromtimestamp(now_s, UTC).astimezone(zone).date()
@@ -94,7 +96,7 @@ def _of_clock(given: re.Match[str], now_s: float) -> float:
         moments = [at.replace(fold=fold).timestamp() for fold in (0, 1)]
         shown = [datetime.fromtimestamp(moment, UTC).astimezone(zone) for moment in moments]
     except (ValueError, OverflowError, OSError) as error:  # Windows has no local time before 1970
-        raise _invalid(text, f"is no time: {error}") from None
+        raise _invalid(text, f"is not a valid time: {error}") from None
     if moments[0] > moments[1]:
         raise _invalid(text, "did not exist, because the clocks were put forward then")
     if name is not None and zone is None:
@@ -106,7 +108,7 @@ def _of_clock(given: re.Match[str], now_s: float) -> float:
         first, second = (each.isoformat() for each in shown)
         raise _invalid(text, f"happened twice, because the clocks were put back; write {first} or {second}")
     if given["day"] is None and moments[0] > now_s:
-        raise _invalid(text, f'is still to come today; for the day before, write "yesterday {text}"')
+        raise _invalid(text, f'is later today; for the previous day, write "yesterday {text}"')
     return moments[0]
 
 
@@ -126,7 +128,7 @@ def _time_of_day(given: re.Match[str]) -> time:
 
 
 def _zone(name: str) -> tzinfo | None:
-    """The zone of an offset or of a name in the tz database; None for all other names."""
+    """Return the time zone for a UTC offset or a tz database name, or None for any other name."""
     if name.upper() in ("Z", "UTC", "GMT"):
         return UTC
     try:

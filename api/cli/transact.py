@@ -17,10 +17,10 @@ from cluster.text import plural
 @click.argument("file", type=click.File("rb"))
 @uses_object_port
 def transact(file: BinaryIO, cluster: NamedCluster, as_json: bool) -> None:
-    """Change several objects together or not at all.
+    """Change several objects in one atomic transaction.
 
-    FILE has up to 100 operations in JSON; `-` is standard input. The operations are put, copy, rename, delete, tag and
-    check. Each may have the conditions if_match and if_none_match.
+    FILE contains up to 100 operations in JSON; `-` is standard input. The operations are put, copy, rename, delete, tag
+    and check. Each may have the conditions if_match and if_none_match.
 
     \b
     {"operations": [

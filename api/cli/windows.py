@@ -10,14 +10,15 @@ from cluster.exit_codes import CommandExit
 
 assert sys.platform == "win32"
 
-_OUTPUTS, _VIRTUAL_TERMINAL = (-11, -12), 4  # winbase.h, consoleapi.h
+_OUTPUTS, _VIRTUAL_TERMINAL = (-11, -12), 4  # constants from winbase.h and consoleapi.h
 
 _CLEANUP_S = 3.0
-"""How long an interrupted command has to end by itself."""
+"""How long an interrupted command may take to clean up before the process is terminated."""
 
 
 def prepare_console() -> None:
-    """Use UTF-8 also for files and pipes, turn on escape sequences, and let Ctrl-C always end the command."""
+    """Set up the Windows console: use UTF-8 for files and pipes too, enable escape sequences, and make Ctrl-C always
+    stop the command."""
     for stream in () if os.environ.get("PYTHONIOENCODING") else (sys.stdout, sys.stderr):
         if isinstance(stream, TextIOWrapper):
             stream.reconfigure(encoding="utf-8", errors="backslashreplace")
@@ -30,8 +31,9 @@ def prepare_console() -> None:
 
 @ctypes.WINFUNCTYPE(ctypes.c_int, ctypes.c_uint)
 def _end_soon(_event: int) -> bool:
-    """Ctrl-C interrupts no wait for a socket or a lock, so KeyboardInterrupt may come only after minutes."""
+    """Handle Ctrl-C by starting a timer that terminates the process. On Windows, Ctrl-C does not interrupt a wait for a
+    socket or a lock, so KeyboardInterrupt could be delayed for minutes."""
     timer = threading.Timer(_CLEANUP_S, os._exit, [CommandExit.INTERRUPTED])
     timer.daemon = True
     timer.start()
-    return False  # Python's handler runs next
+    return False  # False passes the event on to Python's own handler

@@ -171,7 +171,7 @@ def host_spec(folder: Path, given: dict[str, Any], *, is_new: bool = True) -> Ho
     """Build the HostSpec from the values of the command's options. Raises UsageError if the options for a new cluster
     conflict."""
     # The legacy --listen of `init` can mean either --address or --s3-listen.
-    if (former := given.pop("former_listen", None)) is not None:
+    if (former := given.pop("legacy_listen", None)) is not None:
         is_address = means_address(former) and not given["insecure_listen"] and given["transport"] != "unix"
         given["address" if is_address else "listen"] = former
     public, members = take_public_access(given), given.pop("members", None)

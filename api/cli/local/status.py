@@ -63,7 +63,7 @@ def status(
     8 chunks have too few reachable replicas, or the cluster accepts no writes.
     """
     if directory is not None and dir_option not in (None, directory):
-        raise click.UsageError("DIRECTORY and --dir specify different clusters; give only one of them")
+        raise click.UsageError("DIRECTORY and --dir specify two clusters; give only one of them")
     folder = directory or dir_option
     while watch:
         if sys.stdout.isatty():

@@ -50,7 +50,7 @@ from cluster.work_folder import live_folder
 @click.command()
 @directory_argument()
 @address_option
-@click.option("--listen", "former_listen", hidden=True)
+@click.option("--listen", "legacy_listen", hidden=True)
 @disk_option
 @member_dir_option
 @root_key_option

@@ -148,7 +148,7 @@ for _verb in ("enable", "disable"):
 def add_key(
     target: Remote, user: str, access_key: str, secret_key: str, file: str | None, name: str, description: str
 ) -> None:
-    """Add a key, and print it."""
+    """Create an access key, and print it with its secret key."""
     fields: dict[str, object] = {"targetUser": user, "accessKey": access_key, "secretKey": secret_key}
     fields |= {"name": name, "description": description}
     try:
@@ -211,7 +211,7 @@ def set_policies(target: Remote, names: str, holder: str) -> None:
 
 
 def _associates(verb: str) -> None:
-    """Add the command `attach` or `detach`."""
+    """Add the subcommand `verb`, which is `attach` or `detach`, to `mc admin policy`."""
 
     @policies.command(verb)
     @target_argument

@@ -1,4 +1,5 @@
-"""What the commands of `mc` share: aliases, and the names below them. `cluster/image/mc` stores the aliases."""
+"""Helpers for the `mc` commands: resolve aliases and ALIAS/BUCKET/KEY arguments. The script `cluster/image/mc` stores
+the aliases."""
 
 import os
 import re
@@ -18,13 +19,13 @@ from api.operator.minio.config.variables import Variables
 from cluster.errors import Refused
 
 INSECURE = "mc --insecure"
-"""The key of that option in the `meta` of click's context."""
+"""The key under which click's `Context.meta` stores the value of --insecure."""
 
 _HOST_VARIABLE = re.compile(r"(https?://)([^:]+):(.+)@([^@]+)")
 
 
 class Remote(NamedTuple):
-    """`ALIAS/BUCKET/KEY`."""
+    """A parsed `ALIAS/BUCKET/KEY` argument, with the endpoint and credentials of the alias."""
 
     access: Access
     bucket: str
@@ -45,7 +46,10 @@ class Remote(NamedTuple):
 
 
 def _access(alias: str) -> Access | None:
-    """The alias `local` has the root key of the container, as in Bitnami's image."""
+    """Return the endpoint and credentials of an alias, or None if the alias is unknown.
+
+    As in Bitnami's image, the alias `local` is predefined with the container's root key.
+    """
     file = Path(os.environ.get("MC_CONFIG_DIR", ""), f"{alias}.alias")
     if found := _HOST_VARIABLE.fullmatch(os.environ.get(f"MC_HOST_{alias}", "")):
         url, user, password = found[1] + found[4], found[2], found[3]
@@ -67,20 +71,20 @@ def _access(alias: str) -> Access | None:
 
 
 def place_of(text: str) -> Remote | str:
-    """A name below an alias, or else a local path."""
+    """Parse an argument as ALIAS/BUCKET/KEY if it starts with a known alias, and otherwise as a local path."""
     alias, bucket, key = (*text.split("/", 2), "", "")[:3]
     return Remote(access, bucket, key) if (access := _access(alias)) else os.path.join(".", text)
 
 
 def remote_of(text: str) -> Remote:
-    """A name below an alias. Raises Refused (NoProfile)."""
+    """Parse an ALIAS/BUCKET/KEY argument. Raises Refused (NoProfile) if the alias is unknown."""
     if isinstance(place := place_of(text), str):
         raise Refused("NoProfile", f"there is no alias {text.partition('/')[0]!r}; `mc alias set` adds one")
     return place
 
 
 def run_command(name: str, *words: object, on: tuple[Remote | str, ...]) -> None:
-    """Run a command of `trilith` with the key of the alias among these places."""
+    """Run a `trilith` command with the credentials of the one alias that the arguments in `on` use."""
     if len(accesses := {place.access for place in on if isinstance(place, Remote)}) != 1:
         raise click.UsageError("this command needs exactly one known alias; `mc alias set` adds one")
     command = load(entry.source) if isinstance(entry := LISTED[name], Lazy) else entry
@@ -90,7 +94,8 @@ def run_command(name: str, *words: object, on: tuple[Remote | str, ...]) -> None
 
 
 class Few(click.Group):
-    """A group that names its commands if it lacks one. `ls` and `rm` stand for `list` and `remove`."""
+    """A command group for `mc` that lists the supported commands when given an unsupported one. `ls` and `rm` are
+    aliases of `list` and `remove`."""
 
     group_class = type
 
@@ -98,7 +103,7 @@ class Few(click.Group):
         name = cmd_name if cmd_name in self.commands else {"ls": "list", "rm": "remove"}.get(cmd_name, cmd_name)
         if (command := super().get_command(ctx, name)) is None:
             advice = "use `trilith`, or MinIO's own client"
-            ctx.fail(f"this image's mc lacks {cmd_name!r}, and has only {', '.join(self.commands)}; {advice}")
+            ctx.fail(f"the mc in this image does not support {cmd_name!r}, only {', '.join(self.commands)}; {advice}")
         return command
 
 

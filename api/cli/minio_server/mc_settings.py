@@ -1,4 +1,4 @@
-"""The commands of `mc` that change the settings of a bucket, also in the spellings of older releases."""
+"""Emulates the `mc` commands that change a bucket's settings, including their names in older `mc` releases."""
 
 import hashlib
 import json
@@ -32,7 +32,8 @@ COMMANDS = (anonymous, version, lifecycle, event, quota, tag, encrypt, retention
 
 
 def _get(target: Remote, setting: str) -> bytes:
-    """The document of a setting, which is empty if the bucket has none."""
+    """Fetch the S3 document of a bucket setting. Return empty bytes if the bucket has no policy or lifecycle
+    configuration."""
     with S3Client(target.access) as client, suppress_refused("NoSuchBucketPolicy", "NoSuchLifecycleConfiguration"):
         return client.call("GET", path_of(target.bucket), query={setting: ""}).body()
     return b""
@@ -44,7 +45,8 @@ def _put(target: Remote, setting: str, document: bytes) -> None:
 
 
 def _add_to(target: Remote, setting: str, root: str, name: str, fields: dict[str, Any], id_name: str) -> None:
-    """Add an element to a setting. Its id follows from its content, so that a repeated job adds nothing."""
+    """Add an element, such as a rule, to a bucket setting. The element's id is a hash of its content, so a repeated job
+    adds no duplicate."""
     own_id = hashlib.sha256(json.dumps(fields).encode()).hexdigest()[:20]
     present = xml.parse(document, root).children if (document := _get(target, setting)) else []
     kept = [_written(node) for node in present if node.value(id_name) != own_id]
@@ -56,9 +58,12 @@ def _written(node: xml.Node) -> str:
 
 
 def _elements(name: str, value: object) -> str:
-    """A value of JSON as XML. A list repeats its element, and None has no element. Raises Refused (InvalidArgument)."""
+    """Convert a JSON value to XML elements called `name`. A list repeats the element, and None produces nothing.
+
+    Raises Refused (InvalidArgument) if a name is not alphanumeric.
+    """
     if not re.fullmatch("[A-Za-z0-9]+", name):
-        raise Refused("InvalidArgument", f"{name[:40]!r} is no element of this setting")
+        raise Refused("InvalidArgument", f"{name[:40]!r} is not a valid element name for this setting")
     if isinstance(value, list):
         return "".join(_elements("Tag" if name == "Tags" else name, one) for one in value)
     if isinstance(value, dict):
@@ -67,7 +72,7 @@ def _elements(name: str, value: object) -> str:
 
 
 def _shows(group: click.Group, verb: str, setting: str) -> None:
-    """Add a command that prints a setting as S3 returns it."""
+    """Add the subcommand `verb` to `group`. The subcommand prints a bucket setting as the S3 API returns it."""
 
     @group.command(verb)
     @target_argument
@@ -116,14 +121,14 @@ def set_json(file: str, target: Remote) -> None:
 @anonymous.command("get")
 @target_argument
 def get_mode(target: Remote) -> None:
-    """Print the mode that has given the bucket its policy, or `custom`."""
+    """Print the anonymous access mode that matches the bucket's policy, or `custom` if none matches."""
     found = json.loads(_get(target, "policy") or "{}").get("Statement", [])
     present = [{name: one[name] for name in one.keys() - {"Sid"}} for one in listed(found)]
     modes = (mode for mode in MODES if mode != "none" and with_mode([], target.bucket, target.key, mode) == present)
     click.echo(f"access: {next(modes, 'custom')}")
 
 
-for _mode in MODES:  # the oldest spelling is `mc policy MODE NAME`
+for _mode in MODES:  # the oldest `mc` releases use `mc policy MODE NAME`
     anonymous.add_command(variant(set_mode, f"The same as `set {_mode}`.", "target", mode=_mode), _mode)
 
 
@@ -145,12 +150,14 @@ def suspend(target: Remote) -> None:
 @rule.command("import")
 @target_argument
 def import_rules(target: Remote) -> None:
-    """Replace the lifecycle rules by those in the JSON on standard input."""
+    """Replace the lifecycle rules with the rules in the JSON on standard input."""
     try:
         rules = decode_json(sys.stdin.buffer.read(MIB), dict[str, Any])["Rules"]
         elements = [_elements("Rule", one if "Prefix" in one else {"Filter": {}} | one) for one in rules]
     except (ValueError, LookupError, TypeError) as error:
-        raise Refused("InvalidArgument", f'standard input is not like {{"Rules": [...]}}: {error}') from None
+        raise Refused(
+            "InvalidArgument", f'standard input must be JSON of the form {{"Rules": [...]}}: {error}'
+        ) from None
     _put(target, "lifecycle", xml.document("LifecycleConfiguration", elements))
 
 
@@ -191,7 +198,9 @@ for _command in (rule, import_rules, add_rule):
 def add_event(target: Remote, arn: str, kinds: str, prefix: str, suffix: str, ignore_existing: bool) -> None:
     """Send the events of a bucket to a target."""
     if unknown := {*kinds.split(",")} - _EVENTS.keys():
-        raise click.UsageError(f"--event has {min(unknown)!r}; this image's mc knows {', '.join(_EVENTS)}")
+        raise click.UsageError(
+            f"--event {min(unknown)!r} is not supported; the mc in this image supports {', '.join(_EVENTS)}"
+        )
     limits = [{"Name": name, "Value": value} for name, value in (("prefix", prefix), ("suffix", suffix)) if value]
     fields: dict[str, Any] = {"Queue": arn, "Event": [_EVENTS[kind] for kind in kinds.split(",")]}
     fields |= {"Filter": {"S3Key": {"FilterRule": limits}}} if limits else {}
@@ -202,14 +211,14 @@ def add_event(target: Remote, arn: str, kinds: str, prefix: str, suffix: str, ig
             raise
 
 
-# ---- additional settings
+# ---- other settings
 
 
 @quota.command("set")
 @target_argument
 @click.option("--size", required=True)
 def set_quota(target: Remote, size: str) -> None:
-    """As in MinIO's client, `GB` has powers of 1000, and `GiB` powers of 1024."""
+    """Set the quota of a bucket. As in MinIO's client, `GB` uses powers of 1000, and `GiB` powers of 1024."""
     if (found := re.fullmatch(r"([0-9]+(?:\.[0-9]+)?) ?(?:([kmgt])(i?))?b?", size.lower())) is None:
         raise click.UsageError(f"{size!r} is not a size such as 10GiB")
     _set_quota(target, int(float(found[1]) * (1024 if found[3] else 1000) ** " kmgt".index(found[2] or " ")))
@@ -256,7 +265,7 @@ def set_encryption(mode: str, key: tuple[str, ...], target: Remote) -> None:
 def set_retention(default: bool, mode: str, period: str, target: Remote) -> None:
     """Set the default retention of a bucket."""
     if not default:
-        raise click.UsageError("this image's mc sets only the retention of a bucket, with --default")
+        raise click.UsageError("the mc in this image can only set a bucket's default retention; give --default")
     if (found := re.fullmatch("([0-9]+)([dy])", period.lower())) is None:
         raise click.UsageError(f"{period!r} is not a period such as 30d or 1y")
     fields = {"Mode": mode.upper(), "Days" if found[2] == "d" else "Years": found[1]}

@@ -1,1 +1,2 @@
-"""What Prometheus and Grafana need to watch a cluster."""
+"""Commands for monitoring a cluster: logs, traces, bug reports, alerts, and the configuration for Prometheus and
+Grafana."""

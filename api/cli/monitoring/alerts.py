@@ -1,4 +1,4 @@
-"""`trilith alert`: tries the webhook that gets the problems of the cluster."""
+"""`trilith alert`: tests the webhook that receives the cluster's alerts."""
 
 import click
 import trio
@@ -13,7 +13,7 @@ from cluster.outside_proxy import set_proxy
 
 @click.group(cls=Verbs)
 def alert() -> None:
-    """Try the webhook that gets each problem of the status, when it begins and when it ends.
+    """Test the alert webhook, which is notified when a problem in `trilith status` starts and when it is resolved.
 
     \b
     trilith settings set alerts.webhook=https://chat.example.com/hooks/ID
@@ -24,7 +24,7 @@ def alert() -> None:
 @alert.command("test")
 @dir_option("the cluster")
 def send_test(directory: str | None) -> None:
-    """Send a message from this host to the webhook."""
+    """Send a test message from this host to the alert webhook."""
     config = config_of(directory)
     if not config.alerts.webhook:
         raise Refused("BadConfig", "there is no webhook; `trilith settings set alerts.webhook=URL` sets one")

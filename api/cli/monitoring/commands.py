@@ -1,9 +1,10 @@
-"""`trilith metrics`: prints what Prometheus and Grafana need (docs/monitoring.md).
+"""`trilith metrics`: prints the configuration for Prometheus and Grafana (docs/monitoring.md).
 
-The targets are the operator ports of all hosts, as Prometheus reaches them.
+The scrape targets are the operator ports of all hosts, at the addresses that Prometheus can reach.
 
-`trilith join` gives each host an API with the same ports as the inviting host, and a cluster.toml that omits the other
-APIs. So the hosts are taken from the members and disks in `GET /status`, and the port is taken from this host.
+`trilith join` gives each host an API process with the same ports as the inviting host, and a cluster.toml that omits
+the other hosts' API processes. So the hosts are taken from the members and disks in `GET /status`, and the port is
+taken from this host.
 """
 
 import json
@@ -41,7 +42,7 @@ _HOW_TO_OPEN = (
     "`trilith settings set s3.public_operator=true` opens it on all hosts"
 )
 
-_ANY = ("0.0.0.0", "::")  # noqa: S104 - compared, not listened on
+_ANY = ("0.0.0.0", "::")  # noqa: S104 - only compared with an address; nothing listens on it here
 
 _REACH_S = 3.0
 """Timeout of a connection to an operator port."""
@@ -51,7 +52,7 @@ type Node = MemberFacts | ChunkdFacts
 
 @click.group(cls=Verbs)
 def metrics() -> None:
-    """Print what Prometheus and Grafana need to watch the cluster."""
+    """Print the configuration that Prometheus and Grafana need to monitor the cluster."""
 
 
 @metrics.command()
@@ -61,7 +62,7 @@ def dashboard() -> None:
 
 
 @metrics.command()
-@click.option("--docs", default="docs", show_default=True, help="URL or folder where the linked pages are.")
+@click.option("--docs", default="docs", show_default=True, help="URL or folder of the manual, for the runbook links.")
 def alerts(docs: str) -> None:
     """Print the alert rules for Prometheus (YAML)."""
     text = ALERTS.read_text(encoding="utf-8")
@@ -71,8 +72,7 @@ def alerts(docs: str) -> None:
 @metrics.command("scrape-config")
 @dir_option("the running cluster")
 def scrape_config(directory: str | None) -> None:
-    """Print the scrape configuration for Prometheus (YAML), with all hosts. Creates the token for it, if there is
-    none."""
+    """Print the Prometheus scrape configuration (YAML) for all hosts. Creates the metrics token if there is none."""
     folder = existing_directory(directory)
     running = urlsplit(read_endpoints(folder).operator)
     config = config_of(directory)
@@ -80,7 +80,10 @@ def scrape_config(directory: str | None) -> None:
     is_common = _provide_token(config, token)
     targets = _targets(folder, config, running.netloc)
     if not is_common and len({parse_listen(target)[0] for target in targets}) > 1:
-        say(f"{token} is valid only on hosts that have this file; delete it and run this again for a token for all")
+        say(
+            f"{token} is valid only on hosts that have this file; for a token that all hosts accept, "
+            "delete the file and run this command again"
+        )
     tls = config.path(config.identity.tls)
     is_public = config.s3.public_operator and not is_loopback(parse_listen(targets[0])[0])
     authority = (
@@ -101,8 +104,11 @@ def scrape_config(directory: str | None) -> None:
 
 
 def _provide_token(config: Config, file: Path) -> bool:
-    """Create the token file, or renew a token that was derived from a previous cluster key. Returns whether all hosts
-    accept the token. Raises Refused (BadToken, NoClusterKey)."""
+    """Create the metrics token file, or renew a token that was derived from a previous cluster key. Return whether all
+    hosts accept the token.
+
+    Raises Refused if the token file is invalid (BadToken) or the cluster key is missing (NoClusterKey).
+    """
     shown = config.shown(config.metrics.token_file)
     try:
         found = read_token(file)
@@ -139,7 +145,8 @@ def _targets(folder: Path, config: Config, running: str) -> list[str]:
 
 
 def _read_nodes(folder: Path) -> list[Node]:
-    """Where the members and disks are, as far as that is known."""
+    """Return the members and disks from the cluster status, with their hosts. Print a warning if the list may be
+    incomplete."""
     try:
         with Client(find(str(folder), None, operator=True)) as client:
             facts = decode(client.call("GET", "/status", repeatable=False), StatusFacts)
@@ -153,7 +160,7 @@ def _read_nodes(folder: Path) -> list[Node]:
 
 
 def hosts_of(nodes: Collection[Node]) -> list[str]:
-    """Each host of these nodes once, without loopback addresses."""
+    """Return the sorted, distinct hosts of the nodes, without loopback addresses."""
     return sorted({node.host for node in nodes if node.host and not is_loopback(node.host)})
 
 
@@ -176,18 +183,18 @@ def _other_ports(config: Config, nodes: Collection[Node], own: Collection[str], 
     found, is_complete = [], True
     for api in config.api:
         if api in local.api and api.operator_listen == local.api[0].operator_listen:
-            continue  # this is the running API, whose port may have been chosen at its start
+            continue  # this host's running API process, whose port may have been picked at startup
         host, its_port = parse_listen(api.operator_listen)
         if host in _ANY or (is_loopback(host) and api not in local.api):
             host = next(iter(own), api.host) if api in local.api else api.host
         if is_loopback(host) and api not in local.api:
-            is_complete = False  # the file does not name this API's host: the API runs on the host that has its key
+            is_complete = False  # cluster.toml does not say which host runs this API process
         else:
             found.append(join_listen(host, its_port))
     hosts = set(hosts_of(nodes))
     if is_complete and (local.api, local.chunkd) != (config.api, config.chunkd):
-        # The cluster was set up by hand, so the file lists all APIs. Another host has an API only if that host joined
-        # later.
+        # The cluster was set up by hand, so cluster.toml lists all of its original API processes. Any other host has an
+        # API process only if that host joined later.
         chunkds = [node for node in nodes if isinstance(node, ChunkdFacts)]
         configured = {node.name for node in config.chunkd}
         hosts &= {node.host for node in chunkds if node.name not in configured}
@@ -197,7 +204,8 @@ def _other_ports(config: Config, nodes: Collection[Node], own: Collection[str], 
 
 
 def _host_name() -> str:
-    """For a cluster whose nodes have no address: the name of this machine, if it resolves."""
+    """Return this machine's host name if it resolves, and otherwise 127.0.0.1. Used when the cluster's nodes have no
+    address."""
     name = socket.gethostname()
     with suppress(OSError, UnicodeError):
         socket.getaddrinfo(name, 0)
@@ -206,7 +214,7 @@ def _host_name() -> str:
 
 
 def unreachable(targets: list[str]) -> list[str]:
-    """The targets that accept no connection from this host."""
+    """Return the scrape targets to which this host cannot connect."""
     with ThreadPoolExecutor(32) as pool:
         return [target for target, accepts in zip(targets, pool.map(_accepts, targets), strict=True) if not accepts]
 

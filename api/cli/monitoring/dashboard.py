@@ -16,10 +16,10 @@ _SOURCE = {"type": "prometheus", "uid": "${datasource}"}
 
 
 class Panel(NamedTuple):
-    """One panel.
+    """A panel of the Grafana dashboard.
 
-    `queries` has pairs of an expression and the legend of its series. `kind` is a Grafana panel type. `colours` has
-    pairs of a colour and the value from which it applies. The first colour applies below all of these values.
+    `queries` has pairs of a PromQL expression and the legend of its series. `kind` is a Grafana panel type. `colours`
+    has pairs of a colour and the threshold from which it applies. The first colour applies below all thresholds.
     """
 
     title: str
@@ -44,7 +44,7 @@ def _graph(title: str, unit: str, *queries: str | tuple[str, str]) -> Panel:
 
 
 def _legend(expression: str) -> str:
-    """The labels by which an expression groups its series."""
+    """Build a Grafana legend template from the labels in the expression's `by (...)` clause."""
     labels = expression.partition(" by (")[2].partition(")")[0].split(", ")
     return " ".join(f"{{{{{label}}}}}" for label in labels if label != "le")
 
@@ -59,7 +59,7 @@ ROWS: dict[str, tuple[Panel, ...]] = {
         _number("State", "max by (state) (trilith_cluster_state) == 1", legend="{{state}}"),
         _number("Members up", "sum(max by (member) (trilith_member_up))"),
         _number("Disks in use", 'sum(max by (disk) (trilith_disk_state{state="ok"}))'),
-        _number("Chunks that lack replicas", "max(trilith_under_replicated_chunks)", colours=_NONE_EXPECTED),
+        _number("Under-replicated chunks", "max(trilith_under_replicated_chunks)", colours=_NONE_EXPECTED),
         _number("Lost chunks", "max(trilith_lost_chunks)", colours=_NONE_EXPECTED),
         _number("Buckets", "max(trilith_buckets)"),
         _number("Objects", "max(trilith_objects)"),
@@ -86,13 +86,13 @@ ROWS: dict[str, tuple[Panel, ...]] = {
     ),
     "Latency and throughput": (
         _graph(
-            "First byte of reads",
+            "Time to first byte of reads",
             "s",
-            (f"histogram_quantile(0.5, {_FIRST_BYTES})", "half"),
+            (f"histogram_quantile(0.5, {_FIRST_BYTES})", "median"),
             (f"histogram_quantile(0.99, {_FIRST_BYTES})", "99 %"),
         ),
         _graph(
-            "Whole requests, 99 %",
+            "Request duration, 99th percentile",
             "s",
             "histogram_quantile(0.99, "
             f"sum by (le, operation) (rate(trilith_http_request_duration_seconds_bucket{_RATE})))",
@@ -112,7 +112,7 @@ ROWS: dict[str, tuple[Panel, ...]] = {
             ("max(trilith_size_bytes)", "size"),
             ("max(trilith_free_bytes)", "free"),
             ("max(predict_linear(trilith_free_bytes[1d], 7 * 86400))", "free in a week"),
-            ("max(trilith_garbage_bytes)", "of deleted objects"),
+            ("max(trilith_garbage_bytes)", "deleted, not yet freed"),
         ),
         _number(
             "Time until the disks are full (10 years: never)",
@@ -135,8 +135,8 @@ ROWS: dict[str, tuple[Panel, ...]] = {
         _graph(
             "Chunks",
             "short",
-            ("max(trilith_under_replicated_chunks)", "lack replicas"),
-            ("max(trilith_repair_left_replicas)", "replicas to be made"),
+            ("max(trilith_under_replicated_chunks)", "under-replicated"),
+            ("max(trilith_repair_left_replicas)", "replicas to create"),
         ),
         _graph("Bytes to be copied", "bytes", ("max(trilith_repair_left_bytes)", "left")),
         _graph("Corrupt replicas", "short", "max by (disk) (trilith_disk_corrupt_replicas)"),
@@ -167,7 +167,7 @@ ROWS: dict[str, tuple[Panel, ...]] = {
 
 
 def dashboard() -> dict[str, Any]:
-    """The dashboard for an import into Grafana."""
+    """Build the dashboard's JSON model, for import into Grafana."""
     return {
         "title": "Trilith",
         "uid": "trilith",
@@ -212,7 +212,8 @@ def _panel(panel: Panel) -> dict[str, Any]:
     if panel.kind == "stat":
         defaults |= {"color": {"mode": "thresholds"}, "thresholds": {"mode": "absolute", "steps": steps}}
         defaults["mappings"] = [_UNKNOWN]
-    instant = {"instant": panel.kind == "stat"}  # over a range, a number that is unknown would show its last value
+    # A range query would show the last known value for a number that is currently unknown.
+    instant = {"instant": panel.kind == "stat"}
     return {
         "type": panel.kind,
         "title": panel.title,

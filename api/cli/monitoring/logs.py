@@ -33,13 +33,19 @@ def _since(_context: click.Context, _option: click.Parameter, typed: str | None)
 @click.command()
 @click.argument("process", default="", type=TEXT)
 @click.option("--host", type=TEXT, default="", help="Only the logs of this host.")
-@click.option("--level", type=click.Choice(LEVELS), default="info", help="Only lines of this level, or a worse one.")
+@click.option(
+    "--level", type=click.Choice(LEVELS), default="info", help="Only lines of this level or a more severe one."
+)
 @click.option("--grep", "text", type=TEXT, default="", help="Only lines with this text, such as the id of a request.")
 @click.option("--since", metavar="TIME", callback=_since, help='Only lines from this time on, such as "2h ago".')
-@click.option("--requests", is_flag=True, help="Also the line of each request. --grep always searches these.")
-@click.option("--audit", is_flag=True, help="The audit log instead: who has changed what, and who was refused.")
+@click.option(
+    "--requests", is_flag=True, help="Include the log line of each request. --grep always searches these lines."
+)
+@click.option(
+    "--audit", is_flag=True, help="Show the audit log instead: who changed what, and whose requests were refused."
+)
 @click.option("--lines", type=click.IntRange(1, LINES_MAX), default=100, help="The number of lines (default: 100).")
-@click.option("--follow", is_flag=True, help="Go on with new lines, until Ctrl-C.")
+@click.option("--follow", is_flag=True, help="Keep printing new lines, until Ctrl-C.")
 @uses_operator_port
 def logs(
     *,
@@ -63,7 +69,7 @@ def logs(
     pages = _follow(cluster, wanted, host) if follow else [read_logs(cluster, wanted, host)]
     for number, page in enumerate(pages):
         if page.more and (number or wanted.since):
-            say(f"only the last {len(page.lines)} of the matching lines follow")
+            say(f"showing only the last {len(page.lines)} of the matching lines")
         for line in page.lines:
             click.echo(printable_json(msgspec.json.encode(line)) if as_json else describe_line(line))
         for reason in page.missing:
@@ -74,7 +80,11 @@ def logs(
 
 
 def read_logs(cluster: NamedCluster, wanted: LogFilter, host: str = "") -> LogPage:
-    """The logs of all hosts. If no API process responds, the logs in the cluster's folder. Raises TrilithError."""
+    """Fetch the logs of all hosts through the operator API. If no API process responds, read this host's log files
+    instead.
+
+    Raises TrilithError if neither is possible.
+    """
     try:
         return _request(cluster, wanted, host=host)
     except Unavailable as error:
@@ -85,7 +95,11 @@ def read_logs(cluster: NamedCluster, wanted: LogFilter, host: str = "") -> LogPa
 
 
 def local_config(cluster: NamedCluster) -> Config | None:
-    """The configuration, if the command uses a cluster's folder on this host. Raises Refused (BadConfig)."""
+    """Return the cluster's configuration if the command uses a cluster folder on this host, or None for a remote
+    cluster.
+
+    Raises Refused (BadConfig) if the configuration is invalid.
+    """
     return None if find_remote(*cluster, operator=True) else load(existing_directory(cluster.directory) / FILE_NAME)
 
 

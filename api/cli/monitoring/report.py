@@ -1,8 +1,8 @@
-"""`trilith report`: one text file for a bug report, without secrets and without the content of objects.
+"""`trilith report`: writes one text file for a bug report, without secrets and without object data.
 
 * A setting's text is shown only if its section is known to have no secret. So a new secret is hidden by default.
-* URLs are cut to their host, because webhooks and presigned links have their secret in the path or the query.
-* The lines of requests are left out, and no key file is read.
+* URLs are shortened to their host, because webhooks and presigned links have their secret in the path or the query.
+* The log lines of requests are left out, and no key file is read.
 """
 
 import json
@@ -41,8 +41,8 @@ _URL = re.compile(r"""(://)(?:[^\s"/]*@)?([^\s"\\/?#]*)(?:[^\s"\\]*[^\s"\\:;,'`)
 def report(file: Path | None, directory: str | None, endpoint: str | None) -> None:
     """Write the versions, settings, status, metrics and logs of all hosts to a new FILE, or print them with `-`.
 
-    The file has no secret and no content of objects. It has the names of hosts, folders, buckets and users, and of
-    objects that errors mention. If a part is missing, the file says why, and the exit code is 8.
+    The file contains no secrets and no object data. It does contain the names of hosts, folders, buckets and users, and
+    of objects that errors mention. If a part is missing, the file says why, and the exit code is 8.
     """
     text, missing = Collector(directory, endpoint).collect()
     file = file or Path(time.strftime("trilith-report-%Y%m%d-%H%M%S.txt"))
@@ -51,14 +51,15 @@ def report(file: Path | None, directory: str | None, endpoint: str | None) -> No
     else:
         with open(file, "x", encoding="utf-8", opener=partial(os.open, mode=0o600)) as opened:
             opened.write(text)
-        click.echo(f"wrote {file}; it has names of hosts, buckets and users, so read it before you publish it")
+        click.echo(f"wrote {file}; it contains names of hosts, buckets and users, so review it before you publish it")
     for reason in missing:
         say(f"warning: the report lacks {reason}")
     sys.exit(CommandExit.INCOMPLETE if missing else CommandExit.OK)
 
 
 class Collector:
-    """Collects the parts of one report. Raises Refused (BadConfig) if there is no such cluster."""
+    """Collects the sections of a bug report. The constructor raises Refused (BadConfig) if the cluster does not
+    exist."""
 
     def __init__(self, directory: str | None, endpoint: str | None) -> None:
         self._cluster = NamedCluster(directory, endpoint)
@@ -66,9 +67,9 @@ class Collector:
         self._missing: list[str] = []
 
     def collect(self) -> tuple[str, list[str]]:
-        """The text of the report, and what it lacks."""
+        """Return the text of the report, and a description of each part that is missing."""
         parts: dict[str, Callable[[], str]] = {
-            "machine of this command": _machine,
+            "machine that made this report": _machine,
             "settings": self._settings,
             "status": lambda: msgspec.json.format(self._get("/status")),
             "warnings and errors": partial(self._logs, "warning"),
@@ -87,7 +88,7 @@ class Collector:
 
     def _settings(self) -> str:
         if self._config is None:
-            return "Only a report that is made on a host has them."
+            return "The settings are included only if the report is made on a host of the cluster."
         values = msgspec.to_builtins(self._config).items()
         return "\n".join(f"{name} = {json.dumps(one if name in _PUBLIC else _hidden(one))}" for name, one in values)
 
@@ -108,7 +109,7 @@ def _machine() -> str:
 
 
 def _hidden(value: Any) -> Any:
-    """A setting without its texts."""
+    """Return a setting with every non-empty string replaced by "[hidden]"."""
     if isinstance(value, dict):
         return {name: _hidden(one) for name, one in value.items()}
     if isinstance(value, list | tuple):

@@ -1,4 +1,4 @@
-"""`trilith trace`: prints the requests of all hosts as they end."""
+"""`trilith trace`: prints the requests of all hosts as they complete."""
 
 import math
 import re
@@ -26,7 +26,7 @@ def _milliseconds(_context: click.Context, _option: click.Parameter, value: str 
     if value is None:
         return None
     if (given := re.fullmatch(r"(\d{1,6}(?:\.\d+)?) ?(ms|s|m)", value)) is None:
-        raise click.BadParameter(f"{value!r} is not like 200ms, 1.5s or 2m")
+        raise click.BadParameter(f"{value!r} is not a duration such as 200ms, 1.5s or 2m")
     return str(round(float(given[1]) * _UNITS_MS[given[2]]))
 
 
@@ -35,15 +35,22 @@ def _milliseconds(_context: click.Context, _option: click.Parameter, value: str 
 @click.option("--user", type=TEXT, help="Only requests of this user.")
 @click.option("--status", type=TEXT, metavar="LIST", help="Only responses with these statuses, such as 403,5xx.")
 @click.option(
-    "--slower-than", "ms_min", metavar="TIME", callback=_milliseconds, help="Only requests that took 200ms, 2s, ..."
+    "--slower-than",
+    "ms_min",
+    metavar="TIME",
+    callback=_milliseconds,
+    help="Only requests that took longer than this, such as 200ms or 2s.",
 )
-@click.option("--seconds", type=click.FloatRange(min=0), help="End after this time (default: at Ctrl-C).")
+@click.option(
+    "--seconds", type=click.FloatRange(min=0), help="Stop after this many seconds (default: run until Ctrl-C)."
+)
 @uses_operator_port
 def trace(seconds: float | None, cluster: NamedCluster, as_json: bool, **filters: str | None) -> None:
-    """Print the requests of all hosts as they end.
+    """Print the requests of all hosts as they complete.
 
-    A line has the time, the API process, the client, the user, the status, the duration, the bytes of both bodies, and
-    the request. A warning says when requests are missing. With --json, each request is one line.
+    Each line shows the time, the API process, the client, the user, the status, the duration, the total size of the
+    request and response bodies, and the request. A warning is printed if requests are missing. With --json, each
+    request is one line.
     """
     query = {name: value for name, value in filters.items() if value is not None}
     is_complete, unreachable = True, set[str]()
@@ -51,7 +58,7 @@ def trace(seconds: float | None, cluster: NamedCluster, as_json: bool, **filters
         for request in page.requests:
             click.echo(printable_json(msgspec.json.encode(request)) if as_json else _describe(request))
         for name in sorted(unreachable.intersection(page.processes)):
-            say(f"{shown(name)} reports its requests")
+            say(f"{shown(name)} is reachable again, and its requests are traced")
         for warning in _warnings(page, unreachable):
             is_complete = False
             say(f"warning: {shown(warning)}")
@@ -65,7 +72,8 @@ def _pages(client: Client, query: dict[str, str], seconds: float) -> Iterator[Tr
     until, is_failing = time.monotonic() + seconds, False
     yield page
     while True:
-        is_last = time.monotonic() >= until  # one more page has the requests of the last moment
+        # Fetches one more page, for the requests that completed just before the deadline.
+        is_last = time.monotonic() >= until
         try:
             page = decode(client.call("GET", "/trace", query=query | {"cursor": page.cursor}), TracePage)
         except Unavailable as error:
@@ -87,7 +95,7 @@ def _warnings(page: TracePage, known: set[str]) -> Iterator[str]:
         if name not in known:
             yield f"the requests of {name} are missing: it is down, cannot be reached, or runs an earlier release"
     for name, count in page.dropped.items():
-        yield f"{name} has dropped {plural(count, 'request')} from the trace; a filter helps"
+        yield f"{name} has dropped {plural(count, 'request')} from the trace; use a filter to reduce the volume"
     if page.gap:
         yield "requests may be missing here, because the trace was interrupted or was read too slowly"
 
@@ -95,6 +103,7 @@ def _warnings(page: TracePage, known: set[str]) -> Iterator[str]:
 def _describe(one: TracedRequest) -> str:
     size = human_bytes(one.received_bytes + one.sent_bytes)
     who = f"{one.time}  {one.process}  {one.client}  {one.user or '-'}"
-    operation = "" if ":" in one.operation else one.operation  # method and path say as much outside of S3
+    # For non-S3 requests, the operation only repeats the method and path.
+    operation = "" if ":" in one.operation else one.operation
     what = "  ".join(filter(None, (f"{one.method} {one.path}", operation, one.code)))
     return shown(f"{who}  {one.status}  {one.ms:8.1f} ms  {size:>10}  {what}")

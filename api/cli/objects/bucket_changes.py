@@ -21,15 +21,23 @@ _MODES = click.Choice(("private", "public-read", "authenticated-read"))
 
 
 def takes_changes[**P, R](function: Callable[P, R]) -> Callable[P, R]:
-    """An option for each field of `Changes`, and the option `plan`."""
+    """Add an option for each field of `Changes`, and the option --plan, to a command."""
     options: tuple[Callable[[Callable[P, R]], Callable[P, R]], ...] = (
-        click.option("--copies", type=click.IntRange(min=1), help="Replicas of each object, new or old."),
+        click.option(
+            "--copies",
+            type=click.IntRange(min=1),
+            help="Number of replicas of each object. Also applies to existing objects.",
+        ),
         click.option(
             "--coded",
             metavar="K+M",
-            help="Erasure coding in place of copies: like 4+2, or auto for one that suits the disks.",
+            help="Use erasure coding instead of replicas, such as 4+2, or auto to choose a scheme that fits the disks.",
         ),
-        click.option("--access", type=_MODES, help="Who may list and read it besides those with other rights."),
+        click.option(
+            "--access",
+            type=_MODES,
+            help="Who may list and read the bucket, in addition to users who have permissions for it.",
+        ),
         click.option(
             "--versioning/--no-versioning",
             "versioned",
@@ -37,7 +45,9 @@ def takes_changes[**P, R](function: Callable[P, R]) -> Callable[P, R]:
             help="Keep the old version when an object is replaced or deleted.",
         ),
         click.option(
-            "--feed/--no-feed", default=None, help="Record its changes, for `trilith watch` and other readers."
+            "--feed/--no-feed",
+            default=None,
+            help="Record the bucket's changes in a change feed, for `trilith watch` and other readers.",
         ),
         settings.takes_keeping,
         takes_caching,
@@ -54,7 +64,10 @@ def takes_changes[**P, R](function: Callable[P, R]) -> Callable[P, R]:
 
 @dataclass(frozen=True, slots=True)
 class Changes:
-    """What the options change in a bucket. A default changes nothing. Raises UsageError if the options conflict."""
+    """The bucket settings that the command-line options change. A field at its default leaves the setting unchanged.
+
+    The constructor raises UsageError if the options conflict.
+    """
 
     copies: int | None = None
     coded: str | None = None
@@ -83,7 +96,9 @@ class Changes:
         if self.existing and not (self.encrypt or self.sets_compression):
             raise click.UsageError("--existing needs --encrypt, --compress or --no-compress")
         if self.existing and self.encrypt is False:
-            raise click.UsageError("--existing cannot go with --no-encrypt, because encrypted objects stay encrypted")
+            raise click.UsageError(
+                "--existing cannot be combined with --no-encrypt, because encrypted objects stay encrypted"
+            )
         if self.key is not None and not self.encrypt:
             raise click.UsageError("--key needs --encrypt")
         if self.compress_encrypted and self.compress is False:
@@ -91,7 +106,7 @@ class Changes:
 
     @property
     def scheme(self) -> dict[str, object]:
-        """The JSON of the copies or the coding; empty if neither is given."""
+        """The request fields for --copies or --coded. Empty if neither option is given."""
         return {name: value for name, value in (("copies", self.copies), ("coded", self.coded)) if value is not None}
 
     @property
@@ -99,7 +114,7 @@ class Changes:
         return (self.compress, self.compress_encrypted) != (None, None)
 
     def apply(self, client: Client, bucket: str) -> dict[str, Any]:
-        """Change a bucket, one setting after the other, and return the new settings."""
+        """Apply the changes to a bucket, one setting at a time, and return the new settings."""
 
         def put(setting: str, body: object) -> dict[str, Any]:
             return decode(client.send_json("PUT", f"{bucket_path(bucket)}/{setting}", body), dict[str, Any])
@@ -121,13 +136,15 @@ class Changes:
             found["feed"] = msgspec.to_builtins(switch_feed(client, bucket, on=self.feed))
         if self.scheme:
             found |= put("copies", self.scheme)
-        # These follow the scheme, so that each object is rewritten once.
+        # Set compression and encryption of existing objects after the replication scheme, so that each object is
+        # rewritten only once.
         if self.sets_compression:
             found["compression"] = set_compression(
                 client, bucket, compress=self.compress, encrypted=self.compress_encrypted, existing=self.existing
             )
         if self.existing and self.encrypt:
             encrypt_existing(client, bucket)
-        if rates := rates_body(self.limit_requests, self.limit_bytes):  # last, so that it slows no other change
+        # Set last, so that the rate limit does not slow the other changes.
+        if rates := rates_body(self.limit_requests, self.limit_bytes):
             found["limits"] = put("limits", rates)
         return found

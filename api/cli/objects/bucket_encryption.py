@@ -15,14 +15,15 @@ from cluster.errors import Refused
 
 
 def takes_default_encryption[**P, R](function: Callable[P, R]) -> Callable[P, R]:
-    """The options `encrypt` and `key`."""
-    encrypt = click.option("--encrypt/--no-encrypt", default=None, help="Encrypt its new objects.")
-    key = click.option("--key", type=TEXT, metavar="NAME", help="With --encrypt: a key of `trilith kms`.")
+    """Add the options --encrypt and --key to a command."""
+    encrypt = click.option("--encrypt/--no-encrypt", default=None, help="Encrypt the bucket's new objects.")
+    key = click.option("--key", type=TEXT, metavar="NAME", help="With --encrypt: use this key from `trilith kms`.")
     return encrypt(key(function))
 
 
 def set_encryption(client: Client, bucket: str, *, encrypt: bool, key: str | None) -> dict[str, Any]:
-    """Set the default encryption of a bucket, and return it. Without a `key`, a bucket that encrypts keeps its own."""
+    """Set the default encryption of a bucket, and return the new setting. Without a `key`, a bucket that already
+    encrypts keeps its current key."""
     path = f"{bucket_path(bucket)}/encryption"
     body = decode(client.call("GET", path), dict[str, Any])
     if key or not encrypt or body["mode"] is None:
@@ -40,7 +41,7 @@ def set_encryption(client: Client, bucket: str, *, encrypt: bool, key: str | Non
 
 
 def describe_encryption(found: dict[str, Any]) -> str:
-    """One line for the default encryption of a bucket."""
+    """Format a bucket's default encryption as one line."""
     line = "no encryption" if found["mode"] is None else f"encryption {found['mode']}"
     if found["mode"] == "SSE-KMS":
         line += f", key {found['key'] or 'default'}"

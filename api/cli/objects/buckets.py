@@ -44,7 +44,7 @@ _STATES = {"enable": "enabled", "suspend": "suspended"}
 
 
 def put_json(client: Client, path: str, query: dict[str, str] | None = None, /, **fields: object) -> Response:
-    """PUT a JSON object."""
+    """Send a PUT request with `fields` as its JSON body."""
     return client.send_json("PUT", path, fields, query)
 
 
@@ -53,13 +53,14 @@ def put_json(client: Client, path: str, query: dict[str, str] | None = None, /, 
 @takes_changes
 @uses_object_port
 def mb(bucket: str, plan: bool, cluster: NamedCluster, as_json: bool, **options: Any) -> None:
-    """Create a bucket. It is private unless --access opens it, and has the cluster's defaults for the other options."""
+    """Create a bucket. The bucket is private unless you give --access. Options that you omit get the cluster's
+    defaults."""
     changes = Changes(**options)
     if plan:
         with cluster.client() as client:
             query = {name: str(value) for name, value in changes.scheme.items()}
             client.call("GET", f"{bucket_path(check_bucket(bucket))}/plan", query=query).body()
-        say("note: a plan checks only the name, the right to create it, --copies and --coded")
+        say("note: --plan checks only the name, the permission to create the bucket, --copies and --coded")
         text = f"{shown(bucket)}: nothing was changed; a new bucket has no objects to rewrite"
         print_json({"bucket": bucket, "versions": 0, "bytes": 0}) if as_json else click.echo(text)
         return
@@ -67,39 +68,42 @@ def mb(bucket: str, plan: bool, cluster: NamedCluster, as_json: bool, **options:
         path, scheme = bucket_path(bucket), changes.scheme
         made = decode(put_json(client, path, **scheme) if scheme else client.call("PUT", path), dict[str, Any])
         found = _set_up(client, bucket, replace(changes, copies=None, coded=None, versioned=changes.versioned or None))
-    coding = f", coded {made['coded']}" if "coded" in made else ""
+    coding = f", erasure-coded {made['coded']}" if "coded" in made else ""
     print_json(made | found) if as_json else _print_changes(f"made {bucket}{coding}", found)
 
 
 def _set_up(client: Client, bucket: str, changes: Changes) -> dict[str, Any]:
-    """Give a new bucket its settings. If that fails the bucket is removed, so that nobody uses it without them."""
+    """Apply the settings to a new bucket. If that fails, remove the bucket, so that nobody uses it without those
+    settings."""
     try:
         return changes.apply(client, bucket)
     except TrilithError:
         try:
             client.call("DELETE", bucket_path(bucket)).body()
         except TrilithError:
-            say(f"warning: {shown(bucket)} was made without some of its settings; `trilith bucket set` adds them")
+            say(f"warning: {shown(bucket)} was created without some of its settings; `trilith bucket set` adds them")
         raise
 
 
 @click.command()
 @click.argument("bucket", type=BUCKET, shell_complete=complete_bucket)
-@click.option("-r", "--recursive", is_flag=True, help="Delete all objects, versions and uploads in it first.")
-@click.option("--force", is_flag=True, help="With --recursive, also remove its snapshots and its history.")
+@click.option("-r", "--recursive", is_flag=True, help="First delete all objects, versions and uploads in the bucket.")
+@click.option("--force", is_flag=True, help="With --recursive, also remove the bucket's snapshots and history.")
 @bypass_option
 @uses_object_port
 def rb(bucket: str, recursive: bool, force: bool, bypass: bool, cluster: NamedCluster, as_json: bool) -> None:
-    """Remove a bucket. It must be empty, unless --recursive.
+    """Remove a bucket. The bucket must be empty, unless you give --recursive.
 
-    With --recursive, a locked version does not stop the others. It stays with the bucket, and the exit code is 8.
+    With --recursive, locked versions are skipped and everything else is deleted. If any version is locked, the bucket
+    is kept and the exit code is 8.
     """
     if force and not recursive:
         raise click.UsageError("--force needs --recursive")
-    locked = Skipped("could not be deleted because of a lock, so the bucket stays")
+    locked = Skipped("could not be deleted because of a lock, so the bucket was kept")
     with cluster.client() as client:
         found = _if_allowed(client, bucket_path(bucket)) if recursive else {}
-        keeps_past = found.get("keeps_past") and found["name"] == bucket  # an alias shows the facts of its bucket
+        # For a snapshot alias, the response describes the underlying bucket.
+        keeps_past = found.get("keeps_past") and found["name"] == bucket
         if keeps_past and not force:
             reason = "has snapshots or a history, so nothing was deleted; with --force they are removed too"
             raise Refused("BucketNotEmpty", f"the bucket {bucket!r} {reason}")
@@ -118,7 +122,8 @@ def rb(bucket: str, recursive: bool, force: bool, bypass: bool, cluster: NamedCl
 
 
 def _empty(client: Client, bucket: names.Name, locked: Skipped, *, bypass: bool) -> int:
-    """Delete everything in a bucket that is not locked. Returns the number of versions, without delete markers."""
+    """Delete everything in a bucket that is not locked. Return the number of deleted versions, not counting delete
+    markers."""
     kept: set[str] = set()
 
     def keep(name: names.Name, error: Refused) -> None:
@@ -132,7 +137,7 @@ def _empty(client: Client, bucket: names.Name, locked: Skipped, *, bypass: bool)
 
     removed = sum(1 for _ in removing(client, listed(markers=False), bypass=bypass, on_locked=keep))
     for _ in removing(client, (marker for marker in listed(markers=True) if marker.key not in kept)):
-        pass  # a locked version keeps its delete marker, or else it would be visible again
+        pass  # the delete marker of a locked version is kept, or the version would become visible again
     for upload in listings.uploads(client, bucket):
         multipart.abort(client, names.Name(bucket.bucket, upload.key), upload.upload_id)
     return removed
@@ -140,8 +145,10 @@ def _empty(client: Client, bucket: names.Name, locked: Skipped, *, bypass: bool)
 
 @click.command()
 @click.argument("name", default="", shell_complete=complete_name)
-@click.option("-r", "--recursive", is_flag=True, help="List all levels below, not only this one.")
-@click.option("--versions", is_flag=True, help="List versions and delete markers, the newest of a key first.")
+@click.option(
+    "-r", "--recursive", is_flag=True, help="List all keys below the prefix, instead of grouping them into folders."
+)
+@click.option("--versions", is_flag=True, help="List versions and delete markers, newest first for each key.")
 @click.option("-l", "--long", is_flag=True, help="Also show the storage class.")
 @uses_object_port
 def ls(name: str, recursive: bool, versions: bool, long: bool, cluster: NamedCluster, as_json: bool) -> None:
@@ -212,10 +219,10 @@ def versioning(bucket: str, change: str | None, cluster: NamedCluster, as_json: 
 @click.argument("name", type=BUCKET, shell_complete=complete_bucket)
 @uses_object_port
 def show_bucket(name: str, cluster: NamedCluster, as_json: bool) -> None:
-    """Show the usage, the quota, the copies or the coding, and the access mode of bucket NAME."""
+    """Show the usage, quota, replicas or erasure coding, and access mode of bucket NAME."""
     with cluster.client() as client:
         found = decode(client.call("GET", bucket_path(name)), dict[str, Any])
-        with suppress_refused("NoSuchPath"):  # an older release has no quotas or no rate limits
+        with suppress_refused("NoSuchPath"):  # older releases do not have the routes for quotas or rate limits
             found |= decode(client.call("GET", f"{bucket_path(name)}/quota"), dict[str, Any])
             if any((rates := _if_allowed(client, f"{bucket_path(name)}/limits")).values()):
                 found["limits"] = rates
@@ -249,14 +256,14 @@ def show_bucket(name: str, cluster: NamedCluster, as_json: bool) -> None:
 
 
 def _if_allowed(client: Client, path: str) -> dict[str, Any]:
-    """A setting of a bucket. It is empty for a user who may list the bucket, but not read that setting."""
+    """Fetch a bucket setting. Return an empty dict if the user may not read that setting."""
     with suppress_refused("AccessDenied"):
         return decode(client.call("GET", path), dict[str, Any])
     return {}
 
 
 def describe_lock(found: dict[str, Any]) -> str:
-    """One line for the object lock of a bucket."""
+    """Format a bucket's object lock setting as one line."""
     if not found["enabled"]:
         return "object lock is off"
     if (default := found.get("default")) is None:
@@ -274,8 +281,8 @@ def describe_lock(found: dict[str, Any]) -> str:
 def set_bucket(name: str, plan: bool, cluster: NamedCluster, as_json: bool, **options: Any) -> None:
     """Change access, versioning, history, snapshot schedules, quota, encryption, compression or copies of bucket NAME.
 
-    public-read: everybody, without a key. authenticated-read: every user. ACLs and other statements of the policy
-    stay; the output names those that keep the bucket public.
+    --access public-read lets everybody read the bucket without a key, and authenticated-read lets every user read it.
+    ACLs and other policy statements are not changed; the output lists any that keep the bucket public.
     """
     changes = Changes(**options)
     if plan and changes.sets_compression:
@@ -343,13 +350,13 @@ def _print_access(found: dict[str, Any]) -> None:
     click.echo(f"  access {shown(mode)}{note}")
     for each in exposures:
         click.echo(f"  {'' if each['certain'] else 'possibly '}{public} by {shown(each['by'])}")
-        click.echo(f"    to end that: {shown(each['remedy'])}")
+        click.echo(f"    to remove this access: {shown(each['remedy'])}")
 
 
 def _print_copies(found: dict[str, Any]) -> None:
     if "coded" in found:
         k, m = map(int, found["coded"].split("+"))
-        scheme, files, needed = f"coded {k}+{m} ({(k + m) / k:.3g} times the content)", "fragments", k + m
+        scheme, files, needed = f"erasure-coded {k}+{m} ({(k + m) / k:.3g} times the content)", "fragments", k + m
     else:
         scheme, files, needed = f"copies {found['copies']}", "copies", found["copies"]
     click.echo(f"  {scheme}{', older objects are being converted' if found['converting'] else ''}")

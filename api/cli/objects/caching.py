@@ -1,4 +1,5 @@
-"""The options that say what caches may keep of a bucket, and the line that shows it."""
+"""The options that control how clients and edges may cache a bucket's objects, and the output line for these
+settings."""
 
 from collections.abc import Callable
 
@@ -12,14 +13,17 @@ from api.protocols.rest.schema import BucketCaching
 
 
 def takes_caching[**P, R](function: Callable[P, R]) -> Callable[P, R]:
-    """The options `cache_control` and `edge_responses`."""
+    """Add the options --cache-control and --edge-responses to a command."""
     default = click.option(
-        "--cache-control", type=TEXT, metavar="VALUE", help="For public objects that have none; '' removes it."
+        "--cache-control",
+        type=TEXT,
+        metavar="VALUE",
+        help="Default Cache-Control header for public objects that have none; '' removes it.",
     )
     edges = click.option(
         "--edge-responses/--no-edge-responses",
         default=None,
-        help="Let edges answer public reads without the origin, as long as Cache-Control allows.",
+        help="Let edges answer public reads without contacting the origin, for as long as Cache-Control allows.",
     )
     return default(edges(function))
 
@@ -27,13 +31,16 @@ def takes_caching[**P, R](function: Callable[P, R]) -> Callable[P, R]:
 def set_caching(
     client: Client, bucket: str, cache_control: str | None = None, *, edge_responses: bool | None = None
 ) -> BucketCaching:
-    """Change what is not None. Edges drop the responses of the bucket in any case."""
+    """Update a bucket's caching settings; None leaves a setting unchanged. Every call also makes the edges discard
+    their cached responses for the bucket."""
     body = {"cache_control": cache_control, "edge_responses": edge_responses}
     return decode(client.send_json("PUT", f"{bucket_path(bucket)}/caching", body), BucketCaching)
 
 
 def describe_caching(found: BucketCaching) -> str:
-    """One line for the caching of a bucket."""
+    """Format a bucket's caching settings as one line."""
     default = f"default Cache-Control {found.cache_control}" if found.cache_control else "no default Cache-Control"
-    edges = "answer public reads by themselves" if found.edge_responses else "ask the origin for each read"
+    edges = (
+        "answer public reads without contacting the origin" if found.edge_responses else "ask the origin for each read"
+    )
     return shown(f"{default}; edges {edges}")

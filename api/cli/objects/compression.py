@@ -14,17 +14,19 @@ from cluster.text import human_bytes
 
 _LENGTHS_SHOW = (
     "warning: the stored length of an encrypted object shows how well its content compresses; "
-    "somebody who can add text to that content can use the length to guess the rest"
+    "an attacker who can add text to that content can use the length to guess the rest"
 )
 
 
 def takes_compression[**P, R](function: Callable[P, R]) -> Callable[P, R]:
-    """The options `compress` and `compress_encrypted`."""
-    compress = click.option("--compress/--no-compress", default=None, help="Compress its new objects with zstd.")
+    """Add the options --compress and --compress-encrypted to a command."""
+    compress = click.option(
+        "--compress/--no-compress", default=None, help="Compress the bucket's new objects with zstd."
+    )
     encrypted = click.option(
         "--compress-encrypted/--no-compress-encrypted",
         default=None,
-        help="Compress encrypted objects too, whose lengths then reveal something about their content.",
+        help="Compress encrypted objects too. Their stored lengths then reveal information about their content.",
     )
     return compress(encrypted(function))
 
@@ -32,7 +34,10 @@ def takes_compression[**P, R](function: Callable[P, R]) -> Callable[P, R]:
 def set_compression(
     client: Client, bucket: str, *, compress: bool | None, encrypted: bool | None, existing: bool
 ) -> dict[str, Any]:
-    """Change what is not None, and return the setting. Repeating a setting keeps its `existing`."""
+    """Update a bucket's compression, and return the new setting. None leaves a field unchanged.
+
+    If the setting does not change, its `existing` flag (also convert existing objects) is kept.
+    """
     path = f"{bucket_path(bucket)}/compression"
     old = decode(client.call("GET", path), BucketCompression)
     is_on = bool(encrypted or old.compress) if compress is None else compress
@@ -45,7 +50,7 @@ def set_compression(
 
 
 def describe_compression(found: dict[str, Any]) -> str:
-    """One line for the compression and the saving in the description of a bucket."""
+    """Format a bucket's compression setting and the space that it saves as one line."""
     setting = msgspec.convert(found.get("compression", {"compress": False}), BucketCompression)
     line = f"{'' if setting.compress else 'no '}compression of new {'and existing ' * setting.existing}objects"
     if setting.compress:

@@ -1,7 +1,7 @@
 """`trilith cp`: uploads, downloads, and copies inside the store.
 
-`s3://NAME` is in the store, and `./NAME` or `/NAME` is a file. A name without either is in the store if it begins with
-a bucket that exists. So a command that copies inside the store does so whatever files the current folder has.
+`s3://NAME` is an object, and `./NAME` or `/NAME` is a file. A name without such a prefix is an object if it begins with
+an existing bucket. So the meaning of a copy inside the store does not depend on the files in the current folder.
 """
 
 import os
@@ -47,10 +47,14 @@ _NO_BUCKET = ("NoSuchBucket", "InvalidBucketName", "InvalidKey")
 @click.command()
 @click.argument("source", shell_complete=complete_name_or_file)
 @click.argument("target", shell_complete=complete_name_or_file)
-@click.option("-r", "--recursive", is_flag=True, help="Everything below SOURCE, to names below TARGET.")
-@version_option("This version of SOURCE, not the current one.")
+@click.option("-r", "--recursive", is_flag=True, help="Copy everything below SOURCE to TARGET.")
+@version_option("Copy this version of SOURCE instead of the current one.")
 @class_option
-@click.option("--no-encrypt", is_flag=True, help="A copy gets the default of its bucket, even if that is weaker.")
+@click.option(
+    "--no-encrypt",
+    is_flag=True,
+    help="Give the copy the target bucket's default encryption, even if that is weaker than the source's.",
+)
 @encryption_options(writes=True, copies=True)
 @uses_object_port
 def cp(
@@ -68,14 +72,14 @@ def cp(
 
     \b
     trilith cp cat.jpg s3://photos/              upload
-    trilith cp -r holiday s3://photos/2026/      upload what is in a folder
+    trilith cp -r holiday s3://photos/2026/      upload a folder's contents
     trilith cp s3://photos/cat.jpg .             download
     trilith cp s3://photos/cat.jpg s3://backup/  copy inside the store
 
-    s3:// may be left out: a name that begins with an existing bucket is in the store. A name that begins with ./ or /
-    is always a file, and - is standard input or output. In scripts, always write s3:// or ./.
+    You can omit s3://, because a name that begins with an existing bucket refers to the store. A name that begins with
+    ./ or / is always a file, and - is standard input or output. In scripts, always write s3:// or ./.
 
-    With --recursive, BUCKET/a/ to BUCKET/b gives a/x the name b/x, and BUCKET/a to BUCKET/b the name b/a/x.
+    With --recursive, copying BUCKET/a/ to BUCKET/b turns a/x into b/x. Without the trailing slash, a/x becomes b/a/x.
 
     To make an old version the current one again, copy it onto its own name:
 
@@ -96,7 +100,9 @@ def cp(
         upload(access, source, target, None, options, recursive=recursive, as_json=as_json, keeps=not no_encrypt)
     elif direction == "download":
         if storage_class or has_source_key or any("customer" not in header.lower() for header in encryption):
-            raise click.UsageError(f"{target!r} is a file; of the options for keys and classes, give --customer-key")
+            raise click.UsageError(
+                f"{target!r} is a file; a download accepts no storage class or encryption option except --customer-key"
+            )
         download(access, source, target, version, recursive=recursive, as_json=as_json)
     else:
         with _naming_missing_bucket(plain, source, target):
@@ -104,7 +110,10 @@ def cp(
 
 
 def _direction(client: Client, source: str, target: str, *, recursive: bool) -> Direction:
-    """Raises click.UsageError for two files, Refused (NoSuchBucket) for a name that is neither file nor bucket."""
+    """Decide whether the arguments mean an upload, a download or a copy inside the store.
+
+    Raises click.UsageError if both are files, and Refused (NoSuchBucket) if the source is neither a file nor a bucket.
+    """
     if _is_path(source) and _is_path(target):
         raise click.UsageError(f"{source!r} and {target!r} are both files; write s3://BUCKET/KEY for one of them")
     if _is_path(target):
@@ -129,7 +138,7 @@ def _direction(client: Client, source: str, target: str, *, recursive: bool) -> 
 
 
 def _is_path(text: str) -> bool:
-    """No bucket's name begins like this."""
+    """Return whether an argument is clearly a local path or `-`. No bucket name can begin like these."""
     return text == "-" or names.is_local_path(text) or text.startswith(".")
 
 
@@ -138,8 +147,10 @@ def _is_url(text: str) -> bool:
 
 
 def _has_bucket(client: Client, text: str) -> bool:
-    """Whether a name begins with a bucket. A user may have permissions to objects of a bucket that it may not look
-    at."""
+    """Return whether the argument begins with an existing bucket.
+
+    AccessDenied counts as an existing bucket, because a user may have permissions for objects but not for their bucket.
+    """
     try:
         client.call("GET", bucket_path(names.parse(text).bucket)).body()
     except Refused as error:
@@ -152,7 +163,8 @@ def _has_bucket(client: Client, text: str) -> bool:
 
 @contextmanager
 def _naming_missing_bucket(access: Access, source: str, target: str) -> Iterator[None]:
-    """If a bucket is missing, say which one, because the user may have meant a file."""
+    """Replace a missing-bucket error with one that says which argument is at fault, because the user may have meant a
+    file."""
     try:
         yield
     except Refused as error:
@@ -177,7 +189,10 @@ def _neither(text: str, advice: str) -> Refused:
 
 def _say_ambiguous(text: str) -> None:
     name = shown(text)
-    say(f"warning: {name} is here and in the store; using s3://{name}. Write ./{name} for the file or folder")
+    say(
+        f"warning: {name} exists both locally and in the store; using s3://{name}. "
+        f"Write ./{name} for the file or folder"
+    )
 
 
 def _copy(
@@ -213,4 +228,4 @@ def _copies_below(client: Client, origin: names.Name, goal: names.Name) -> Itera
         if key:
             yield names.Name(origin.bucket, entry.key), names.Name(goal.bucket, key)
         else:
-            say(f"left out: {shown(entry.key)} (it would have no name)")
+            say(f"left out: {shown(entry.key)} (its key at the destination would be empty)")

@@ -14,15 +14,25 @@ _FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
 
 
 def encryption_options(*, writes: bool = False, copies: bool = False) -> Callable[[Callable[..., None]], Any]:
-    """Add the options. The command gets the headers that they stand for as `encryption`."""
-    options = [click.option("--customer-key", type=_FILE, help="File with your own key of the object (SSE-C).")]
+    """Return a decorator that adds the encryption options to a command. The command receives the resulting request
+    headers as its `encryption` parameter."""
+    options = [
+        click.option("--customer-key", type=_FILE, help="File with your own encryption key for the object (SSE-C).")
+    ]
     if writes:
         options += [
-            click.option("--key", metavar="NAME", help="Encrypt with this key of `trilith kms` (SSE-KMS)."),
-            click.option("--encrypt", is_flag=True, help="Encrypt: with the bucket's key, or else by SSE-S3."),
+            click.option("--key", metavar="NAME", help="Encrypt with this key from `trilith kms` (SSE-KMS)."),
+            click.option(
+                "--encrypt", is_flag=True, help="Encrypt with the bucket's default key, or with SSE-S3 if it has none."
+            ),
         ]
     if copies:
-        options.insert(0, click.option("--source-customer-key", type=_FILE, help="File with your key of SOURCE."))
+        options.insert(
+            0,
+            click.option(
+                "--source-customer-key", type=_FILE, help="File with your own encryption key for SOURCE (SSE-C)."
+            ),
+        )
 
     def decorate(function: Callable[..., None]) -> Any:
         @functools.wraps(function)
@@ -35,7 +45,7 @@ def encryption_options(*, writes: bool = False, copies: bool = False) -> Callabl
             **others: Any,
         ) -> None:
             if key is not None and (customer_key is not None or not key):
-                raise click.UsageError("--key needs the name of a key, and excludes --customer-key")
+                raise click.UsageError("--key needs the name of a key, and cannot be combined with --customer-key")
             headers = named_key_headers(key) if (encrypt or key) and customer_key is None else {}
             try:
                 headers |= {} if customer_key is None else customer_key_headers(customer_key)

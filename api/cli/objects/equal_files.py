@@ -1,9 +1,9 @@
-"""Remembers which files are equal to their objects, so that `trilith sync` need not read these files again.
+"""Caches which files are identical to their objects, so that `trilith sync` does not have to read those files again.
 
 A fingerprint covers a file's inode, size and times, and the key and ETag of its object. So a change on either side
-changes the fingerprint, and no program can hide a change by setting the change time (ctime). The fingerprints for one
-folder and target are stored in one file under `$XDG_STATE_HOME/trilith/synced/`. That file is only a cache: if it is
-lost or damaged, `sync` reads the files again.
+changes the fingerprint, and no program can hide a change, because it cannot set the change time (ctime). The
+fingerprints for one folder and target are stored in one file under `$XDG_STATE_HOME/trilith/synced/`. That file is only
+a cache: if it is lost or damaged, `sync` reads the files again.
 """
 
 import contextlib
@@ -19,33 +19,37 @@ from api.client import resume_state
 from api.client.names import Name, as_folder
 
 SETTLED_S = 300
-"""A file that changed within this time is not remembered (not measured). A second change within one tick of the
-file system's clock would leave the file's times unchanged, and a file server's clock may differ from this host's."""
+"""How long a file must have been unchanged before its fingerprint is cached (not measured).
+
+A second change within one tick of the file system's clock would leave the file's times unchanged, and a file server's
+clock may differ from this host's.
+"""
 
 _FINGERPRINT_BYTES = 16
 
 
 class EqualFiles:
-    """The fingerprints of previous runs (`known`), and those that this run has confirmed."""
+    """The fingerprints of files that are identical to their objects: `known` from previous runs of `sync`, and
+    `confirmed` by this run."""
 
     def __init__(self, known: set[bytes]) -> None:
         self.known = known
         self.confirmed: set[bytes] = set()
-        self._settled_s = time.time() - SETTLED_S  # before any file is read
+        self._settled_s = time.time() - SETTLED_S  # computed once, before any file is read
 
     def has(self, facts: os.stat_result, key: str, etag: str) -> bool:
-        """Whether an earlier run found the file equal to this object, and neither has changed since."""
+        """Return whether an earlier run found the file identical to this object, and neither has changed since."""
         return _fingerprint(facts, key, etag) in self.known
 
     def add(self, facts: os.stat_result, key: str, etag: str) -> None:
-        """Remember that a file is equal to an object. `facts` must be from before the file was read."""
-        if 0 < facts.st_ctime < self._settled_s:  # FAT has no change time on Windows
+        """Record that a file is identical to an object. `facts` must be the file's status from before it was read."""
+        if 0 < facts.st_ctime < self._settled_s:  # ctime is 0 on Windows for FAT, which has no change time
             self.confirmed.add(_fingerprint(facts, key, etag))
 
 
 def facts_of(file: Path) -> os.stat_result:
-    """The facts for a fingerprint. On Windows, `stat` gives the time of creation as ctime, and only `fstat` gives the
-    change time."""
+    """Return the file status to use for a fingerprint. On Windows, `stat` returns the creation time as ctime, and only
+    `fstat` returns the change time."""
     if sys.platform == "win32":
         with file.open("rb") as opened:
             return os.fstat(opened.fileno())
@@ -54,8 +58,10 @@ def facts_of(file: Path) -> os.stat_result:
 
 @contextlib.contextmanager
 def equal_files(endpoint: str, folder: Path, target: Name, *, read_only: bool) -> Iterator[EqualFiles]:
-    """Open the cache for a folder and a target. A complete run drops the fingerprints that it did not confirm. An
-    interrupted run only adds fingerprints."""
+    """Open the fingerprint cache for a folder and a target, and save it on exit.
+
+    A complete run drops the fingerprints that it did not confirm. An interrupted run only adds fingerprints.
+    """
     pair = repr((endpoint, os.path.realpath(folder), target.bucket, as_folder(target.key)))
     path = resume_state.folder().with_name("synced") / hashlib.sha256(pair.encode()).hexdigest()[:32]
     files = EqualFiles(_read(path))
@@ -66,7 +72,8 @@ def equal_files(endpoint: str, folder: Path, target: Name, *, read_only: bool) -
         raise
     finally:
         if not read_only and files.confirmed != files.known:
-            with contextlib.suppress(OSError):  # a read-only home costs only time
+            # The cache is optional; with a read-only home directory, the next sync is only slower.
+            with contextlib.suppress(OSError):
                 _write(path, files.confirmed)
 
 

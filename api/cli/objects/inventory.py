@@ -1,4 +1,4 @@
-"""`trilith inventory`: lists of all objects of a bucket, as files of CSV in another bucket."""
+"""`trilith inventory`: writes lists of all objects of a bucket as CSV files to another bucket."""
 
 import click
 import msgspec
@@ -25,7 +25,7 @@ from cluster.text import plural
 
 _DEFAULT_FIELDS = ("Size", "LastModifiedDate", "ETag", "StorageClass")
 _FREQUENCY = click.Choice(["daily", "weekly", "never"])
-_FREQUENCY_HELP = "With never, only `trilith inventory run` makes reports."
+_FREQUENCY_HELP = "How often to make a report. With never, only `trilith inventory run` makes reports."
 
 _bucket = click.argument("bucket", type=BUCKET, shell_complete=complete_bucket)
 _name = click.argument("name", metavar="[ID]", type=TEXT, default="default")
@@ -35,12 +35,12 @@ _name = click.argument("name", metavar="[ID]", type=TEXT, default="default")
 def inventory() -> None:
     """Write lists of a bucket's objects as CSV.
 
-    A report shows the bucket at one moment, and has the format of S3 Inventory. A bucket can have several inventories;
-    without an ID, a command means the one named `default`.
+    A report shows the bucket at one point in time, in the format of S3 Inventory. A bucket can have several
+    inventories. If you give no ID, the commands use the inventory named `default`.
 
     \b
-    trilith inventory add photos reports  a report in the bucket reports each day
-    trilith inventory run photos          one more, of the bucket as it is now
+    trilith inventory add photos reports  write a daily report to the bucket reports
+    trilith inventory run photos          make an additional report now
     """
 
 
@@ -70,7 +70,7 @@ def show(bucket: str, cluster: NamedCluster, as_json: bool) -> None:
     metavar="FIELD",
     multiple=True,
     default=_DEFAULT_FIELDS,
-    help=f"A column, by default the first four of: {', '.join(FIELDS)}.",
+    help=f"A column to include; repeatable. The default is the first four of: {', '.join(FIELDS)}.",
 )
 @uses_object_port
 def add(
@@ -85,7 +85,7 @@ def add(
 ) -> None:
     """Add or replace an inventory of BUCKET, whose reports go to the bucket DESTINATION.
 
-    With a schedule, the first report starts at once. Reports are made with your permissions.
+    With a schedule, the first report starts immediately. Reports are made with your permissions.
     """
     listed, target = names.parse(source), names.parse(destination)
     given = InventoryConfiguration(
@@ -100,13 +100,13 @@ def add(
     _store(cluster.client(), listed.bucket, given, frequency, as_json=as_json)
 
 
-@inventory.command("set", short_help="Change the schedule of an inventory, or give it your rights.")
+@inventory.command("set", short_help="Change the schedule of an inventory, or make it run with your permissions.")
 @_bucket
 @_name
 @click.option("--frequency", type=_FREQUENCY, help=_FREQUENCY_HELP)
 @uses_object_port
 def change(bucket: str, name: str, frequency: str | None, cluster: NamedCluster, as_json: bool) -> None:
-    """Store an inventory again, so that its reports are made with your permissions, and change its schedule."""
+    """Change the schedule of an inventory. From then on, its reports are made with your permissions."""
     with cluster.client() as client:
         _store(client, bucket, find_inventory(client, bucket, name).configuration, frequency, as_json=as_json)
 
@@ -116,9 +116,9 @@ def change(bucket: str, name: str, frequency: str | None, cluster: NamedCluster,
 @_name
 @uses_object_port
 def remove(bucket: str, name: str, cluster: NamedCluster, as_json: bool) -> None:
-    """Remove an inventory. Its reports stay."""
+    """Remove an inventory. Its existing reports are kept."""
     with cluster.client() as client:
-        find_inventory(client, bucket, name)  # only checks that the id is not mistyped
+        find_inventory(client, bucket, name)  # only checks that the inventory exists, to catch a mistyped id
         client.call("DELETE", inventory_path(bucket, name)).body()
     if as_json:
         print_json({"bucket": bucket, "id": name, "removed": True})
@@ -168,13 +168,13 @@ def _summary(bucket: str, given: InventoryConfiguration) -> str:
 def _progress(entry: InventoryEntry) -> str:
     if entry.running is None:
         return f"failed: {entry.error}" if entry.error else ""
-    waits = f"; it waits: {entry.error}" if entry.error else ""
+    waits = f"; waiting: {entry.error}" if entry.error else ""
     return f"making the report of {entry.running.created}: {plural(entry.running.objects, 'object')} so far{waits}"
 
 
 def _describe(bucket: str, entry: InventoryEntry) -> list[str]:
     details = (
-        f"with the rights of {entry.user}",
+        f"with the permissions of {entry.user}",
         f"newest report: {entry.last.manifest}, {plural(entry.last.objects, 'object')}"
         if entry.last
         else "no report yet",

@@ -1,4 +1,5 @@
-"""`trilith lifecycle`: the rules by which the objects, old versions and uploads of a bucket expire or move."""
+"""`trilith lifecycle`: manages the rules that expire a bucket's objects, old versions and uploads, or move them to
+another storage class."""
 
 import itertools
 import sys
@@ -60,24 +61,57 @@ _bucket = click.argument("bucket", type=BUCKET, shell_complete=complete_bucket)
 
 
 def _rule_options[**P](function: Callable[P, None]) -> Callable[P, None]:
-    """The argument FILE, and the options that describe one rule instead."""
+    """Add the argument FILE, and the options that define a single rule as an alternative to FILE, to a command."""
     days = click.IntRange(min=1)
     kept = click.IntRange(1, NEWER_VERSIONS_MAX)
     age = click.IntRange(min=0)
     classes = click.Choice([name for name, coldness in COLDNESS.items() if coldness])
     options = (
         click.argument("file", required=False, shell_complete=complete_file),
-        click.option("--expire-days", type=days, metavar="DAYS", help="Delete objects of this age."),
+        click.option("--expire-days", type=days, metavar="DAYS", help="Delete objects that are this many days old."),
         click.option("--expire-date", type=click.DateTime(["%Y-%m-%d"]), help="Delete objects from this day on (UTC)."),
-        click.option("--noncurrent-days", type=days, metavar="DAYS", help="Remove versions replaced this long ago."),
-        click.option("--keep-versions", type=kept, metavar="N", help="Keep N old versions beside the current one."),
-        click.option("--expire-markers", is_flag=True, help="Remove delete markers that hide no version."),
-        click.option("--abort-uploads-days", type=days, metavar="DAYS", help="Abort multipart uploads of this age."),
-        click.option("--move-days", type=age, metavar="DAYS", help="Move objects of this age to the class of --to."),
-        click.option("--move-noncurrent-days", type=age, metavar="DAYS", help="Move versions replaced this long ago."),
-        click.option("--to", type=classes, metavar="CLASS", help="The storage class, such as STANDARD_IA."),
-        click.option("--prefix", type=PREFIX, help="Only keys that begin with this."),
-        click.option("--tag", "tags", type=TEXT, multiple=True, metavar="KEY=VALUE", help="Only with this tag."),
+        click.option(
+            "--noncurrent-days",
+            type=days,
+            metavar="DAYS",
+            help="Remove old versions this many days after they were replaced.",
+        ),
+        click.option(
+            "--keep-versions", type=kept, metavar="N", help="Keep N old versions in addition to the current one."
+        ),
+        click.option(
+            "--expire-markers", is_flag=True, help="Remove delete markers that have no versions left behind them."
+        ),
+        click.option(
+            "--abort-uploads-days",
+            type=days,
+            metavar="DAYS",
+            help="Abort multipart uploads that are this many days old.",
+        ),
+        click.option(
+            "--move-days",
+            type=age,
+            metavar="DAYS",
+            help="Move objects that are this many days old to the storage class in --to.",
+        ),
+        click.option(
+            "--move-noncurrent-days",
+            type=age,
+            metavar="DAYS",
+            help="Move old versions to the storage class in --to, this many days after they were replaced.",
+        ),
+        click.option(
+            "--to", type=classes, metavar="CLASS", help="The storage class to move objects to, such as STANDARD_IA."
+        ),
+        click.option("--prefix", type=PREFIX, help="Apply the rule only to keys with this prefix."),
+        click.option(
+            "--tag",
+            "tags",
+            type=TEXT,
+            multiple=True,
+            metavar="KEY=VALUE",
+            help="Apply the rule only to objects with this tag.",
+        ),
         click.option("--larger-than", type=Size(), help="Only objects above this size."),
         click.option("--smaller-than", type=Size(), help="Only objects below this size."),
         click.option(
@@ -87,7 +121,7 @@ def _rule_options[**P](function: Callable[P, None]) -> Callable[P, None]:
             formerly="--id",
             metavar="NAME",
             type=TEXT,
-            help="Name of the rule (default: made from its conditions).",
+            help="Name of the rule (default: derived from its conditions).",
         ),
     )
     return with_options(function, options)
@@ -95,7 +129,7 @@ def _rule_options[**P](function: Callable[P, None]) -> Callable[P, None]:
 
 @click.group(cls=Verbs, former={"show": "list", "add": "set"})
 def lifecycle() -> None:
-    """Delete or move objects and old versions after some days.
+    """Expire objects and old versions by age, or move them to another storage class.
 
     \b
     trilith lifecycle set logs --expire-days 30
@@ -108,11 +142,11 @@ def lifecycle() -> None:
 @yes_option
 @uses_object_port
 def set_rules(bucket: str, yes: bool, cluster: NamedCluster, as_json: bool, **given: Any) -> None:
-    """Add a rule to BUCKET, or replace all its rules by those in FILE.
+    """Add a lifecycle rule to BUCKET, or replace all its rules with the rules in FILE.
 
-    A new rule replaces the one of the same name, and so by default the one for the same objects. FILE (or standard
-    input, -) has the JSON of the AWS CLI or of `mc ilm export`, or XML. The rules take effect within a minute: try
-    them with `plan` first.
+    A new rule replaces an existing rule with the same name. With default names, that is the rule for the same objects.
+    FILE (or - for standard input) contains XML, or JSON in the format of the AWS CLI or of `mc ilm export`. The rules
+    take effect within a minute, so try them with `trilith lifecycle plan` first.
     """
     new = _given(**given)
     if new is None:
@@ -120,7 +154,7 @@ def set_rules(bucket: str, yes: bool, cluster: NamedCluster, as_json: bool, **gi
     passed = [*filter(_expires_at_once, (new,) if isinstance(new, Rule) else new.rules)]
     for each in passed:
         date = "--expire-date" if each is new else f"the date of the rule {shown(each.id or _name(each.scope))}"
-        say(f"warning: {date} has passed, so all objects of {shown(bucket)} that match are deleted at once")
+        say(f"warning: {date} has passed, so all matching objects in {shown(bucket)} are deleted immediately")
     if passed and not yes and sys.stdin.isatty():
         confirm()
     with cluster.client() as client:
@@ -148,7 +182,8 @@ def _expires_at_once(rule: Rule) -> bool:
 @_bucket
 @uses_object_port
 def show(bucket: str, cluster: NamedCluster, as_json: bool) -> None:
-    """Print the rules of BUCKET and their latest scan. `set` accepts the output of --json."""
+    """Print the lifecycle rules of BUCKET, and the result of their latest scan. `trilith lifecycle set` accepts the
+    output of --json."""
     found = _read(cluster.client(), bucket)
     if as_json:
         print_json(found)
@@ -165,7 +200,13 @@ def show(bucket: str, cluster: NamedCluster, as_json: bool) -> None:
 @lifecycle.command("remove")
 @_bucket
 @click.option(
-    "--rule", "rule_id", cls=Renamed, formerly="--id", metavar="NAME", type=TEXT, help="Only the rule of this name."
+    "--rule",
+    "rule_id",
+    cls=Renamed,
+    formerly="--id",
+    metavar="NAME",
+    type=TEXT,
+    help="Remove only the rule with this name.",
 )
 @uses_object_port
 def remove(bucket: str, rule_id: str | None, cluster: NamedCluster, as_json: bool) -> None:
@@ -186,13 +227,19 @@ def remove(bucket: str, rule_id: str | None, cluster: NamedCluster, as_json: boo
 @lifecycle.command()
 @_bucket
 @_rule_options
-@click.option("--in-days", type=click.IntRange(0, 999_999), default=0, metavar="DAYS", help="As of that later day.")
+@click.option(
+    "--in-days",
+    type=click.IntRange(0, 999_999),
+    default=0,
+    metavar="DAYS",
+    help="Evaluate the rules as of this many days from now.",
+)
 @click.option("--summary", is_flag=True, help="Print only the totals.")
 @uses_object_port
 def plan(bucket: str, in_days: int, summary: bool, cluster: NamedCluster, as_json: bool, **given: Any) -> None:
     """List what a rule, or the rules in FILE, would delete or move today. Changes nothing.
 
-    Without either, the present rules of BUCKET are used.
+    Without a rule or FILE, the current rules of BUCKET are used.
     """
     new = _given(**given)
     counts, size, examined, locked, listed = Counter[Action](), 0, 0, 0, list[Planned]()
@@ -259,7 +306,8 @@ def _send(
     revision: int | None = None,
     query: dict[str, str] | None = None,
 ) -> Response:
-    """Set, remove or (POST) plan rules. With `revision`, a concurrent change is refused instead of being lost."""
+    """Send a lifecycle request: PUT sets the rules, DELETE removes them, and POST plans them. With `revision`, a
+    concurrent change is refused instead of being overwritten."""
     body = b"" if rules is None else rules
     path = f"{bucket_path(bucket)}/lifecycle{'/plan' if method == 'POST' else ''}"
     headers = {} if revision is None else {"If-Match": str(revision)}
@@ -270,7 +318,7 @@ def _send(
 
 
 def _given(file: str | None, **options: Any) -> Configuration | Rule | None:
-    """What the arguments of `_rule_options` describe."""
+    """Return the configuration in FILE, or the single rule that the options define, or None if neither was given."""
     has_options = any(value is not None and value is not False and value != () for value in options.values())
     if file is None:
         return _rule(**options) if has_options else None
@@ -280,7 +328,7 @@ def _given(file: str | None, **options: Any) -> Configuration | Rule | None:
 
 
 def parse_file(raw: bytes) -> Configuration:
-    """The configuration in a file of JSON or XML. Raises Refused."""
+    """Parse a lifecycle configuration in JSON or XML. Raises Refused if it is malformed."""
     if (document := in_utf_8(raw).lstrip()).startswith(b"<"):
         return parse_configuration(xml.parse(document, ROOT))
     return parse_json(raw)
@@ -305,11 +353,12 @@ def _rule(
 ) -> Rule:
     if bool(expire_days) + bool(expire_date) + expire_markers > 1:
         raise click.UsageError(
-            "give one of --expire-days, --expire-date and --expire-markers; the first also removes such markers"
+            "give only one of --expire-days, --expire-date and --expire-markers; "
+            "--expire-days also removes expired delete markers"
         )
     if (to is None) != (move_days is None and move_noncurrent_days is None):
-        raise click.UsageError("--to CLASS goes with --move-days or --move-noncurrent-days, and these need it")
-    if prefix == "":  # probably a variable of the shell that is not set
+        raise click.UsageError("--to CLASS must be used together with --move-days or --move-noncurrent-days")
+    if prefix == "":  # probably an unset shell variable
         raise click.UsageError("--prefix is empty; leave it out if the rule is meant for all objects")
     if wrong := [tag for tag in tags if "=" not in tag]:
         raise click.UsageError(f"{wrong[0]!r} is not KEY=VALUE")
@@ -336,11 +385,12 @@ def _rule(
     )
 
 
-# ---- words
+# ---- formatting
 
 
 def _name(scope: And, to: str | None = None) -> str:
-    """The default name of a rule. It has the class, so that a rule which moves does not replace one which deletes."""
+    """Build the default name of a rule from its conditions. The name includes the target storage class, so that a
+    transition rule does not replace an expiration rule."""
     return (" ".join(_conditions(scope)) or "all") + (f" to {to}" if to else "")
 
 

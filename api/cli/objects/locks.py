@@ -30,15 +30,19 @@ from cluster.text import plural
 from metaraft.protocol.locks import DAYS_MAX, YEARS_MAX, DefaultRetention, Mode
 
 _version = version_option()
-_recursive = click.option("-r", "--recursive", is_flag=True, help="All versions of the keys below BUCKET/PREFIX.")
+_recursive = click.option(
+    "-r", "--recursive", is_flag=True, help="Apply to all versions of all keys below BUCKET/PREFIX."
+)
 _days = click.option("--days", type=click.IntRange(1, DAYS_MAX), help="Length of the retention in days.")
 _years = click.option("--years", type=click.IntRange(1, YEARS_MAX), help="Length of the retention in years.")
-_compliance = click.option("--compliance", is_flag=True, help="Nobody can bypass it. Default: the mode governance.")
+_compliance = click.option(
+    "--compliance", is_flag=True, help="Use compliance mode, which nobody can bypass (default: governance mode)."
+)
 
 
 @click.group(cls=Verbs)
 def lock() -> None:
-    """Protect versions from deletion, for a time or until additional notice."""
+    """Protect object versions from deletion, with a retention period or a legal hold."""
 
 
 @lock.command()
@@ -51,7 +55,7 @@ def lock() -> None:
 def enable(
     bucket: str, days: int | None, years: int | None, compliance: bool, yes: bool, cluster: NamedCluster, as_json: bool
 ) -> None:
-    """Enable object lock and versioning of BUCKET, for good.
+    """Permanently enable object lock and versioning for BUCKET.
 
     With --days or --years, each new version gets that retention. Existing versions do not change.
     """
@@ -88,7 +92,7 @@ def show(name: str, version: str | None, cluster: NamedCluster, as_json: bool) -
             return
         found = objects.stat(client, where)
     if found.get("lock_hidden"):
-        message = f"the lock of {name} is hidden from a key without s3:GetObjectRetention and s3:GetObjectLegalHold"
+        message = f"reading the lock of {name} needs the permissions s3:GetObjectRetention and s3:GetObjectLegalHold"
         raise Refused("AccessDenied", message, detail={"status": "403"})
     retention, hold = found.get("retention"), found.get("legal_hold", False)
     if as_json:
@@ -104,7 +108,9 @@ def show(name: str, version: str | None, cluster: NamedCluster, as_json: bool) -
 @click.argument("name", metavar="BUCKET/KEY", shell_complete=complete_name)
 @_days
 @_years
-@click.option("--until", metavar="TIME", help="End of the retention, such as 2040-01-31. Local without a zone.")
+@click.option(
+    "--until", metavar="TIME", help="End of the retention, such as 2040-01-31. Without a time zone, local time is used."
+)
 @_compliance
 @bypass_option
 @_recursive
@@ -156,8 +162,11 @@ def clear(name: str, bypass: bool, recursive: bool, version: str | None, cluster
     def change(client: Client, one: names.Name) -> None:
         client.call("DELETE", f"{bucket_path(one.bucket)}/retention", query=_query(one, bypass=bypass)).body()
 
-    if name.endswith("/") and not recursive and not names.parse(name).key:  # as with an unset variable in a script
-        raise click.UsageError("the key is missing; to remove the default retention, name the bucket without a slash")
+    # Probably an unset variable in a script, as in BUCKET/$KEY.
+    if name.endswith("/") and not recursive and not names.parse(name).key:
+        raise click.UsageError(
+            "the key is missing; to remove the default retention, give the bucket without a trailing slash"
+        )
     with cluster.client() as client:
         if recursive or version is not None or (where := names.parse(name)).key:
             where = object_or_prefix(name, version, recursive=recursive)
@@ -184,7 +193,9 @@ def _hold_command(command_name: str, method: str, done: str, text: str) -> None:
         _change_each(cluster.client(), where, change, done, recursive=recursive, as_json=as_json)
 
 
-_hold_command("hold", "PUT", "set a legal hold on", "Set a legal hold on an object. It lasts until `release`.")
+_hold_command(
+    "hold", "PUT", "set a legal hold on", "Set a legal hold on an object. The hold lasts until `trilith lock release`."
+)
 _hold_command("release", "DELETE", "lifted the legal hold of", "Lift the legal hold of an object.")
 
 
@@ -205,7 +216,8 @@ def _change_each(
     recursive: bool,
     as_json: bool,
 ) -> None:
-    """Change one version, or all versions below a prefix. Among many, a locked one does not stop the others."""
+    """Apply `change` to one version, or with `recursive` to all versions below a prefix. In a recursive run, a locked
+    version does not stop the others."""
     changed, skipped = 0, Skipped("could not be changed")
     for one in _versions_below(client, where) if recursive else (where,):
         try:

@@ -1,4 +1,4 @@
-"""`trilith put`, `get`, `cat`, `rm` and `stat`: objects."""
+"""The object commands `trilith put`, `get`, `cat`, `rm` and `stat`."""
 
 import contextlib
 import errno
@@ -36,7 +36,8 @@ from cluster.limits import KEY_BYTES_MAX
 from cluster.text import human_bytes, plural
 
 _ONE_FILE = frozenset({errno.EACCES, errno.EPERM, errno.ENAMETOOLONG, errno.EILSEQ, errno.EINVAL, errno.EFBIG})
-"""Errors that concern one file. After others, such as a full disk, the next file would fail too."""
+"""The errno values that affect only one file, so that a recursive download continues. After other errors, such as a
+full disk, the next file would fail too."""
 
 class_option = click.option(
     "--class", "storage_class", metavar="NAME", default="", help="The storage class (default: STANDARD)."
@@ -46,11 +47,15 @@ class_option = click.option(
 @click.command()
 @click.argument("source", shell_complete=complete_file)
 @click.argument("target", shell_complete=complete_name)
-@click.option("-r", "--recursive", is_flag=True, help="SOURCE is a folder; TARGET a prefix.")
-@click.option("--content-type", help="Default: guessed from the file's name.")
-@click.option("--part-size", type=Size(), help="Size of the parts of a file above 64 MiB (default: by its size).")
+@click.option("-r", "--recursive", is_flag=True, help="Upload the folder SOURCE to the prefix TARGET.")
+@click.option("--content-type", help="Content type of the object (default: guessed from the file name).")
+@click.option("--part-size", type=Size(), help="Part size for files above 64 MiB (default: depends on the file size).")
 @click.option(
-    "--jobs", type=click.IntRange(1, 64), default=parts.JOBS, show_default=True, help="Parts stored in parallel."
+    "--jobs",
+    type=click.IntRange(1, 64),
+    default=parts.JOBS,
+    show_default=True,
+    help="Number of parts to upload in parallel.",
 )
 @click.option("--no-resume", is_flag=True, help="Abort an interrupted upload, and start from scratch.")
 @class_option
@@ -69,11 +74,13 @@ def put(
     cluster: NamedCluster,
     as_json: bool,
 ) -> None:
-    """Store a file, or standard input (-), as BUCKET/KEY.
+    """Upload a file, or standard input (-), as BUCKET/KEY.
 
-    A file above 64 MiB is stored in parts. After an interruption the same command resumes the upload, unless the file
-    has changed. With --recursive, files that are stored already are left out, and a file whose name cannot be a key
-    does not stop the others; the exit code is 8 then.
+    A file above 64 MiB is uploaded in parts. After an interruption, the same command resumes the upload, unless the
+    file has changed.
+
+    With --recursive, files that are already stored are skipped. A file whose name is not a valid key is skipped too,
+    and the exit code is then 8.
     """
     access = access_of(cluster, encryption, storage_class)
     options = multipart.UploadOptions(part_size, jobs, resume=not no_resume)
@@ -91,9 +98,10 @@ def upload(
     as_json: bool,
     keeps: bool = True,
 ) -> None:
-    """Do what `trilith put` does. With `keeps`, a file gets the encryption of the object that it replaces."""
+    """Upload a file, a folder or standard input, for `trilith put` and `trilith cp`. With `keeps`, a file gets the
+    encryption of the object that it replaces."""
     if recursive and source == "-":
-        raise click.UsageError("standard input (-) is no folder; leave out --recursive")
+        raise click.UsageError("standard input (-) is not a directory; leave out --recursive")
     headers = {"Content-Type": content_type} if content_type else {}
     stored: list[dict[str, Any]] = []
     notes: list[str] = []
@@ -133,12 +141,12 @@ def upload(
             {"stored": stored, "unchanged": equal, "failed": skipped.as_json()} if recursive else {"stored": stored}
         )
     elif equal:
-        say(f"stored already: {len(equal)}")
+        say(f"skipped, because already stored: {len(equal)}")
     skipped.finish()
 
 
 def access_of(cluster: NamedCluster, encryption: dict[str, str], storage_class: str = "") -> Access:
-    """The access that these options name."""
+    """Return the cluster's endpoint and credentials, with the encryption headers and storage class to send."""
     return replace(find(*cluster), encryption=tuple(encryption.items()), storage_class=storage_class)
 
 
@@ -147,7 +155,7 @@ def _stored_lines(made: list[dict[str, Any]]) -> Iterator[str]:
         line = f"stored {shown(each['bucket'] + '/' + each['key'])} {human_bytes(each['size'])}"
         if "parts" in each:
             line += f" in {plural(each['parts'], 'part')}"
-            line += f", {each['resumed_parts']} of them before" if each["resumed_parts"] else ""
+            line += f", {each['resumed_parts']} of them uploaded earlier" if each["resumed_parts"] else ""
         yield line
 
 
@@ -159,10 +167,10 @@ def files_below(folder: Path, target: names.Name, skipped: Skipped) -> tuple[lis
     A file whose name cannot be a key is added to `skipped`.
     """
     if not folder.is_dir():
-        raise Refused("NoSuchFile" if not folder.exists() else "NotAFolder", f"{folder} is not a folder")
+        raise Refused("NoSuchFile" if not folder.exists() else "NotAFolder", f"{folder} is not a directory")
 
     def fail(error: OSError) -> None:
-        raise error  # else an unreadable folder would look empty
+        raise error  # otherwise an unreadable folder would look empty
 
     found: list[Path] = []
     left_out: set[Path] = set()
@@ -172,7 +180,10 @@ def files_below(folder: Path, target: names.Name, skipped: Skipped) -> tuple[lis
                 found.append(path)
             elif path.is_symlink() or path.is_junction() or not path.is_dir():
                 left_out.add(path)
-                say(f"left out: {shown(str(path))} ({'a link to no file' if path.is_symlink() else 'no file'})")
+                say(
+                    f"left out: {shown(str(path))} "
+                    f"({'a link that does not point to a file' if path.is_symlink() else 'not a regular file'})"
+                )
     prefix = names.as_folder(target.key)
     named: list[tuple[Path, names.Name]] = []
     for path in sorted(found):
@@ -187,7 +198,9 @@ def files_below(folder: Path, target: names.Name, skipped: Skipped) -> tuple[lis
 @click.command()
 @click.argument("source", shell_complete=complete_name)
 @click.argument("target", default=".", shell_complete=complete_file)
-@click.option("-r", "--recursive", is_flag=True, help="SOURCE is a prefix; TARGET a folder.")
+@click.option(
+    "-r", "--recursive", is_flag=True, help="Download all objects with the prefix SOURCE into the folder TARGET."
+)
 @version_option()
 @encryption_options()
 @uses_object_port
@@ -202,21 +215,21 @@ def get(
 ) -> None:
     """Download BUCKET/KEY to a file, a folder or standard output.
 
-    TARGET is by default the current folder; - is standard output.
+    TARGET defaults to the current folder; - is standard output.
 
-    With --recursive, an object that cannot be read, or whose key cannot be a file, does not stop the others; the
-    exit code is 8 then.
+    With --recursive, an object that cannot be read, or whose key is not a valid file name, is skipped, and the exit
+    code is 8.
     """
     download(access_of(cluster, encryption), source, target, version, recursive=recursive, as_json=as_json)
 
 
 def download(access: Access, source: str, target: str, version: str | None, *, recursive: bool, as_json: bool) -> None:
-    """Do what `trilith get` does."""
+    """Download an object or a prefix, for `trilith get` and `trilith cp`."""
     name = names.parse(source)
     if recursive and target == "-":
-        raise click.UsageError("standard output (-) is no folder; leave out --recursive")
+        raise click.UsageError("standard output (-) is not a directory; leave out --recursive")
     if not (recursive or name.key or target == "-"):
-        raise click.UsageError(f"{source!r} names no key; write BUCKET/KEY, or fetch the whole bucket with -r")
+        raise click.UsageError(f"{source!r} has no key; write BUCKET/KEY, or fetch the whole bucket with -r")
     refuse_version_of_many(version, recursive=recursive)
     fetched: list[dict[str, Any]] = []
     skipped = Skipped()
@@ -251,7 +264,7 @@ def fetch_each(
 ) -> None:
     """Call `fetch` with each key and its file below the folder. An error that affects only one key goes to `skipped`.
 
-    Raises Refused (NotAFolder).
+    Raises Refused (NotAFolder) if `folder` is not a directory and cannot be created.
     """
     _require_folder(folder)
     folders, spellings = names.folders_for(folder, keys, prefix), Spellings(folder)
@@ -271,33 +284,38 @@ def fetch_each(
 
 
 def _require_folder(folder: Path, *, exists: bool = False) -> None:
-    """Raises Refused (NotAFolder) unless `folder` is a folder or can be created. With `exists`, it must already exist.
+    """Check that `folder` is a directory or can be created, and raise Refused (NotAFolder) otherwise. With `exists`, it
+    must already exist.
 
-    No folder is created behind a broken link, because the link may point to a disk that is not mounted.
+    No folder is created behind a broken link, because the link may point to a drive that is not mounted.
     """
     for path in (folder, *folder.parents):
         if path.is_dir():
             return
         if exists or path.exists(follow_symlinks=False):
-            raise Refused("NotAFolder", f"{path} is neither a folder nor a link to one; move it, or mount its disk")
+            raise Refused(
+                "NotAFolder",
+                f"{path} is neither a directory nor a link to one; move it away, or mount the drive that it links to",
+            )
 
 
 def keys_of_files(client: Client, name: names.Name, *, checked: bool = False) -> Iterator[ObjectEntry]:
-    """Yield the objects that can be files. This skips the empty objects whose keys end with a slash, which some
-    programs store for folders."""
+    """Yield the objects that can be downloaded as files. This skips the empty objects whose keys end with a slash,
+    which some programs store as folder markers."""
     entries = listings.keys(client, name, checked=checked)
     return (entry for entry in entries if entry.size or not entry.key.endswith("/"))
 
 
 def require_objects_below(client: Client, prefix: names.Name) -> None:
-    """Raises Refused (NoSuchKey) if no key begins with the prefix. A whole bucket may be empty."""
+    """Check that at least one key begins with the prefix, and raise Refused (NoSuchKey) otherwise. An empty prefix
+    always passes, because a bucket may be empty."""
     if not prefix.key or listings.first_key(client, prefix) is not None:
         return
     message = f"there are no objects below {prefix}"
     single = names.Name(prefix.bucket, prefix.key.removesuffix("/"))
-    with contextlib.suppress(Refused):  # a policy may allow to list only the folder
+    with contextlib.suppress(Refused):  # a policy may allow listing only the prefix with its slash
         if single != prefix and listings.first_key(client, single) == single.key:
-            message += f"; {single} is one object, which `trilith get` and `trilith cp` take without -r"
+            message += f"; {single} is one object, so use `trilith get` or `trilith cp` without -r"
     raise Refused("NoSuchKey", message, detail={"status": "404"})
 
 
@@ -309,7 +327,7 @@ def _suggesting_recursive(client: Client, name: names.Name) -> Iterator[None]:
     except Refused as error:
         folder, below = names.Name(name.bucket, names.as_folder(name.key)), None
         if error.code == "NoSuchKey" or (error.code == "UnsafeKey" and folder == name):
-            with contextlib.suppress(Refused):  # a user who may read may lack the right to list
+            with contextlib.suppress(Refused):  # a user who may read objects may lack the permission to list them
                 below = listings.first_key(client, folder)
         if below is None:
             raise
@@ -333,7 +351,8 @@ def _fetched_lines(files: list[dict[str, Any]]) -> Iterator[str]:
 
 @contextlib.contextmanager
 def report(lines: Callable[[], Iterator[str]], notes: Sequence[str] = (), *, quiet: bool) -> Iterator[None]:
-    """Print what was done, even if the rest fails, and then the notes."""
+    """On exit, print `lines` for the work done so far, even after an error. Then print the notices to standard
+    error."""
     try:
         yield
     finally:
@@ -356,14 +375,15 @@ def cat(name: str, version: str | None, encryption: dict[str, str], cluster: Nam
 
 @click.command()
 @click.argument("name", shell_complete=complete_name)
-@click.option("-r", "--recursive", is_flag=True, help="All keys that begin with BUCKET/PREFIX.")
+@click.option("-r", "--recursive", is_flag=True, help="Delete all keys that begin with BUCKET/PREFIX.")
 @version_option("Delete this version permanently.")
 @bypass_option
 @uses_object_port
 def rm(name: str, recursive: bool, version: str | None, bypass: bool, cluster: NamedCluster, as_json: bool) -> None:
-    """Delete BUCKET/KEY; a missing key is no error. With versioning, previous versions stay.
+    """Delete BUCKET/KEY. A missing key is not an error. With versioning, previous versions are kept.
 
-    With --recursive, a prefix without keys is no error, and the command stops at the first key that is refused.
+    With --recursive, a prefix without keys is not an error, and the command stops at the first key that it may not
+    delete.
     """
     refuse_version_of_many(version, recursive=recursive)
     with cluster.client() as client:
@@ -406,7 +426,7 @@ def stat(name: str, version: str | None, encryption: dict[str, str], cluster: Na
 
 
 def _fact_text(value: object) -> str:
-    """A value of JSON as text, without its absent parts."""
+    """Format a JSON value as text, and leave out its null fields."""
     if isinstance(value, dict):
         return ", ".join(f"{name}={_fact_text(one)}" for name, one in value.items() if one is not None)
     if isinstance(value, bool):

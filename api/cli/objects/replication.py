@@ -1,4 +1,4 @@
-"""`trilith replication`: keep a copy of a bucket in another store, and show how far that copy is behind."""
+"""`trilith replication`: replicates a bucket to another store, shows the replication lag, and verifies the replicas."""
 
 import shlex
 import time
@@ -42,7 +42,7 @@ from cluster.text import human_bytes, plural
 _NONE = BucketReplication(Configuration(rules=()), "", [], sends_kms=False)
 _POLL_S = 0.2
 _SAY_S = 30.0
-"""How often a waiting command says what it waits for."""
+"""How often a command that waits prints the state of the replication."""
 
 _PAUSED = "this cluster was restored, and replicates nothing until `trilith resume`"
 
@@ -61,11 +61,19 @@ _KINDS = {
 @click.command()
 @click.argument("bucket", type=BUCKET, shell_complete=complete_bucket)
 @click.argument("target", type=TEXT, required=False)
-@click.option("--prefix", type=PREFIX, help="Only keys that begin with this.")
-@click.option("--no-existing", is_flag=True, help="Leave out the versions that exist already.")
-@click.option("--no-deletes", is_flag=True, help="Leave out delete markers, so that the target keeps showing objects.")
-@click.option("--remove", is_flag=True, help="Stop replicating, to TARGET or to all targets. The replicas stay.")
-@click.option("--wait", is_flag=True, help="Return when the targets have everything; fail if one cannot get it.")
+@click.option("--prefix", type=PREFIX, help="Replicate only keys with this prefix.")
+@click.option("--no-existing", is_flag=True, help="Replicate only new versions, not the existing ones.")
+@click.option(
+    "--no-deletes",
+    is_flag=True,
+    help="Do not replicate delete markers, so that deleted objects stay visible at the target.",
+)
+@click.option(
+    "--remove", is_flag=True, help="Stop replicating, to TARGET or to all targets. Existing replicas are kept."
+)
+@click.option(
+    "--wait", is_flag=True, help="Wait until the targets are up to date, and fail if a target cannot catch up."
+)
 @uses_object_port
 def replicate(
     bucket: str,
@@ -80,11 +88,11 @@ def replicate(
 ) -> None:
     """Replicate a bucket to a target, or show its lag.
 
-    TARGET is a bucket in another store, which `trilith target add` has defined. Replication needs versioning, so the
-    command enables it. With BUCKET alone, show the rules and how far each target is behind.
+    TARGET is a bucket in another store, defined with `trilith target add`. Replication needs versioning, so the command
+    enables it. With only BUCKET, the command shows the rules and how far each target is behind.
     """
     if (no_existing or no_deletes or prefix is not None) and (target is None or remove):
-        raise click.UsageError("--prefix, --no-existing and --no-deletes describe a new rule for a TARGET")
+        raise click.UsageError("--prefix, --no-existing and --no-deletes apply only when you add a rule for a TARGET")
     name = target and target.removeprefix(ARN_PREFIX)
     with cluster.client() as client:
         present = _read(client, bucket)
@@ -109,9 +117,9 @@ def replicate(
 @click.argument("bucket", type=BUCKET, shell_complete=complete_bucket)
 @click.argument("target", type=TEXT, required=False)
 @click.option("--read", is_flag=True, help="Also download each replica, and compare its content.")
-@click.option("--repair", is_flag=True, help="Send again what is missing or different, and then compare again.")
+@click.option("--repair", is_flag=True, help="Resend missing or different versions, and then compare again.")
 @click.option("--overwrite", is_flag=True, help="With --repair, also replace objects that are newer at the target.")
-@click.option("--cancel", is_flag=True, help="End the comparison, and forget what it has found.")
+@click.option("--cancel", is_flag=True, help="Cancel the comparison, and discard its results.")
 @uses_object_port
 def verify(
     bucket: str,
@@ -125,8 +133,8 @@ def verify(
 ) -> None:
     """Compare BUCKET with its replicas, at TARGET or at all targets.
 
-    The command fails if a target lacks something. The cluster does the work, and goes on after an interruption or a
-    restart. The same command then waits for it again.
+    The command fails if a target lacks something. The comparison runs in the cluster, and continues after an
+    interruption or a restart. Run the same command again to wait for it.
     """
     if overwrite and not repair:
         raise click.UsageError("--overwrite needs --repair")
@@ -156,8 +164,8 @@ replication = Verbs(
             replicate,
             """Replicate BUCKET to TARGET.
 
-            TARGET is a bucket in another store, which `trilith target add` has defined. Replication needs versioning,
-            so the command enables it. If the rule exists already, what TARGET has lost is sent again.
+            TARGET is a bucket in another store, defined with `trilith target add`. Replication needs versioning, so
+            the command enables it. If the rule already exists, versions that are missing at TARGET are sent again.
             """,
             "bucket",
             click.Argument(["target"], type=TEXT),
@@ -166,7 +174,7 @@ replication = Verbs(
         "verify": verify,
         "remove": variant(
             replicate,
-            "Stop replicating BUCKET, to TARGET or to all. The replicas stay.",
+            "Stop replicating BUCKET, to TARGET or to all targets. Existing replicas are kept.",
             "bucket",
             "target",
             remove=True,
@@ -185,18 +193,20 @@ def _advances(link: LinkState) -> bool:
 
 
 def _sends_older(moment: float, link: LinkState) -> bool:
-    """Whether versions from before a moment are on their way. A verification has passed over them."""
+    """Return whether the link is still sending versions from before `moment`. A verification skips such pending
+    versions, so the command must wait for them."""
     return link.lag_s > time.monotonic() - moment and not (link.failed or link.error)
 
 
 def _check(client: Client, bucket: str) -> None:
-    """Have the links checked, so that no outdated state ends a wait."""
+    """Ask the steward to check the bucket's replication links again, so that a wait does not stop on outdated state."""
     with suppress_refused("AccessDenied"):
         _maybe_post(client, f"{bucket_path(bucket)}/replication/check")
 
 
 def _wait(client: Client, bucket: str, target: str | None, goes_on: Callable[[LinkState], bool]) -> BucketReplication:
-    """Wait for the link to a target, or for all."""
+    """Poll the replication state until `goes_on` is false for the link to `target`, or for all links, and return that
+    state."""
     say_at = time.monotonic() + _SAY_S
     with meter(in_bytes=False) as progress:
         while True:
@@ -214,7 +224,8 @@ def _wait(client: Client, bucket: str, target: str | None, goes_on: Callable[[Li
 
 
 def _require_complete(bucket: str, found: BucketReplication) -> None:
-    """Raises Refused (ReplicationFailed) unless the targets are known to have everything."""
+    """Check that the targets are known to have every version, and raise Refused (ReplicationFailed) with the reasons
+    otherwise."""
     links, enabled = found.links, {rule.target for rule in found.config.rules if rule.status == "Enabled"}
     faults = [f"the target {link.target!r} cannot be used" for link in links if link.error]
     if failed := sum(link.failed + link.left_out for link in links):
@@ -228,7 +239,8 @@ def _require_complete(bucket: str, found: BucketReplication) -> None:
 
 
 def _refill(client: Client, bucket: str, target: str) -> None:
-    """The search for existing versions skips those that were sent once, so only a repair fills a target again."""
+    """Start a verification with repair, to resend the versions that a target has lost. The search for existing versions
+    would skip them, because they were sent before."""
     if _maybe_post(client, _verification(bucket), VerifyRequest(target, repair=True)):
         say(f"comparing {shown(bucket)} with {shown(target)}, to send what is missing there")
     else:
@@ -236,7 +248,7 @@ def _refill(client: Client, bucket: str, target: str) -> None:
 
 
 def _maybe_post(client: Client, path: str, body: VerifyRequest | None = None) -> bool:
-    """False if the cluster is below level 4."""
+    """Send a POST request that needs feature level 4. Return False if the cluster is below that level."""
     try:
         (client.call("POST", path) if body is None else client.send_json("POST", path, body)).body()
     except Refused as error:
@@ -265,8 +277,11 @@ def _new_rule(target: str, prefix: str, *, existing: bool, markers: bool) -> Rul
 
 
 def _with(config: Configuration, new: Rule) -> Configuration:
-    """A rule replaces the one of the same id, or gets the highest priority. Rules of S3's first schema cannot stand
-    beside it, so they are rewritten."""
+    """Return the configuration with the rule `new`, which replaces a rule with the same id or else gets the highest
+    priority.
+
+    Rules in S3's original (V1) schema cannot be mixed with the new rule, so they are converted.
+    """
     rules = {
         rule.id: rule
         if rule.filter is not None
@@ -293,7 +308,8 @@ def _read(client: Client, bucket: str) -> BucketReplication:
 
 
 def _write(client: Client, bucket: str, present: BucketReplication, new: Configuration) -> None:
-    """A concurrent change is refused instead of being lost."""
+    """Store the new replication configuration, or delete it if it has no rules. A concurrent change is refused instead
+    of being overwritten."""
     path, headers = f"{bucket_path(bucket)}/replication", {"If-Match": f'"{present.tag}"'}
     if new.rules:
         response = client.send_json("PUT", path, new, headers=headers)
@@ -305,7 +321,8 @@ def _write(client: Client, bucket: str, present: BucketReplication, new: Configu
 
 
 def _write_with_versioning(client: Client, bucket: str, present: BucketReplication, new: Configuration) -> None:
-    """Versioning cannot be turned off again, so it is enabled only if nothing else is wrong."""
+    """Store the replication configuration, and enable versioning if the bucket needs it. Versioning cannot be turned
+    off again, so it is enabled only if nothing else is wrong."""
     try:
         _write(client, bucket, present, new)
     except Refused as error:
@@ -321,7 +338,7 @@ def _write_with_versioning(client: Client, bucket: str, present: BucketReplicati
 
 def _show(client: Client, bucket: str, found: BucketReplication, *, as_json: bool) -> None:
     failures, differences = [], []
-    with suppress_refused("AccessDenied"):  # a user who may not list the keys gets only the numbers
+    with suppress_refused("AccessDenied"):  # a user who may not list the keys sees only the counts
         if any(link.waiting for link in found.links):
             failures = decode(client.call("GET", f"{bucket_path(bucket)}/replication/failures"), Failures).failures
         if any(link.verification for link in found.links):
@@ -346,7 +363,8 @@ def _lines(
             lines.append(f"  the target cannot be used: {link.error}")
         if link.left_out:
             lines.append(
-                "  versions with SSE-C are never sent, and those with SSE-KMS only by an administrator's rules"
+                "  versions with SSE-C are never replicated, and versions with SSE-KMS only if an administrator has "
+                "set the rules"
             )
         lines += (f"  {one.key} ({one.version_id}): {one.error}" for one in failures if one.target == link.target)
         if link.verification is not None:
@@ -361,7 +379,7 @@ def _verified(bucket: str, state: VerificationState, differences: list[ReplicaDi
     counts += (f"{state.found[kind]:,} {words}" for kind, words in _KINDS.items() if kind in state.found)
     lines = [f"  {'verifying since' if state.running else 'verified'} {state.time}: {', '.join(counts)}"]
     for one in differences:
-        if one.kind == "waiting":  # the failures name their causes
+        if one.kind == "waiting":  # pending versions are already listed among the failures, with their causes
             continue
         name = f"{one.key} ({one.version_id})" if one.version_id else one.key
         lines.append("    " + ": ".join(filter(None, (name, _KINDS[one.kind], one.detail))))

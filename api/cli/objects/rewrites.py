@@ -1,4 +1,5 @@
-"""The options of `trilith bucket set` that concern a bucket's existing objects, and the lines that show them."""
+"""The `trilith bucket set` options that rewrite a bucket's existing objects, and the output for the plan and progress
+of a rewrite."""
 
 from collections.abc import Callable, Iterator
 from typing import Any
@@ -15,28 +16,29 @@ from api.protocols.rest.schema import RewritePlan, Rewriting
 from cluster.text import human_bytes, plural
 
 PLAIN_REMAINS = """\
-note: the objects are encrypted in the background; `trilith bucket show` has the progress. Even then:
+note: the objects are encrypted in the background; `trilith bucket show` shows the progress. Even afterwards:
   their old chunks stay on the disks for a day, small ones for up to 30 more, and in freed blocks until overwritten
   objects of up to 4 KiB stay readable in the members' logs, snapshots and freed pages, and in earlier backups
   their ETags and checksums, such as the MD5, stay readable in the metadata, and can confirm a guess of the content
-  uploads in progress are plain until they are completed; copies in other buckets and clusters stay plain"""
+  uploads in progress are unencrypted until they complete; copies in other buckets and clusters stay unencrypted"""
 
 
 def takes_rewrite[**P, R](function: Callable[P, R]) -> Callable[P, R]:
-    """The options `existing` and `plan`."""
-    text = "With --encrypt, --compress or --no-compress: also the objects that it has."
+    """Add the options --existing and --plan to a command."""
+    text = "With --encrypt, --compress or --no-compress: also convert the bucket's existing objects."
     existing = click.option("--existing", is_flag=True, help=text)
     return existing(plan_option(function))
 
 
 def encrypt_existing(client: Client, bucket: str) -> None:
-    """Start to encrypt the plain versions, and say what that leaves readable."""
+    """Start encrypting the bucket's unencrypted versions, and print which data remains readable afterwards."""
     client.call("PUT", f"{bucket_path(bucket)}/encryption/existing").body()
     say(PLAIN_REMAINS)
 
 
 def show_plan(client: Client, bucket: str, options: dict[str, object], *, as_json: bool) -> None:
-    """Print the plan for the query parameters in `options` that are not None."""
+    """Print the estimated size and duration of a rewrite. The values in `options` that are not None are sent as query
+    parameters."""
     query = {name: str(value) for name, value in options.items() if value is not None}
     if not query:
         raise click.UsageError("--plan needs --copies, --coded, or --encrypt --existing")
@@ -64,14 +66,14 @@ def _describe_plan(plan: RewritePlan) -> Iterator[str]:
 
 
 def describe_rewriting(found: dict[str, Any]) -> Iterator[str]:
-    """The lines for the rewrites in the description of a bucket; none if nothing is left to do."""
+    """Yield lines about the progress of a bucket's rewrite. Yield nothing if no rewrite is in progress."""
     if found.get("rewriting") is None:
         return
     progress = msgspec.convert(found["rewriting"], Rewriting)
     left = f"{plural(progress.left, 'version')} left, {human_bytes(progress.left_bytes)}"
     yield f"rewriting: {left}; {progress.done} done, {human_bytes(progress.done_bytes)}"
     if progress.obstacle:
-        yield f"  it waits: {shown(progress.obstacle)}"
+        yield f"  waiting: {shown(progress.obstacle)}"
     if progress.failed:
         yield f"  {progress.failed} failed, such as {shown(progress.failure)}"
 

@@ -1,4 +1,4 @@
-"""`trilith find` and `trilith du`: which objects there are, and how much space they use."""
+"""`trilith find` and `trilith du`: search for objects, and show how much space they use."""
 
 import sys
 import time
@@ -30,22 +30,31 @@ from metaraft.protocol.search import ANY, Filter
     cls=Renamed,
     formerly="--name",
     metavar="PATTERN",
-    help="Keys whose last part matches, such as '*.jpg'.",
+    help="Only keys whose last path component matches this pattern, such as '*.jpg'.",
 )
-@click.option("--path", type=TEXT, metavar="PATTERN", help="Whole keys that match, such as '2026/*/cat.*'.")
-@click.option("--larger", type=Size(), metavar="SIZE", help="Larger than 16M, 1G, ...")
-@click.option("--smaller", type=Size(), metavar="SIZE", help="Smaller than this.")
-@click.option("--older", type=Duration(), metavar="TIME", help="Stored longer ago than 12h, 30d, ...")
-@click.option("--newer", type=Duration(), metavar="TIME", help="Stored less long ago than this.")
-@click.option("--tag", "tags", type=TEXT, multiple=True, metavar="KEY=VALUE", help="Only with this tag.")
-@click.option("--meta", type=TEXT, multiple=True, metavar="KEY=VALUE", help="Only with this user metadata.")
-@click.option("--type", "content_type", type=TEXT, metavar="TYPE", help="A content type: image/png, 'image/*'.")
+@click.option(
+    "--path", type=TEXT, metavar="PATTERN", help="Only keys that match this pattern in full, such as '2026/*/cat.*'."
+)
+@click.option("--larger", type=Size(), metavar="SIZE", help="Only objects larger than this, such as 16M or 1G.")
+@click.option("--smaller", type=Size(), metavar="SIZE", help="Only objects smaller than this.")
+@click.option("--older", type=Duration(), metavar="TIME", help="Only objects older than this, such as 12h or 30d.")
+@click.option("--newer", type=Duration(), metavar="TIME", help="Only objects newer than this.")
+@click.option("--tag", "tags", type=TEXT, multiple=True, metavar="KEY=VALUE", help="Only objects with this tag.")
+@click.option("--meta", type=TEXT, multiple=True, metavar="KEY=VALUE", help="Only objects with this user metadata.")
+@click.option(
+    "--type",
+    "content_type",
+    type=TEXT,
+    metavar="TYPE",
+    help="Only objects with this content type, such as image/png or 'image/*'.",
+)
 @uses_object_port
 def find(where: str, cluster: NamedCluster, as_json: bool, **conditions: Any) -> None:
     """List objects by name, size, age, tags, metadata and type.
 
-    Prints the objects below BUCKET[/PREFIX] that meet all conditions, one BUCKET/KEY a line. A KEY without a value
-    matches every value. The command fails at the end if you may not read the tags or metadata of some objects.
+    Prints the objects below BUCKET[/PREFIX] that meet all conditions, one BUCKET/KEY per line. In --tag and --meta, a
+    KEY without a value matches every value. The command fails at the end if you may not read the tags or metadata of
+    some objects.
     """
     name, wanted, denied = names.parse(where), _filter(**conditions), 0
     found: list[ObjectEntry] = []
@@ -97,8 +106,8 @@ def _pairs(option: str, given: tuple[str, ...]) -> dict[str, str]:
 def du(where: str, cluster: NamedCluster, as_json: bool) -> None:
     """Show the number and the total size of objects.
 
-    Of each bucket, with previous versions; or of each folder and object directly below BUCKET[/PREFIX], without them.
-    Replicas are not counted.
+    Without an argument, the command shows each bucket, including previous versions. With BUCKET[/PREFIX], it shows each
+    folder and object directly below the prefix, without previous versions. Replicas are not counted.
     """
     with cluster.client() as client:
         counts, sizes = _levels(client, names.parse(where)) if where else _buckets(client)
@@ -114,7 +123,7 @@ def du(where: str, cluster: NamedCluster, as_json: bool) -> None:
 
 
 def _buckets(client: Client) -> tuple[Counter[str], Counter[str]]:
-    """The number and total size of the objects in each bucket, from the usage counters in the metadata."""
+    """Return the number and total size of the objects in each bucket, from the usage counters in the metadata."""
     counts, sizes = Counter[str](), Counter[str]()
     for bucket in listings.buckets(client):
         facts = objects.stat(client, names.Name(bucket.name, ""))
@@ -123,7 +132,7 @@ def _buckets(client: Client) -> tuple[Counter[str], Counter[str]]:
 
 
 def _levels(client: Client, where: names.Name) -> tuple[Counter[str], Counter[str]]:
-    """The usage of each folder and object directly below a prefix."""
+    """Return the object count and total size of each folder and object directly below a prefix."""
     counts, sizes = Counter[str](), Counter[str]()
     start = where.key.rfind("/") + 1
     for entry in listings.keys(client, where):

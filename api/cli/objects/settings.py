@@ -1,6 +1,6 @@
-"""`trilith tag` and `trilith cors`: tags, and which web sites may use a bucket from a browser.
+"""`trilith tag` and `trilith cors`: manage tags, and the CORS rules that let web sites access a bucket from a browser.
 
-The commands send and parse the XML documents of the settings that only the S3 API offers.
+Only the S3 API offers these settings, so the commands send and parse its XML documents.
 """
 
 import io
@@ -25,7 +25,7 @@ from api.client.progress import shown
 from cluster.errors import Corrupt, Refused, suppress_refused
 from cluster.text import decode_json, in_utf_8, plural
 
-_version = version_option("Of this version, not the current one.")
+_version = version_option("Use this version of the object instead of the current one.")
 
 _EXPIRES_S = 900  # long enough for a client whose clock is some minutes behind
 
@@ -44,7 +44,7 @@ def _tagged(name: str, version: str | None) -> names.Name:
 @_version
 @uses_object_port
 def show_tags(name: str, version: str | None, cluster: NamedCluster, as_json: bool) -> None:
-    """Print the tags of an object or a bucket, one KEY=VALUE a line."""
+    """Print the tags of an object or a bucket, one KEY=VALUE per line."""
     tags: dict[str, str] = {}
     with suppress_refused("NoSuchTagSet"):  # the error for a bucket without tags
         document = _request(find(*cluster), "GET", _tagged(name, version), "tagging")
@@ -94,12 +94,12 @@ def remove_tags(name: str, version: str | None, cluster: NamedCluster, as_json: 
 def cors() -> None:
     """Show, set and remove the CORS rules of a bucket.
 
-    They say which web sites may use it from a browser.
+    CORS rules specify which web sites may access the bucket from a browser.
     """
 
 
 class _Rule(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True, rename="pascal"):
-    """A rule in the JSON of the AWS CLI and console."""
+    """A CORS rule, in the JSON format of the AWS CLI and console."""
 
     allowed_methods: list[str]
     allowed_origins: list[str]
@@ -110,7 +110,8 @@ class _Rule(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True, rena
 
 
 class _Rules(msgspec.Struct, forbid_unknown_fields=True):
-    """The JSON of `aws s3api get-bucket-cors`. The console of AWS writes only the list."""
+    """A CORS configuration, in the JSON format of `aws s3api get-bucket-cors`. The AWS console uses the bare list of
+    rules instead."""
 
     rules: list[_Rule] = msgspec.field(name="CORSRules")
 
@@ -123,7 +124,7 @@ _ELEMENTS = {
     "ExposeHeaders": "ExposeHeader",
     "MaxAgeSeconds": "MaxAgeSeconds",
 }
-"""The XML element of each field in JSON."""
+"""Maps each JSON field of a CORS rule to the name of its XML element."""
 
 
 @cors.command("set")
@@ -131,7 +132,8 @@ _ELEMENTS = {
 @click.argument("file", shell_complete=complete_file)
 @uses_object_port
 def set_cors(bucket: str, file: str, cluster: NamedCluster, as_json: bool) -> None:
-    """Make FILE (or standard input, -) the CORS rules of BUCKET: JSON as for the AWS CLI, or XML."""
+    """Set the CORS rules of BUCKET from FILE (or - for standard input), which contains XML or the JSON of the AWS
+    CLI."""
     text = in_utf_8(read_document(file, "CORS rules"))
     document = text if text.lstrip().startswith(b"<") else _to_xml(text, file)
     _request(find(*cluster), "PUT", names.Name(bucket, ""), "cors", document)
@@ -139,7 +141,7 @@ def set_cors(bucket: str, file: str, cluster: NamedCluster, as_json: bool) -> No
 
 
 def _to_xml(text: bytes, file: str) -> bytes:
-    """The XML of a configuration in JSON. Raises Refused (MalformedCors)."""
+    """Convert a CORS configuration from JSON to XML. Raises Refused (MalformedCors) if the JSON is invalid."""
     try:
         rules = decode_json(text, list[_Rule]) if text.lstrip().startswith(b"[") else decode_json(text, _Rules).rules
     except ValueError as error:
@@ -159,8 +161,8 @@ def _to_xml(text: bytes, file: str) -> bytes:
 @click.argument("bucket", type=BUCKET, shell_complete=complete_bucket)
 @uses_object_port
 def show_cors(bucket: str, cluster: NamedCluster, as_json: bool) -> None:
-    """Print the CORS rules of BUCKET as JSON, which `set` accepts."""
-    del as_json  # it is JSON anyway
+    """Print the CORS rules of BUCKET as JSON, in the format that `trilith cors set` accepts."""
+    del as_json  # the output is always JSON
     document = _request(find(*cluster), "GET", names.Name(bucket, ""), "cors")
     print_json({"CORSRules": [_rule(element) for element in _parse_xml(document).iter("CORSRule")]})
 
@@ -199,9 +201,10 @@ def _request(access: Access, method: str, name: Name, setting: str, document: by
 
 
 def _parse_xml(document: bytes) -> ET.Element:
-    """The root of a document of the server, without its namespace. Raises Corrupt (BadAnswer)."""
+    """Parse an XML response, and return its root with the namespaces removed. Raises Corrupt (BadAnswer) if it is not
+    valid XML."""
     try:
-        root = ET.fromstring(document)  # noqa: S314 - from the cluster, and expat limits the expansion of entities
+        root = ET.fromstring(document)  # noqa: S314 - the XML comes from the cluster, and expat limits entity expansion
     except ET.ParseError as error:
         raise Corrupt("BadAnswer", f"the response of the server cannot be decoded: {error}") from error
     for element in root.iter():

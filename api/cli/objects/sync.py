@@ -1,13 +1,13 @@
-"""`trilith sync`: makes a prefix of a bucket equal to a folder, or a folder equal to a prefix.
+"""`trilith sync`: synchronizes a folder to a prefix of a bucket, or a prefix to a folder.
 
-A file and an object of the same size count as equal, without being read, in two cases:
+A file and an object of the same size count as identical, without being read, in two cases:
 
-* The file has the object's time. `sync` sets that time on the files that it downloads.
+* The file's modification time equals the object's creation time. `sync` sets that time on the files that it downloads.
 * In an upload, an earlier run has stored or compared the file, and neither the file nor the object has changed since
   (`equal_files`).
 
 Otherwise, and always with --checksum, the checksums are compared. A file that is older than its object may still differ
-from the object: a file restored from a backup is an example. Nothing is deleted until all transfers have succeeded.
+from the object, for example if it was restored from a backup. Nothing is deleted until all transfers have succeeded.
 
 An upload also stores each file whose object the cluster cannot read.
 
@@ -44,8 +44,8 @@ from cluster.errors import Refused
 from cluster.text import human_bytes
 
 LONG_UPLOAD_S = 150
-"""If a file changes during an upload that takes longer than this, it is stored again at once. After a shorter upload,
-the next run stores it (not measured)."""
+"""The upload duration above which a file that changed during its upload is uploaded again immediately. After a shorter
+upload, the next run of `sync` picks up the change (not measured)."""
 
 _STORES_MAX = 3
 
@@ -54,7 +54,7 @@ type Action = Literal["store", "fetch", "delete"]
 
 @dataclass(frozen=True)
 class Options:
-    """Options of the command line."""
+    """The command-line options of `trilith sync`."""
 
     checksum: bool
     delete: bool
@@ -63,7 +63,7 @@ class Options:
 
 @dataclass
 class Result:
-    """What was done, or would be done by a dry run."""
+    """The transfers and deletions that a sync has made, or that a dry run would make."""
 
     done: list[tuple[Action, str, int]] = field(default_factory=list)
     unchanged: int = 0
@@ -74,7 +74,9 @@ class Result:
 @click.argument("source", shell_complete=complete_name_or_file)
 @click.argument("target", shell_complete=complete_name_or_file)
 @click.option("--delete", is_flag=True, help="Delete from TARGET what SOURCE does not have.")
-@click.option("--checksum", is_flag=True, help="Compare all files by checksum; else those that may have changed.")
+@click.option(
+    "--checksum", is_flag=True, help="Compare all files by checksum, not only the files that may have changed."
+)
 @plan_option
 @uses_object_port
 def sync(
@@ -86,7 +88,8 @@ def sync(
     trilith sync FOLDER BUCKET/PREFIX
     trilith sync BUCKET/PREFIX FOLDER
 
-    After an interruption, the same command continues. Where FOLDER could be the name of a bucket, write ./FOLDER.
+    To resume after an interruption, run the same command again. If FOLDER could be mistaken for a bucket name, write
+    ./FOLDER.
     """
     options = Options(checksum, delete, plan)
     uploads = _is_upload(source, target)
@@ -118,7 +121,8 @@ def _lines(result: Result, *, plan: bool) -> Iterator[str]:
 
 
 def _is_upload(source: str, target: str) -> bool:
-    """Whether the source is the folder. Raises click.UsageError if that is not certain."""
+    """Return whether the source is the local folder and the target is the bucket. Raises click.UsageError if the
+    direction is ambiguous."""
     kinds = [_kind(source), _kind(target)]
     if None in kinds and kinds != [None, None]:
         known = next(kind for kind in kinds if kind)
@@ -134,7 +138,7 @@ def _is_upload(source: str, target: str) -> bool:
 
 
 def _kind(text: str) -> Literal["folder", "bucket"] | None:
-    """Whether the form of a name makes it a folder or a bucket. None if it could be either."""
+    """Classify an argument as a folder or a bucket by its syntax alone. Return None if it could be either."""
     if names.is_local_path(text):
         return "folder"
     return "bucket" if text.startswith(("s3://", "trilith://")) else None
@@ -143,14 +147,14 @@ def _kind(text: str) -> Literal["folder", "bucket"] | None:
 def upload(
     access: Access, client: Client, folder: Path, target: Name, options: Options, result: Result, progress: Meter
 ) -> None:
-    """Store the new and changed files of a folder, and note them in `result`."""
+    """Upload the new and changed files of a folder, and record them in `result`."""
     there = _objects_below(client, target, checked=True)
     files, left_out = files_below(folder, target, result.skipped)
     if options.delete and not files and not result.skipped.errors and there:
         raise Refused(
             "EmptyFolder",
-            f"{folder} has no files, perhaps because its disk is not mounted; nothing was "
-            f"deleted. `trilith rm -r {target}` deletes all",
+            f"{folder} has no files, perhaps because its drive is not mounted; nothing was deleted. "
+            f"To delete all objects, run `trilith rm -r {target}`",
         )
     kept = KeptEncryption(client, target.bucket)
     with equal_files(access.endpoint, folder, target, read_only=options.plan) as equal:
@@ -181,7 +185,8 @@ def upload(
 def _store(
     access: Access, client: Client, file: Path, name: Name, progress: Meter, equal: EqualFiles, headers: dict[str, str]
 ) -> None:
-    """Store a file, and again if it changed during a long upload. Raises Refused (FileChanged)."""
+    """Upload a file, and upload it again if it changed during a long upload. Raises Refused (FileChanged) if it changed
+    during every attempt."""
     for _ in range(_STORES_MAX):
         before, started = facts_of(file), time.monotonic()
         stored = multipart.put_file(access, client, file, name, progress, headers, multipart.UploadOptions(), say)
@@ -191,7 +196,7 @@ def _store(
             equal.add(before, name.key, stored["etag"])
         if is_same or time.monotonic() - started < LONG_UPLOAD_S:
             return
-    raise Refused("FileChanged", f"{file} changed whenever it was stored; sync it later")
+    raise Refused("FileChanged", f"{file} changed during every upload attempt; sync it later")
 
 
 def _is_uploaded(
@@ -232,7 +237,8 @@ def _download(client: Client, source: Name, folder: Path, options: Options, resu
         result.done.append(("fetch", str(file), entry.size))
 
     fetch_each(list(there), prefix, folder, result.skipped, fetch)
-    if options.delete and not result.skipped.errors and folder.is_dir():  # a dry run does not create it
+    # The folder may not exist, because a dry run does not create it.
+    if options.delete and not result.skipped.errors and folder.is_dir():
         _delete_files(folder, kept, options, result)
 
 
@@ -246,19 +252,20 @@ def _is_downloaded(client: Client, bucket: str, entry: ObjectEntry, file: Path, 
 
 
 def _delete_files(folder: Path, kept: list[Path], options: Options, result: Result) -> None:
-    """Delete all other files below the folder, and the folders that this leaves empty."""
+    """Delete the files below the folder that are not in `kept`, and the folders that this leaves empty."""
 
     def leave_out(error: OSError) -> None:
         say(f"left out: {shown(str(error.filename))} ({error.strerror})")
 
-    needed = {file.resolve() for file in kept}  # a link may lead to another place in the folder
-    alike = {folded(file): file for file in needed}  # the folder may list a name in another Unicode form
+    needed = {file.resolve() for file in kept}  # a link may point to another file in the same folder
+    # The file system may list a name in a different Unicode normalization form.
+    alike = {folded(file): file for file in needed}
 
     def is_needed(file: Path) -> bool:
         twin = alike.get(folded(file))
         return file in needed or (twin is not None and twin.exists() and twin.samefile(file))
 
-    plan = [  # plan first, because a deletion could break links
+    plan = [  # lists all files first, because a deletion could break links
         (root, [file for file in map(root.joinpath, files) if file.is_file() and not is_needed(file.resolve())])
         for root, _, files in folder.walk(top_down=False, on_error=leave_out)
     ]

@@ -1,4 +1,5 @@
-"""`trilith thaw`: restores objects from an archive class. The word `restore` is taken by backups."""
+"""`trilith thaw`: restores objects from an archive storage class. It is not called `restore`, because backups use that
+name."""
 
 import click
 import msgspec
@@ -18,13 +19,17 @@ from metaraft.protocol.commands.lifecycle import RESTORE_DAYS_MAX
 @click.command()
 @click.argument("name", metavar="BUCKET/KEY", shell_complete=complete_name)
 @click.option(
-    "--days", type=click.IntRange(1, RESTORE_DAYS_MAX), default=7, show_default=True, help="How long it is readable."
+    "--days",
+    type=click.IntRange(1, RESTORE_DAYS_MAX),
+    default=7,
+    show_default=True,
+    help="Number of days for which the object stays readable.",
 )
-@click.option("-r", "--recursive", is_flag=True, help="All archived objects below BUCKET/PREFIX.")
+@click.option("-r", "--recursive", is_flag=True, help="Thaw all archived objects below BUCKET/PREFIX.")
 @version_option()
 @uses_object_port
 def thaw(name: str, days: int, recursive: bool, version: str | None, cluster: NamedCluster, as_json: bool) -> None:
-    """Make an object in an archive readable for some days."""
+    """Make an object in an archive storage class readable for a number of days."""
     where = object_or_prefix(name, version, recursive=recursive)
     with cluster.client() as client:
         count, until = _restore_below(client, where, days) if recursive else (1, _restore(client, where, days))
@@ -37,17 +42,18 @@ def thaw(name: str, days: int, recursive: bool, version: str | None, cluster: Na
 
 
 def _restore(client: Client, name: names.Name, days: int) -> str:
-    """Returns the end of the restore."""
+    """Restore one archived object for `days`, and return the time at which the restored copy expires."""
     query = {"key": name.key, "days": str(days), **version_query(name)}
     response = client.call("POST", f"{bucket_path(name.bucket)}/restore", query=query)
     return decode(response, dict[str, str])["restored_until"]
 
 
 def _restore_below(client: Client, prefix: names.Name, days: int) -> tuple[int, str | None]:
-    """Returns the number of restored objects, and the earliest end."""
+    """Restore all archived objects below a prefix. Return their number, and the earliest time at which a restored copy
+    expires."""
     count, first = 0, None
     for entry in listings.keys(client, prefix):
-        if entry.storage_class is msgspec.UNSET:  # STANDARD
+        if entry.storage_class is msgspec.UNSET:  # the STANDARD class, which is never an archive
             continue
         try:
             until = _restore(client, names.Name(prefix.bucket, entry.key), days)

@@ -1,4 +1,4 @@
-"""`trilith uploads`: multipart uploads in progress."""
+"""`trilith uploads`: lists and aborts multipart uploads in progress."""
 
 import click
 
@@ -20,7 +20,7 @@ def uploads() -> None:
 @click.argument("name", shell_complete=complete_name)
 @uses_object_port
 def ls(name: str, cluster: NamedCluster, as_json: bool) -> None:
-    """List uploads of BUCKET[/PREFIX]: time of creation, id, key."""
+    """List the unfinished uploads in BUCKET[/PREFIX], with their creation time, id and key."""
     found = listings.uploads(cluster.client(), names.parse(name))
     if as_json:
         print_json({"uploads": list(found)})

@@ -27,15 +27,18 @@ _RETRY_S = 1.0
 @click.option(
     "--since",
     metavar="WHEN",
-    help="Begin in the past: 10m, 2026-01-31T12:00:00Z, the cursor of a change, or start (all that the feed has).",
+    help=(
+        "Start in the past: at a time (10m, 2026-01-31T12:00:00Z), at the cursor of a change, "
+        "or with `start` at the oldest change in the feed."
+    ),
 )
-@click.option("--no-wait", is_flag=True, help="End after the changes that have happened so far.")
+@click.option("--no-wait", is_flag=True, help="Exit after printing the changes that have happened so far.")
 @uses_object_port
 def watch(name: str, since: str | None, no_wait: bool, cluster: NamedCluster, as_json: bool) -> None:
     """Print the changes of a bucket's objects as they happen.
 
-    It switches the bucket's change feed on if necessary, and misses no change while the cluster is unreachable. With
-    --json, each change is one line, and has the cursor for --since.
+    The command turns on the bucket's change feed if necessary. No change is missed while the cluster is unreachable.
+    With --json, each change is one line, which includes the cursor for --since.
     """
     where = names.parse(name)
     with cluster.client() as client:
@@ -44,16 +47,16 @@ def watch(name: str, since: str | None, no_wait: bool, cluster: NamedCluster, as
 
 
 def switch_feed(client: Client, bucket: str, *, on: bool) -> BucketFeed:
-    """Switch the feed of a bucket on or off."""
+    """Turn the change feed of a bucket on or off, and return its new state."""
     return decode(client.send_json("PUT", f"{bucket_path(bucket)}/feed", {"feed": on}), BucketFeed)
 
 
 def describe_feed(found: BucketFeed) -> str:
-    """One line for the feed of a bucket."""
+    """Format the state of a bucket's change feed as one line."""
     if not found.feed:
         return "change feed off"
     reason = "" if found.switched else f" for {', '.join(found.targets) or 'edges'}"
-    full = "; it is full, so the objects cannot be changed" if found.full else ""
+    full = "; the feed is full, so writes to the bucket are refused" if found.full else ""
     since = "" if found.since is None else f", with all changes since {found.since}"
     return shown(f"change feed on{reason}{since}{full}")
 
@@ -65,7 +68,7 @@ def _first_page(client: Client, where: names.Name, since: str | None) -> ChangeP
         if error.code != "FeedOff" or since is not None:
             raise
     message = (
-        f"the change feed of the bucket {where.bucket!r} is off, and switching it on needs the right "
+        f"the change feed of the bucket {where.bucket!r} is off, and switching it on needs the permission "
         f"s3:PutBucketNotification; its owner can run `trilith bucket set {where.bucket} --feed`"
     )
     with refused_as("AccessDenied", "AccessDenied", message):
@@ -75,7 +78,8 @@ def _first_page(client: Client, where: names.Name, since: str | None) -> ChangeP
 
 
 def _absolute(since: str) -> str:
-    """A time in UTC, or the text itself if it is no time. The server reads cursors and the word `start`."""
+    """Convert a time in --since to UTC. Other text is returned unchanged, because the server parses cursors and
+    `start`."""
     time_ms = read_time(since, takes_day=True)
     return since if time_ms is None else iso_time(time_ms)
 

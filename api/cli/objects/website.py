@@ -28,11 +28,13 @@ _INDEX, _ERROR = "index.html", "404.html"
 @click.argument(
     "folder", metavar="[DIR]", type=click.Path(exists=True, file_okay=False, path_type=Path), required=False
 )
-@click.option("--index", type=TEXT, metavar="NAME", help=f"The page of each folder; default: {_INDEX}.")
-@click.option("--error", type=TEXT, metavar="KEY", help=f"The page for errors; default: {_ERROR}, if DIR has it.")
+@click.option("--index", type=TEXT, metavar="NAME", help=f"The index page of each folder (default: {_INDEX}).")
+@click.option("--error", type=TEXT, metavar="KEY", help=f"The error page (default: {_ERROR}, if DIR has it).")
 @click.option("--delete", is_flag=True, help="Delete the objects that DIR does not have.")
-@click.option("--public", is_flag=True, help="Make a bucket public although it has objects already.")
-@click.option("--off", is_flag=True, help="Stop serving the website. The objects and their access stay.")
+@click.option("--public", is_flag=True, help="Make the bucket public even if it already has objects.")
+@click.option(
+    "--off", is_flag=True, help="Stop serving the website. The objects and their access settings are not changed."
+)
 @uses_object_port
 def website(
     bucket: str,
@@ -47,12 +49,12 @@ def website(
 ) -> None:
     """Publish a folder as a website, or show the website of BUCKET.
 
-    With DIR, the bucket is made if it is missing, becomes public, and gets the new and changed files. Everybody can
-    then read and list all of it.
+    With DIR, the command creates the bucket if necessary, makes it public, and uploads the new and changed files.
+    Everybody can then read and list the entire bucket.
     """
     changes = folder is not None or index is not None or error is not None or public
     if off and (changes or delete):
-        raise click.UsageError("--off goes without DIR and without other options")
+        raise click.UsageError("--off cannot be combined with DIR or other options")
     if delete and folder is None:
         raise click.UsageError("--delete needs DIR")
     access, path, result = find(*cluster), f"{bucket_path(bucket)}/website", Result()
@@ -81,32 +83,36 @@ def website(
 
 
 def _current(client: Client, bucket: str) -> tuple[bool, Website | None]:
-    """Whether the bucket exists, and its website."""
+    """Return whether the bucket exists, and its website configuration if it has one."""
     with suppress_refused("NoSuchBucket"):
         return True, decode(client.call("GET", f"{bucket_path(bucket)}/website"), WebsiteReport).website
     return False, None
 
 
 def _wanted(current: Website | None, folder: Path | None, index: str | None, error: str | None) -> Website:
-    """The website with what the options change. Its rules stay. Raises Refused."""
+    """Return the website configuration with the changes from the options. The redirect rules are kept.
+
+    Raises Refused if the folder has no index page (NoIndexPage), or if the configuration is invalid.
+    """
     current = current or Website()
     index, error = index or current.index or _INDEX, error or current.error
     if folder is not None:
         if not (folder / index).is_file():
-            raise Refused("NoIndexPage", f"{folder} has no {index}; name the folder of the built site, or give --index")
+            raise Refused("NoIndexPage", f"{folder} has no {index}; give the folder of the built site, or use --index")
         error = error or (_ERROR if (folder / _ERROR).is_file() else None)
     return checked(Website(index, error, current.rules))
 
 
 def _make_public(client: Client, bucket: str, *, confirmed: bool) -> None:
-    """Raises Refused (BucketNotEmpty) instead of publishing objects that were private."""
+    """Make the bucket publicly readable. Raises Refused (BucketNotEmpty) if that would expose private objects and
+    `confirmed` is not set."""
     path = bucket_path(bucket)
     found = decode(client.call("GET", f"{path}/access"), dict[str, Any])
     if found["access"] == "public-read":
         return
     if not confirmed:
         if any(exposure["certain"] for exposure in found.get("still_public", ())):
-            return  # its own policy says what is public
+            return  # the bucket's own policy or ACL already defines what is public
         if decode(client.call("GET", path), dict[str, Any])["objects"]:
             message = f"the bucket {bucket!r} has objects that are not public; --public lets everybody read them all"
             raise Refused("BucketNotEmpty", message)
@@ -116,7 +122,7 @@ def _make_public(client: Client, bucket: str, *, confirmed: bool) -> None:
 def _described(bucket: str, website: Website | None, urls: list[str]) -> str:
     if website is None:
         return f"{shown(bucket)} is not a website"
-    lines = urls or ["no host name serves it: add one to s3.websites in cluster.toml"]
+    lines = urls or ["no host name serves this website: add one to s3.websites in cluster.toml"]
     if website.redirect_all is not None:
         lines.append(f"  redirects all requests to {website.redirect_all.host}")
     else:

@@ -1,4 +1,4 @@
-"""`trilith certificate`: shows and replaces the certificate that all hosts show to clients."""
+"""`trilith certificate`: shows and replaces the TLS certificate that all hosts serve to clients."""
 
 from pathlib import Path
 
@@ -41,10 +41,10 @@ def list_certificate(directory: str | None, as_json: bool) -> None:
 @click.argument("key", type=_FILE)
 @dir_option("the cluster")
 def set_certificate(chain: Path, key: Path, directory: str | None) -> None:
-    """Give all hosts a CERTIFICATE of your own and its private KEY, both PEM files.
+    """Install your own CERTIFICATE and its private KEY, both PEM files, on all hosts.
 
-    New connections use it at once. If the cluster had no certificate, this opens the S3 port to other machines,
-    unless the --address of `trilith server` keeps that port private.
+    New connections use the certificate immediately. If the cluster had no certificate, this opens the S3 port to other
+    machines, unless the --address of `trilith server` keeps that port private.
     """
     config = config_of(directory)
     sharing = Sharing(config)
@@ -54,15 +54,18 @@ def set_certificate(chain: Path, key: Path, directory: str | None) -> None:
 
 @certificate.command()
 @click.argument("names", metavar="[NAME]...", nargs=-1)
-@click.option("--new-authority", is_flag=True, help="Also replace the authority; clients must then trust the new one.")
+@click.option(
+    "--new-authority", is_flag=True, help="Also replace the cluster's CA. Clients must then trust the new CA."
+)
 @dir_option("the cluster")
 def renew(names: tuple[str, ...], new_authority: bool, directory: str | None) -> None:
-    """Let the cluster issue the certificate, valid for its present names and each NAME or address."""
+    """Issue a new certificate from the cluster's own CA, valid for the current names and for each additional NAME or
+    address."""
     config = config_of(directory)
     sharing, folder = Sharing(config), _folder(config)
     is_own = public.has_authority(folder)
     if not is_own and _present_file(config) is not None and not (new_authority and names):
-        message = "another authority has issued the certificate: use `trilith certificate set`, or --new-authority NAME"
+        message = "the certificate was issued by an external CA: use `trilith certificate set`, or --new-ca NAME"
         raise Refused("NoAuthority", message)
     if not names and not is_own:
         raise click.UsageError("give a NAME for the certificate, such as s3.example.com")
@@ -74,7 +77,7 @@ def renew(names: tuple[str, ...], new_authority: bool, directory: str | None) ->
         public.extend(folder)
     _spread(config, sharing)
     if new_authority:
-        say("Clients and edges that trust only the former authority fail at their next connection.")
+        say("Clients and edges that trust only the previous CA will fail at their next connection.")
         say("Give each edge a new token: `trilith edge remove NAME`, then `trilith edge add NAME`.")
 
 
@@ -96,8 +99,8 @@ def _spread(config: Config, sharing: Sharing) -> None:
     is_open = config.s3.public_listen or any(api.tls_cert or api.insecure_listen for api in config.api)
     if not is_open and is_private_server(config):
         say(
-            "the server does not listen on all addresses, so its S3 port stays as it is, without this certificate. "
-            "`trilith settings set s3.public_listen=0.0.0.0` opens that port to other machines, with TLS"
+            "the server does not listen on all addresses, so its S3 port stays unchanged and does not use this "
+            "certificate. `trilith settings set s3.public_listen=0.0.0.0` opens that port to other machines, with TLS"
         )
     elif not is_open:
         warning = plain_port_warning(config)
@@ -129,9 +132,9 @@ def _show(config: Config, *, as_json: bool = False) -> None:
     click.echo(f"names    {', '.join(names)}")
     click.echo(f"issuer   {issuer}")
     if is_own:
-        unlimited = "none; `trilith certificate renew --new-authority` limits the authority to the cluster's names"
+        unlimited = "none; `trilith certificate renew --new-ca` restricts the CA to the cluster's names"
         click.echo(f"limits   {unlimited if limits is None else ', '.join([*limits, 'private addresses'])}")
-    renewal = "; it renews itself before that" if is_own else ""
+    renewal = "; it is renewed automatically before then" if is_own else ""
     click.echo(f"expires  {found.not_valid_after_utc:%Y-%m-%d}{renewal}")
     if advice := advice_for_clients(config, own_host(config)):
         say(advice)

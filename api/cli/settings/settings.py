@@ -34,11 +34,11 @@ def settings() -> None:
 
 
 @settings.command("list")
-@click.option("--all", "with_defaults", is_flag=True, help="Also the settings that have their default.")
+@click.option("--all", "with_defaults", is_flag=True, help="Also list the settings that have their default value.")
 @dir_option("the cluster")
 @json_option
 def list_settings(with_defaults: bool, directory: str | None, as_json: bool) -> None:
-    """List the shared settings as this host has them. `trilith status` names a host that differs."""
+    """List the shared settings, with this host's values. `trilith status` reports any host whose settings differ."""
     shown = shown_settings(config_of(directory), with_defaults=with_defaults)
     if as_json:
         print_json(shown)
@@ -65,7 +65,8 @@ def set_settings(assignments: tuple[str, ...], file: Path | None, no_wait: bool,
     """
     if not assignments and file is None:
         raise click.UsageError("give KEY=VALUE or --file; `trilith settings list --all` shows the keys")
-    sections = {} if file is None else read_sections(file.read_bytes(), file)  # perhaps only root can read it
+    # Read before dropping privileges, because the file may be readable only by root.
+    sections = {} if file is None else read_sections(file.read_bytes(), file)
     config, values = config_of(directory), dict[str, Any]()
     for name, section in sections.items():
         if isinstance(section, dict):
@@ -81,7 +82,9 @@ def set_settings(assignments: tuple[str, ...], file: Path | None, no_wait: bool,
         values[key] = parse_value(text, 0 if key.startswith(("limits.", "timings.")) else setting_value(config, key))
     for key, value in values.items():
         warn(
-            f"{key} has a variable, which is not replaced" if has_placeholder(str(value)) else size_warning(str(value))
+            f"{key} seems to contain a variable, which is not expanded"
+            if has_placeholder(str(value))
+            else size_warning(str(value))
         )
     _change(config, values, no_wait=no_wait)
 
@@ -91,13 +94,14 @@ def set_settings(assignments: tuple[str, ...], file: Path | None, no_wait: bool,
 @_no_wait_option
 @dir_option("the cluster")
 def remove_settings(keys: tuple[str, ...], no_wait: bool, directory: str | None) -> None:
-    """Return settings to their defaults on all hosts."""
+    """Reset settings to their defaults on all hosts."""
     config = config_of(directory)
     _change(config, dict.fromkeys(_known(config, key) for key in keys), no_wait=no_wait)
 
 
 def parse_value(text: str, present: object) -> Any:
-    """A value from the command line, where text needs no quotes and a list no brackets. `present` shows the type."""
+    """Parse a setting's value from the command line, where strings need no quotes and lists need no brackets. The
+    current value, `present`, determines the type."""
     is_text, is_list = present is None or isinstance(present, str), isinstance(present, list | tuple)
     try:
         value = tomllib.loads(f"value = {text}")["value"]
@@ -105,13 +109,14 @@ def parse_value(text: str, present: object) -> Any:
         value = text
     if is_list and not isinstance(value, list):
         text = value if isinstance(value, str) else text
-        separator = ";" if "=" in text else ","  # a DN has commas
+        separator = ";" if "=" in text else ","  # LDAP DNs contain commas, so a list of DNs is separated by semicolons
         return [part.strip() for part in text.split(separator) if part.strip()]
     return text if is_text and not isinstance(value, str) else value
 
 
 def _known(config: Config, key: str) -> str:
-    """The present name of a key. Raises Refused (BadConfig)."""
+    """Validate a setting's key, and return its current name if it was renamed. Raises Refused (BadConfig) for an
+    unknown key."""
     section, _, name = key.rpartition(".")
     if name in RENAMED.get(section, {}):
         return f"{section}.{RENAMED[section][name]}"
@@ -123,7 +128,7 @@ def _known(config: Config, key: str) -> str:
 
 
 def _change(config: Config, values: dict[str, Any], *, no_wait: bool) -> None:
-    change_settings(config, values, write=False)  # refuse a bad value before anything is connected
+    change_settings(config, values, write=False)  # rejects an invalid value before connecting to the cluster
     sharing = Sharing(config)
     wanted = change_settings(config, values, write=False)
     if wanted.sign_in_warning != config.sign_in_warning:
@@ -133,9 +138,9 @@ def _change(config: Config, values: dict[str, Any], *, no_wait: bool) -> None:
     restarts = None if no_wait else Restarts(config)
     sharing.publish({SETTING + key: msgspec.json.encode(value) for key, value in values.items()})
     if len(config.api) == 1 and not sharing.is_shared:
-        say("this host has one API process, so it responds to no client for a few seconds")
+        say("this host has only one API process, so clients get no response for a few seconds while it restarts")
     if (wanted.limits, wanted.timings) != (config.limits, config.timings):
-        say("members and disks use limits and timings from their next start on: restart one host at a time")
+        say("members and disks apply new limits and timings only at their next start: restart one host at a time")
     sharing.finish(restarts)
     click.echo(f"changed {_names(values)}")
 

@@ -1,7 +1,7 @@
-"""`trilith completion`: the script with which a shell completes commands, options, buckets and keys.
+"""`trilith completion`: prints the shell script that completes commands, options, buckets and keys.
 
-The scripts are click's, with three changes for keys: bash gets special characters escaped, words that bash splits at
-colons are joined, and no shell adds a space after a slash.
+The scripts come from click, with three changes for object keys: special characters are escaped for bash, words that
+bash splits at colons are rejoined, and no shell adds a space after a slash.
 """
 
 import re
@@ -21,10 +21,11 @@ class _Bash(BashComplete):
     )
 
     _kept = ""
-    """The word up to its last colon: bash replaces only what follows."""
+    """The part of the current word up to its last colon. bash replaces only the text after that colon."""
 
     def get_completion_args(self) -> tuple[list[str], str]:
-        """The words before the cursor and the one at it. bash passes `s3://box` as `s3`, `:` and `//box`."""
+        """Return the words before the cursor, and the word at the cursor. Words are rejoined, because bash splits
+        `s3://box` into `s3`, `:` and `//box`."""
         args, incomplete = super().get_completion_args()
         words: list[str] = []
         for before, word in pairwise(["", *args, incomplete]):
@@ -36,7 +37,7 @@ class _Bash(BashComplete):
         return words[:-1], words[-1]
 
     def format_completion(self, item: CompletionItem[str]) -> str:
-        """A line for the script, with the value as it is written on a command line."""
+        """Format one completion as a line for the bash script, with shell metacharacters escaped."""
         return f"{item.type},{_SPECIAL.sub(r'\\\1', item.value.removeprefix(self._kept))}"
 
 
@@ -55,9 +56,9 @@ class _Zsh(ZshComplete):
 @click.command()
 @click.argument("shell", type=click.Choice(["bash", "zsh", "fish"]))
 def completion(shell: str) -> None:
-    """Print the script for completion in a shell.
+    """Print a shell completion script.
 
-    It completes commands, options, buckets and keys.
+    The script completes commands, options, buckets and keys.
 
     \b
     bash: trilith completion bash > ~/.local/share/bash-completion/completions/trilith

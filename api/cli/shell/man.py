@@ -1,4 +1,4 @@
-"""`trilith man`: the manual page, made from the commands and their options. Source: man(7)."""
+"""`trilith man`: generates the manual page from the commands and their options. Source: man(7)."""
 
 import re
 import textwrap
@@ -49,20 +49,20 @@ def _page(root: click.Command) -> Iterator[str]:
     yield ".SH COMMANDS"
     yield from _commands(click.Context(root, info_name="trilith", resilient_parsing=True))
     yield ".SH ENVIRONMENT"
-    yield "A command uses the first cluster that is given by:"
+    yield "A command uses the first cluster that it finds, in this order:"
     for number, choice in enumerate(WHICH_CLUSTER, 1):
         yield f".IP {number}. 4"
         yield from _wrapped(choice)
     yield ".PP"
-    yield from _wrapped("AWS_CA_BUNDLE has the certificate authorities for an HTTPS endpoint.")
+    yield from _wrapped("AWS_CA_BUNDLE is a file with the CA certificates to trust for an HTTPS endpoint.")
 
 
 def _commands(context: click.Context) -> Iterator[str]:
-    """All commands below a group, each with its options."""
+    """Yield the roff lines for all commands of a group, recursively, each with its options."""
     group = context.command
     assert isinstance(group, click.Group)
     for name in group.list_commands(context):
-        if name == "chaos":  # it is for developers, and has pages of options
+        if name == "chaos":  # chaos is for developers, and its many options would fill pages
             yield ".SS trilith chaos"
             yield from _wrapped("Fault injection, simulation and benchmarks. See trilith chaos --help.")
             continue
@@ -107,6 +107,6 @@ def _wrapped(text: str) -> Iterator[str]:
 
 
 def _escaped(text: str) -> str:
-    """Text without control characters of roff."""
+    """Escape the characters that have a special meaning in roff."""
     text = text.replace("\\", r"\e").replace("-", r"\-").replace('"', r"\(dq")
     return r"\&" + text if text.startswith((".", "'")) else text

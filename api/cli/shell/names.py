@@ -1,4 +1,5 @@
-"""Completes buckets and keys from the cluster that the command would use. Silent on errors, and limited in time."""
+"""Shell completion of bucket names and keys, from the cluster that the command would use. Errors are ignored, and the
+lookup has a short timeout."""
 
 import contextlib
 import threading
@@ -16,27 +17,28 @@ _FILE: Items = [CompletionItem("", type="file")]
 
 
 def complete_bucket(ctx: click.Context, _: click.Parameter, incomplete: str) -> Items:
-    """Names of buckets."""
+    """Return the completions for a bucket name."""
     return _items(_find(ctx, incomplete, only_buckets=True))
 
 
 def complete_name(ctx: click.Context, _: click.Parameter, incomplete: str) -> Items:
-    """BUCKET/KEY, one level at a time."""
+    """Return the completions for BUCKET/KEY, one path level at a time."""
     return _items(_find(ctx, incomplete))
 
 
 def complete_file(_ctx: click.Context, _: click.Parameter, _incomplete: str) -> Items:
-    """Names of files, by the shell."""
+    """Let the shell complete a file name."""
     return _FILE
 
 
 def complete_folder(_ctx: click.Context, _: click.Parameter, _incomplete: str) -> Items:
-    """Names of folders, by the shell."""
+    """Let the shell complete a folder name."""
     return [CompletionItem("", type="dir")]
 
 
 def complete_name_or_file(ctx: click.Context, parameter: click.Parameter, incomplete: str) -> Items:
-    """BUCKET/KEY, or names of files if nothing in the cluster begins like this."""
+    """Return the completions for BUCKET/KEY, or let the shell complete a file name if nothing in the cluster
+    matches."""
     return (not incomplete.startswith(("/", ".", "~")) and complete_name(ctx, parameter, incomplete)) or _FILE
 
 
@@ -48,7 +50,8 @@ def _find(ctx: click.Context, incomplete: str, *, only_buckets: bool = False) ->
     found: list[str] = []
 
     def search() -> None:
-        # Without a cluster, a key or the right there is nothing to complete. The context has --profile.
+        # Ignore all errors: without a cluster, a key or the permission to list, there is nothing to complete. The click
+        # context is entered because it holds --profile.
         with contextlib.suppress(Exception), ctx.scope(cleanup=False):
             found.extend(_search(ctx.params.get("directory"), ctx.params.get("endpoint"), incomplete, only_buckets))
 
@@ -57,7 +60,8 @@ def _find(ctx: click.Context, incomplete: str, *, only_buckets: bool = False) ->
 
 
 def _within(seconds: float, act: Callable[[], None]) -> None:
-    """Run a function in a daemon thread, and wait at most `seconds` for it. A slower thread ends with the process."""
+    """Run a function in a daemon thread, and wait at most `seconds` for it. If it takes longer, the thread is abandoned
+    until the process exits."""
     thread = threading.Thread(target=act, daemon=True)
     thread.start()
     thread.join(seconds)

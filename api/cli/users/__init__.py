@@ -1,1 +1,1 @@
-"""Commands for access control: users, keys, policies, and links for those who have no key."""
+"""Commands for access control: users, keys, policies, and share links for people without an access key."""

@@ -45,10 +45,10 @@ from metaraft.protocol.queries.chunks import GetSpace
 from metaraft.protocol.queries.users import GetAccessKey, ListUsers
 
 FORMER_MAX = 8
-"""The most previous keys that the file may have."""
+"""The maximum number of previous keys in the cluster key file."""
 
 _BATCH = 1000
-"""The number of secrets in one command. This is the most that the metadata accepts."""
+"""The number of secrets that one metadata command re-encrypts. This is the maximum that the state machine accepts."""
 
 
 @click.group(cls=Verbs)
@@ -60,7 +60,8 @@ def cluster_key() -> None:
 @dir_option("the cluster")
 @json_option
 def show(directory: str | None, as_json: bool) -> None:
-    """List the cluster keys of this host, by a hash of each, once all its API processes use them."""
+    """List the ids (hashes) of this host's cluster keys. The command first waits until all API processes of this host
+    have loaded the keys."""
     config = config_of(directory)
     wait_until_loaded(config)
     keys = read_cluster_keys(_file(config))
@@ -69,19 +70,20 @@ def show(directory: str | None, as_json: bool) -> None:
         following = keys.next and key_id(keys.next).hex()
         print_json({"current": key_id(keys.current).hex(), "next": following, "former": formers})
         return
-    click.echo(f"{key_id(keys.current).hex()}  encrypts")
+    click.echo(f"{key_id(keys.current).hex()}  current")
     if keys.next is not None:
         click.echo(f"{key_id(keys.next).hex()}  next")
     for former in keys.former:
-        click.echo(f"{key_id(former.key).hex()}  former, since {_minute(former.since)}")
+        click.echo(f"{key_id(former.key).hex()}  previous, since {_minute(former.since)}")
 
 
 @cluster_key.command()
 @dir_option("the cluster")
 def add(directory: str | None) -> None:
-    """Add the next key. Only a cluster of several hosts below feature level 3 needs this step.
+    """Generate the next cluster key, without using it yet. Only a multi-host cluster below feature level 3 needs this
+    step.
 
-    Copy the file to the other hosts, then run `trilith cluster-key rotate` on each.
+    Copy the key file to the other hosts, then run `trilith cluster-key rotate` on each host.
     """
     config = config_of(directory)
     file = _file(config)
@@ -99,19 +101,18 @@ def add(directory: str | None) -> None:
 @cluster_key.command()
 @dir_option("the cluster")
 def rotate(directory: str | None) -> None:
-    """Replace the cluster key on all hosts, and encrypt all secret keys and named keys with the new one."""
+    """Replace the cluster key on all hosts, and re-encrypt all secret keys and KMS keys with the new one."""
     config = config_of(directory)
     file = _file(config)
     with locked_for_change(file.with_name(f"{file.name}.lock")):
         _with_metadata(config, lambda meta: _require_level(meta, config))
         sharing = Sharing(config, needs_all=True)
         keys = read_cluster_keys(file)
-        if keys.next is None and keys.former:  # an earlier attempt may have ended after the switch
+        # An earlier rotation may have been interrupted after it switched to the new key.
+        if keys.next is None and keys.former:
             sharing.spread(CLUSTER_KEY)
             if count := _with_metadata(config, lambda meta: encrypt_again(meta, keys, config)):
-                click.echo(
-                    f"{_shown(config)} has had a new key already; {count} more secret keys were encrypted with it"
-                )
+                click.echo(f"{_shown(config)} already had a new key; {count} more secret keys were encrypted with it")
                 return
         if keys.next is None:
             if not sharing.is_shared and (others := _with_metadata(config, lambda meta: _elsewhere(meta, config))):
@@ -121,7 +122,7 @@ def rotate(directory: str | None) -> None:
                 raise Refused("OtherHosts", message)
             keys = _add(config, keys, sharing)
         else:
-            sharing.spread(CLUSTER_KEY)  # the file may just have been copied here
+            sharing.spread(CLUSTER_KEY)  # the key file may have just been copied to this host, and not be loaded yet
         keys = keys.switched(datetime.now(UTC))
         write_cluster_keys(file, keys)
         sharing.spread(CLUSTER_KEY)
@@ -134,61 +135,76 @@ def rotate(directory: str | None) -> None:
 
 @cluster_key.command("remove")
 @dir_option("the cluster")
-@click.option("--end-sessions", is_flag=True, help="End the temporary credentials that need them at once.")
+@click.option(
+    "--end-sessions",
+    is_flag=True,
+    help="Remove the previous keys now, which invalidates the temporary credentials that depend on them.",
+)
 def remove(directory: str | None, end_sessions: bool) -> None:
-    """Remove the previous keys from all hosts, 36 hours after a rotation. Longer sessions end with them."""
+    """Remove the previous cluster keys from all hosts, at least 36 hours after a rotation. Sessions that last longer
+    than that become invalid."""
     config = config_of(directory)
     file = _file(config)
     with locked_for_change(file.with_name(f"{file.name}.lock")):
         sharing = Sharing(config, needs_all=True)
         keys = read_cluster_keys(file)
         if not keys.former:
-            if sharing.is_shared:  # a script for an earlier release runs this on each host
-                click.echo(f"{_shown(config)} has no former key")
+            if sharing.is_shared:  # not an error, because scripts written for earlier releases run this on every host
+                click.echo(f"{_shown(config)} has no previous key")
                 return
-            raise Refused("NoFormerKey", f"{_shown(config)} has no former key")
+            raise Refused("NoFormerKey", f"{_shown(config)} has no previous key")
         if not end_sessions and datetime.now(UTC) < _needed_until(keys):
-            message = f"temporary credentials may need the former key until {_minute(_needed_until(keys))}"
-            raise Refused("KeyInUse", f"{message}; --end-sessions ends them now")
+            message = f"temporary credentials may need the previous key until {_minute(_needed_until(keys))}"
+            raise Refused("KeyInUse", f"{message}; --end-sessions invalidates them now")
         sharing.spread(CLUSTER_KEY)
         if sharing.late:
-            message = f"{', '.join(sharing.late)} may still encrypt with a former key; start or remove it first"
+            message = f"{', '.join(sharing.late)} may still encrypt with a previous key; start or remove it first"
             raise Refused("KeyInUse", message)
         count = _with_metadata(config, lambda meta: encrypt_again(meta, keys, config))
         if count:
             message = (
-                f"{count} secret keys were still encrypted with a former key, and are encrypted with the new one now"
+                f"{count} secret keys were still encrypted with a previous key, "
+                "and have now been re-encrypted with the new one"
             )
-            advice = "run `trilith cluster-key rotate` on each host where it did not run, then this again"
+            advice = "run `trilith cluster-key rotate` on each host where it did not run, then run this command again"
             raise Refused("KeyInUse", f"{message}; {advice}")
         _pass_keys_to_backups(config)
         write_cluster_keys(file, replace(keys, former=()))
         sharing.spread(CLUSTER_KEY)
-    click.echo(f"{_shown(config)} has no former key; secrets and temporary credentials encrypted with one are refused")
     click.echo(
-        "backup files from before the rotation need the former key: keep the old copy of the file as long as them"
+        f"{_shown(config)} has no previous key any more; secrets and temporary credentials that were encrypted with a "
+        "previous key are refused"
+    )
+    click.echo(
+        "backup files from before the rotation need the previous key: keep the old copy of the key file as long as "
+        "you keep those backups"
     )
 
 
 def _pass_keys_to_backups(config: Config) -> None:
-    """Store the previous keys in each full backup, because its next run may come after they are removed."""
+    """Store the previous cluster keys in each full backup now, because the backup's next run may come after those keys
+    are removed."""
     found = _with_metadata(config, lambda meta: MetaCalls(meta, config.timings).read_or(ListBackups(), BackupsFound()))
     is_paused = _with_metadata(config, lambda meta: MetaCalls(meta, config.timings).read(GetSpace())).space.paused
-    for record in () if is_paused else found.records:  # a practice must not write to the real cluster's backups
+    # A paused cluster may be a test restore, which must not write to the real cluster's backups.
+    for record in () if is_paused else found.records:
         if any(run and run.full for run in (record.good, record.running, record.failed)):
             try:
                 with open_destination(record.destination, Path(config.home), config) as destination:
                     if not any(destination.store.files("packs")):
-                        destination.choose(None)  # raises if the folder is on another host
+                        destination.choose(None)  # raises an error if the backup's folder is on another host
                     destination.write_former_keys()
             except (TrilithError, OSError) as error:
                 again = f"trilith backup add {shlex.quote(record.destination)} --full --cluster-key-file OLD_COPY"
-                say(shown(f"warning: {error}; that backup needs the old copy of the key until `{again}` has run"))
+                say(shown(f"warning: {error}; that backup needs the old copy of the key file until you run `{again}`"))
 
 
 async def encrypt_again(meta: Metadata, keys: ClusterKeys, config: Config) -> int:
-    """Encrypt all secret keys of users with the current cluster key, and return how many had to be encrypted again.
-    Raises Refused, Unavailable, OutcomeUnknown."""
+    """Re-encrypt the users' secret keys, the targets' secrets and the KMS keys with the current cluster key. Return how
+    many needed it.
+
+    Raises Refused, Unavailable or OutcomeUnknown if a metadata request fails.
+    """
     sealer, after, more, count = Sealer(*keys.all), "", True, 0
     calls = MetaCalls(meta, config.timings)
     while more:
@@ -202,7 +218,7 @@ async def encrypt_again(meta: Metadata, keys: ClusterKeys, config: Config) -> in
                 if not sealer.is_current(sealed):
                     changed[access_key] = (sealed, sealer.seal(sealer.unseal(sealed, access_key), access_key))
             except Refused as error:
-                if error.code != "NoSuchAccessKey":  # removed meanwhile
+                if error.code != "NoSuchAccessKey":  # the key was removed after it was listed
                     raise
             except Corrupt as error:
                 say(error.message)
@@ -214,14 +230,17 @@ async def encrypt_again(meta: Metadata, keys: ClusterKeys, config: Config) -> in
 
 async def _require_level(meta: AccessMetadata, config: Config) -> None:
     await MetaCalls(meta, config.timings).read(ListUsers(limit=1))
-    if not meta.access_revision:  # level 1 has no access revision
-        message = "the cluster key can be replaced from feature level 2 on; `trilith level --raise` raises it"
+    if not meta.access_revision:  # the access revision exists only from feature level 2 on
+        message = "replacing the cluster key needs feature level 2 or higher; run `trilith level --raise`"
         raise Refused("LevelTooLow", message)
 
 
 async def _elsewhere(meta: Metadata, config: Config) -> list[str]:
-    """Return the configured APIs and stewards of other hosts. If there are none, return the other hosts that have
-    disks, because a host that joined has an API that only its own configuration lists."""
+    """Return the configured API processes and stewards of other hosts.
+
+    If there are none, return the other hosts that have disks, because a host that joined has an API process that only
+    its own configuration lists.
+    """
     here = {node.name for node in local_nodes_only(config).nodes}
     if others := [node.name for nodes in (config.api, config.steward) for node in nodes if node.name not in here]:
         return others
@@ -231,11 +250,15 @@ async def _elsewhere(meta: Metadata, config: Config) -> list[str]:
 
 
 def _add(config: Config, keys: ClusterKeys, sharing: Sharing) -> ClusterKeys:
-    """Add the next key to the file, and wait until the API processes have it."""
+    """Add the next key to the cluster key file, and wait until the API processes have loaded it."""
     if keys.next is not None:
         raise Refused("KeyExists", f"{_file(config)} has the next key already")
     if len(keys.former) >= FORMER_MAX:
-        raise Refused("TooManyKeys", f"{_file(config)} has {FORMER_MAX} former keys: `trilith cluster-key remove`")
+        raise Refused(
+            "TooManyKeys",
+            f"{_file(config)} already has {FORMER_MAX} previous keys, the maximum; "
+            "run `trilith cluster-key remove` first",
+        )
     keys = replace(keys, next=secrets.token_bytes(CLUSTER_KEY_BYTES))
     write_cluster_keys(_file(config), keys)
     sharing.spread(CLUSTER_KEY)
@@ -256,7 +279,7 @@ def _file(config: Config) -> Path:
 
 
 def _needed_until(keys: ClusterKeys) -> datetime:
-    """The time when all temporary credentials that were encrypted with a previous key have expired."""
+    """Return the time at which all temporary credentials that were encrypted with a previous key have expired."""
     return max(former.since for former in keys.former) + timedelta(seconds=USER_SESSION_S_MAX)
 
 

@@ -1,4 +1,4 @@
-"""`trilith group`: groups of users, who all have the group's permissions and policies."""
+"""`trilith group`: manages groups. Every user in a group has the group's permissions and policies."""
 
 from collections.abc import Sequence
 from typing import Any
@@ -29,10 +29,10 @@ _name = click.argument("name", type=TEXT)
 
 @click.group(cls=Verbs)
 def group() -> None:
-    """Give several users the same permissions.
+    """Manage groups of users that share permissions.
 
     \b
-    trilith group add editors ann ben --bucket photos --rights read,write,list
+    trilith group add editors ann ben --bucket photos --permissions read,write,list
     trilith group set editors --add-user carl
     """
 
@@ -63,16 +63,29 @@ def add(name: str, users: tuple[str, ...], cluster: NamedCluster, as_json: bool,
         try:
             facts = _change(iam, name, document, users, ())
         except Exception:
-            _remove(iam, name)  # so that the corrected command can be repeated
+            _remove(iam, name)  # removes the half-created group, so that the corrected command can be run again
             raise
     print_json(facts) if as_json else _print(facts)
 
 
 @group.command("set", cls=PairsRights)
 @_name
-@click.option("--add-user", "added", type=TEXT, multiple=True, metavar="USER", help="Repeat it for several.")
-@click.option("--remove-user", "removed", type=TEXT, multiple=True, metavar="USER", help="Repeat it for several.")
-@click.option("--enabled/--disabled", default=None, help="The users of a disabled group may do nothing.")
+@click.option(
+    "--add-user", "added", type=TEXT, multiple=True, metavar="USER", help="Add this user to the group. Repeatable."
+)
+@click.option(
+    "--remove-user",
+    "removed",
+    type=TEXT,
+    multiple=True,
+    metavar="USER",
+    help="Remove this user from the group. Repeatable.",
+)
+@click.option(
+    "--enabled/--disabled",
+    default=None,
+    help="Enable or disable the group. All requests by the users of a disabled group are denied.",
+)
 @takes_rights
 @uses_object_port
 def change(
@@ -86,15 +99,15 @@ def change(
 ) -> None:
     """Change the users of group NAME, or replace its permissions.
 
-    Policies that `trilith policy attach` gave it stay in force.
+    Policies that were attached with `trilith policy attach` stay in force.
     """
     document = _document(cluster, **rights)
     if not (document or added or removed) and enabled is None:
         raise click.UsageError(
-            "nothing to change; give --add-user, --remove-user, --disabled, or --bucket and --rights"
+            "nothing to change; give --add-user, --remove-user, --disabled, or --bucket and --permissions"
         )
     with Iam(*cluster) as iam:
-        iam.call("GetGroup", GroupName=name)  # before a user's account is changed
+        iam.call("GetGroup", GroupName=name)  # checks that the group exists before any user's account is changed
         if enabled is False:
             iam.call("PutGroupPolicy", GroupName=name, PolicyName=DISABLED_GROUP, PolicyDocument=DISABLING_POLICY)
         facts = _change(iam, name, document, added, removed)
@@ -108,14 +121,17 @@ def change(
 @_name
 @uses_object_port
 def remove(name: str, cluster: NamedCluster, as_json: bool) -> None:
-    """Remove the group NAME. Its users stay, without its permissions."""
+    """Remove the group NAME. Its users are kept, but lose the group's permissions."""
     with Iam(*cluster) as iam:
         _remove(iam, name)
     print_json({"name": name, "removed": True}) if as_json else click.echo(f"removed {shown(name)}")
 
 
 def _document(cluster: NamedCluster, buckets: tuple[str, ...], rights: tuple[list[str], ...]) -> str:
-    """The policy for these permissions; empty without any. Raises Refused (NoSuchBucket)."""
+    """Build the policy document that grants these permissions, or return the empty string if none are given.
+
+    Raises Refused (NoSuchBucket) if a bucket does not exist.
+    """
     if not (body := rights_body(buckets, rights)):
         return ""
     granted = rights_of(*msgspec.convert(body.get("grants", [body]), list[Grant]))
@@ -126,7 +142,7 @@ def _document(cluster: NamedCluster, buckets: tuple[str, ...], rights: tuple[lis
 
 
 def _change(iam: Iam, name: str, document: str, added: Sequence[str], removed: Sequence[str]) -> dict[str, Any]:
-    for user in removed:  # first, so that these users never get the new permissions
+    for user in removed:  # removals come first, so that these users never get the new permissions
         iam.call("RemoveUserFromGroup", GroupName=name, UserName=user)
     if document:
         iam.call("PutGroupPolicy", GroupName=name, PolicyName=POLICY_NAME, PolicyDocument=document)
@@ -162,5 +178,5 @@ def _facts(iam: Iam, name: str) -> dict[str, Any]:
 
 
 def _print(facts: dict[str, Any]) -> None:
-    click.echo(shown(f"{facts['name']}  {'; '.join(facts['rights']) or 'no rights'}"))
+    click.echo(shown(f"{facts['name']}  {'; '.join(facts['rights']) or 'no permissions'}"))
     click.echo(shown(f"  {', '.join(facts['users']) or 'no users'}"))

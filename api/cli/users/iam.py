@@ -1,4 +1,4 @@
-"""Calls of the IAM API, for the commands on groups and named policies."""
+"""A small IAM API client, for the commands that manage groups and named policies."""
 
 from collections.abc import Iterator
 from typing import Any
@@ -15,7 +15,8 @@ from cluster.errors import Refused
 
 
 class Iam:
-    """The IAM API of the cluster that `--dir` and `--endpoint` name, in the account of the key."""
+    """A client for the IAM API of the cluster that `--dir` and `--endpoint` select. It acts in the account of the
+    caller's access key."""
 
     def __init__(self, directory: str | None, endpoint: str | None) -> None:
         access = find(directory, endpoint)
@@ -30,14 +31,14 @@ class Iam:
         self._client.__exit__(*error)
 
     def call(self, action: str, **parameters: str) -> xml.Node:
-        """The result of an action; an empty element if it has none."""
+        """Call an IAM action, and return its result element, or an empty element if the action has no result."""
         try:
             return call_iam(self._client, action, **parameters).find(f"{action}Result") or xml.Node("")
         except Refused as error:
             raise Refused(error.code, reason_of(error), detail=error.detail) from error
 
     def listed(self, action: str, field: str, **parameters: str) -> Iterator[xml.Node]:
-        """The members of the list `field`, from all pages."""
+        """Call a paginated IAM action, and yield the members of the list `field` from all pages."""
         while True:
             page = self.call(action, **parameters)
             yield from xml.required_child(page, field).all("member")
@@ -46,14 +47,14 @@ class Iam:
             parameters["Marker"] = page.value("Marker") or ""
 
     def values(self, action: str, field: str, name: str, **parameters: str) -> list[str]:
-        """The value `name` of each member of a list."""
+        """Call a paginated IAM action, and return the child `name` of each member of the list `field`."""
         return [each.value(name) or "" for each in self.listed(action, field, **parameters)]
 
     def admit(self, user: str) -> None:
-        """Make sure that a user is in this account, so that it can get policies and groups.
+        """Make sure that a user is in the caller's account, so that policies and groups can be assigned to the user.
 
-        With the root key on a host, a user with an account of its own is moved into the root key's account. Raises
-        Refused (NoSuchEntity, NoSuchUser, InvalidArgument).
+        With the root key on a host, a user who has a separate account is moved into root's account. Raises Refused if
+        the user cannot be found (NoSuchEntity, NoSuchUser) or cannot be moved (InvalidArgument).
         """
         try:
             self.call("GetUser", UserName=user)
@@ -61,7 +62,9 @@ class Iam:
             if error.code != "NoSuchEntity":
                 raise
             if self._folder is None or self._client.access_key != find(str(self._folder), None).access_key:
-                advice = "if it has an account of its own, run this command with the root key on a host of the cluster"
+                advice = (
+                    "if the user has a separate account, run this command with the root key on a host of the cluster"
+                )
                 raise Refused(error.code, f"this account has no user {user!r}; {advice}", detail=error.detail) from None
             with Client(find_operator(str(self._folder), None)) as operator:
                 response = operator.send_json("PUT", f"/users/{quote(user, safe='')}", {"own_account": False})

@@ -38,40 +38,42 @@ from cluster.local.key_files import replace_root_secret
 from cluster.typed_files import name_of, read_secret, read_text
 
 RIGHTS = ("read", "write", "delete", "list", "past", "snapshot", "import", "all")
-_HOW_TO_PAIR = "give one --rights for all buckets, or one after each --bucket"
+_HOW_TO_PAIR = "give one --permissions for all buckets, or one after each --bucket"
 _SECRET_CHARS_MAX = 128
 _ROOT_SECRET = re.compile(r"[!-~]{8,128}")
 
 
 class _Rights(click.ParamType[list[str]]):
-    """Permissions, separated by commas."""
+    """A click type for a comma-separated list of permissions."""
 
     name = "rights"
 
     def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> list[str]:
-        """Split and check the value."""
+        """Split the value at commas, and check that each part is a known permission."""
         rights = [right.strip().lower() for right in value.split(",")]
         for right in rights:
             if right not in RIGHTS:
-                self.fail(f"{right!r} is none of {', '.join(RIGHTS)}", param, ctx)
+                self.fail(f"{right!r} is not one of {', '.join(RIGHTS)}", param, ctx)
         return rights
 
 
 class PairsRights(click.Command):
-    """A command with `takes_rights`. It checks the order of the options, which the command's function cannot see."""
+    """A command class for commands that use `takes_rights`. It checks the order of --bucket and --permissions, which
+    the command's function cannot see."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Refuse several buckets and several permissions unless they alternate. Pairing them would be a guess."""
+        """Parse the arguments. Refuse several --bucket and several --permissions unless they alternate, because pairing
+        them would be a guess."""
         given = self.make_parser(ctx).parse_args(list(args))[2]
         names = [each.name for each in given if each.name in ("buckets", "rights")]
         is_mixed = any(first == second for first, second in pairwise(names))
         if is_mixed and names.count("buckets") == names.count("rights") and not ctx.resilient_parsing:
-            raise click.UsageError(f"the order of --bucket and --rights is ambiguous: {_HOW_TO_PAIR}", ctx)
+            raise click.UsageError(f"the order of --bucket and --permissions is ambiguous: {_HOW_TO_PAIR}", ctx)
         return super().parse_args(ctx, args)
 
 
 def takes_rights[**P, R](function: Callable[P, R]) -> Callable[P, R]:
-    """Options of permissions on buckets. The command passes them to `rights_body`."""
+    """Add the options --bucket and --permissions to a command. The command passes them to `rights_body`."""
     for option in (
         click.option(
             "--rights",
@@ -86,7 +88,7 @@ def takes_rights[**P, R](function: Callable[P, R]) -> Callable[P, R]:
             type=TEXT,
             multiple=True,
             metavar="BUCKET[/PREFIX]",
-            help="Where it has --rights, and no others anywhere. Repeat it for several.",
+            help="The bucket or prefix to which --permissions apply. Nothing else is allowed. Repeatable.",
         ),
     ):
         function = option(function)
@@ -94,10 +96,13 @@ def takes_rights[**P, R](function: Callable[P, R]) -> Callable[P, R]:
 
 
 def takes_key[**P, R](function: Callable[P, R]) -> Callable[P, R]:
-    """Options of a new key with permissions. The command passes them to `key_body`."""
+    """Add the options for a new access key, including its permissions, to a command. The command passes them to
+    `key_body`."""
     for option in (
         click.option("--description", type=TEXT, help="What the key is for."),
-        click.option("--expires", type=Duration(), metavar="TIME", help="The key ends after 12h, 30d, ..."),
+        click.option(
+            "--expires", type=Duration(), metavar="TIME", help="The key expires after this time, such as 12h or 30d."
+        ),
         click.option(
             "--secret-key-file", help="File with the secret key, or - for standard input (default: generated)."
         ),
@@ -114,7 +119,7 @@ def key() -> None:
     To replace the key of a user without an interruption:
 
     \b
-    trilith key add ann            give the new key to its programs,
+    trilith key add ann            switch the applications to the new key,
     trilith key list ann           find the old access key,
     trilith key remove ACCESS_KEY  and remove it
     """
@@ -142,9 +147,9 @@ def show(name: str | None, cluster: NamedCluster, as_json: bool) -> None:
 @takes_key
 @uses_operator_port
 def add(name: str, cluster: NamedCluster, as_json: bool, **options: Any) -> None:
-    """Add a key to user NAME. A generated secret is shown only once.
+    """Add an access key to user NAME. A generated secret is shown only once.
 
-    With --bucket and --rights, the key may do only that part of what the user may.
+    With --bucket and --permissions, the key is limited to that subset of the user's permissions.
     """
     body = key_body(**options)
     made = post(cluster.operator(), f"/users/{quote(name, safe='')}/keys", body)
@@ -153,8 +158,17 @@ def add(name: str, cluster: NamedCluster, as_json: bool, **options: Any) -> None
 
 @key.command("set")
 @click.argument("access_key", type=TEXT)
-@click.option("--active/--inactive", default=None, help="Whether requests with it are accepted.")
-@click.option("--expires", type=Duration(never=True), metavar="TIME", help="It ends after 12h, 30d, ..., or never.")
+@click.option(
+    "--active/--inactive",
+    default=None,
+    help="Activate or deactivate the key. Requests with an inactive key are refused.",
+)
+@click.option(
+    "--expires",
+    type=Duration(never=True),
+    metavar="TIME",
+    help="The key expires after this time, such as 12h or 30d, or never.",
+)
 @uses_operator_port
 def change(access_key: str, active: bool | None, expires: int | None, cluster: NamedCluster, as_json: bool) -> None:
     """Deactivate the key ACCESS_KEY, activate it again, or change when it expires."""
@@ -178,18 +192,22 @@ def rm(access_key: str, cluster: NamedCluster, as_json: bool) -> None:
 
 @key.command("rotate-root")
 @click.option("--secret-key-file", help="File with the new secret key, or - for standard input (default: generated).")
-@click.option("--revoke", is_flag=True, help="End the old secret key at once, and all that was made with it.")
+@click.option(
+    "--revoke", is_flag=True, help="Revoke the old secret key immediately, and everything that was created with it."
+)
 @dir_option("the cluster")
 def rotate_root(secret_key_file: str | None, revoke: bool, directory: str | None) -> None:
-    """Replace the secret key of the root key on all hosts, while the cluster runs.
+    """Replace root's secret key on all hosts, while the cluster runs.
 
-    The old one works for two more hours.
+    The old secret key keeps working for two hours.
     """
     secret = random_credentials().secret_key if secret_key_file is None else _read_secret(secret_key_file)
-    config = config_of(directory)  # after the file, which perhaps only root can read
+    config = config_of(directory)  # drops root privileges, so it comes after reading the secret file
     if not _ROOT_SECRET.fullmatch(secret):
-        raise Refused("BadSecret", "the secret key is not valid: 8 to 128 printable ASCII characters without spaces")
-    from api.host.sharing import Sharing  # 0.1 s, which the other commands on keys do not need
+        raise Refused(
+            "BadSecret", "the secret key is not valid: it must be 8 to 128 printable ASCII characters without spaces"
+        )
+    from api.host.sharing import Sharing  # takes 0.1 s to import, and the other key commands do not need it
     from cluster.host_files import ROOT_KEY
 
     sharing = Sharing(config)
@@ -201,17 +219,22 @@ def rotate_root(secret_key_file: str | None, revoke: bool, directory: str | None
 
 
 def rights_body(buckets: tuple[str, ...], rights: tuple[list[str], ...]) -> dict[str, Any]:
-    """The fields of a request for permissions; empty if there are none. Raises click.UsageError."""
+    """Return the request fields for --bucket and --permissions, or an empty dict if neither is given.
+
+    Raises click.UsageError if the options cannot be paired.
+    """
     if buckets and not rights:
-        raise click.UsageError(f"--bucket needs --rights: any of {','.join(RIGHTS)}")
+        raise click.UsageError(f"--bucket needs --permissions: any of {','.join(RIGHTS)}")
     if rights and not buckets:
-        raise click.UsageError("--rights needs --bucket BUCKET[/PREFIX]: where they apply")
+        raise click.UsageError("--permissions needs --bucket BUCKET[/PREFIX], to say where they apply")
     for place in buckets:
         warn(rights_warning(place))
     if len(buckets) == 1 or len(rights) == 1:
         return {"buckets": buckets, "rights": [right for each in rights for right in each]}
     if len(buckets) != len(rights):
-        raise click.UsageError(f"{len(rights)} --rights cannot be paired with {len(buckets)} --bucket: {_HOW_TO_PAIR}")
+        raise click.UsageError(
+            f"{len(rights)} --permissions cannot be paired with {len(buckets)} --bucket: {_HOW_TO_PAIR}"
+        )
     grants = [{"buckets": [bucket], "rights": each} for bucket, each in zip(buckets, rights, strict=True)]
     return {"grants": grants} if grants else {}
 
@@ -224,7 +247,10 @@ def key_body(
     buckets: tuple[str, ...],
     rights: tuple[list[str], ...],
 ) -> dict[str, Any]:
-    """The fields of a request for a new key. Raises Refused (BadSecret), click.UsageError."""
+    """Return the request fields for a new access key, and generate the credentials that were not given.
+
+    Raises Refused (BadSecret) for an invalid secret key, and click.UsageError for conflicting options.
+    """
     granted = rights_body(buckets, rights)
     made = random_credentials()
     body: dict[str, Any] = {
@@ -258,7 +284,7 @@ def print_created(made: dict[str, Any], body: dict[str, Any], secret_key_file: s
 
 
 def key_facts(access_key: KeyDetails) -> Iterator[str]:
-    """The words that describe a key in a listing."""
+    """Yield the columns that describe an access key in a listing."""
     yield access_key.access_key
     if not access_key.active:
         yield "inactive"
@@ -273,7 +299,7 @@ def key_facts(access_key: KeyDetails) -> Iterator[str]:
 
 
 def all_users(client: Client) -> Iterator[DetailedUserEntry]:
-    """The users with their permissions and keys, by name."""
+    """Yield all users with their permissions and keys, sorted by name."""
     after: str | None = ""
     while after is not None:
         query = {"details": "true"} | ({"after": after} if after else {})
@@ -294,7 +320,7 @@ def _read_secret(source: str) -> str:
     """Read the secret from the first line of a file, or of standard input (-). Raises Refused (BadSecret), with a
     message that does not quote the secret."""
     text = read_secret(source) if source == "-" and sys.stdin.isatty() else read_text(source)
-    secret = text.strip().partition("\n")[0].strip()  # a password manager prints notes after the first line
+    secret = text.strip().partition("\n")[0].strip()  # password managers print other fields after the first line
     if not secret or len(secret) > _SECRET_CHARS_MAX:
         name = name_of(source)
         raise Refused("BadSecret", f"the first line of {name} is not a secret key: 8 to {_SECRET_CHARS_MAX} characters")

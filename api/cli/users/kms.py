@@ -1,4 +1,4 @@
-"""`trilith kms`: the named keys that encrypt objects."""
+"""`trilith kms`: manages the named keys that encrypt objects."""
 
 import os
 import time
@@ -27,10 +27,10 @@ from cluster.typed_files import read_required, read_secret, read_text
 _POLL_S = 0.5
 
 _ASK_S = 10
-"""After this long without progress, a waiting command asks whether the key can be used."""
+"""How long `rotate` waits without progress before it checks whether the key is usable."""
 
 _STALLED_S = 60
-"""After this long without progress, a waiting command says where to look."""
+"""How long `rotate` waits without progress before it prints a troubleshooting hint."""
 
 _NOBODY = "none"
 
@@ -41,21 +41,42 @@ def kms() -> None:
 
 
 def _takes_settings[**P, R](function: Callable[P, R]) -> Callable[P, R]:
-    """The options of `add` and `set`. The command passes them to `_body`."""
+    """Add the options that `kms add` and `kms set` share to a command. The command passes them to `_body`."""
     users = "A user who may use the key without a policy; * for everybody, none for nobody. Repeatable."
-    file = "File with the token, or - for standard input (default: VAULT_TOKEN)."
+    file = "File with the Vault token, or - for standard input (default: VAULT_TOKEN)."
     options = (
         click.option("--for", "users", type=TEXT, multiple=True, metavar="USER", help=users),
         click.option("--vault", "url", type=TEXT, metavar="URL", help="Keep the key in this Vault or OpenBao."),
-        click.option("--vault-mount", "mount", type=TEXT, help="Path of its transit engine (default: transit)."),
-        click.option("--vault-key", "key", type=TEXT, help="Name of the key there (default: NAME)."),
-        click.option("--vault-namespace", "namespace", type=TEXT, help="Its namespace."),
+        click.option(
+            "--vault-mount", "mount", type=TEXT, help="Mount path of Vault's transit engine (default: transit)."
+        ),
+        click.option("--vault-key", "key", type=TEXT, help="Name of the key in Vault (default: NAME)."),
+        click.option("--vault-namespace", "namespace", type=TEXT, help="The Vault namespace."),
         click.option("--vault-token-file", "secret", metavar="FILE", help=file),
-        click.option("--vault-role-id", "role_id", type=TEXT, help="An AppRole; the token file has its secret id."),
-        click.option("--vault-kubernetes-role", "kubernetes_role", type=TEXT, help="Log in as the service account."),
-        click.option("--vault-auth-mount", "auth_mount", type=TEXT, help="Path of the login, if not the default."),
-        click.option("--vault-ca", "ca", metavar="FILE", help="Authorities to trust instead of the system's."),
-        click.option("--vault-cert", "certificate", metavar="FILE", help="A client's certificate with its key."),
+        click.option(
+            "--vault-role-id",
+            "role_id",
+            type=TEXT,
+            help="Log in to Vault with this AppRole id. --vault-token-file then contains the secret id.",
+        ),
+        click.option(
+            "--vault-kubernetes-role",
+            "kubernetes_role",
+            type=TEXT,
+            help="Log in to Vault with this role, as the pod's Kubernetes service account.",
+        ),
+        click.option(
+            "--vault-auth-mount",
+            "auth_mount",
+            type=TEXT,
+            help="Mount path of Vault's auth method, if it is not the default.",
+        ),
+        click.option(
+            "--vault-ca", "ca", metavar="FILE", help="CA certificates to trust for Vault, instead of the system's."
+        ),
+        click.option(
+            "--vault-cert", "certificate", metavar="FILE", help="Client certificate for Vault, followed by its key."
+        ),
     )
     return with_options(function, options)
 
@@ -65,10 +86,10 @@ def _takes_settings[**P, R](function: Callable[P, R]) -> Callable[P, R]:
 @_takes_settings
 @uses_operator_port
 def add(name: str, cluster: NamedCluster, as_json: bool, **options: Any) -> None:
-    """Create the key NAME, in the cluster or in Vault.
+    """Create the encryption key NAME, in the cluster or in Vault.
 
-    Root may use it, and so may the users of root's account whose policies allow kms:GenerateDataKey and kms:Decrypt on
-    it. --for names additional users.
+    Root may use the key, and so may the users of root's account whose policies allow kms:GenerateDataKey and
+    kms:Decrypt on it. Use --for to allow additional users.
     """
     body = {"name": name, **_body(**options)}
     _print_one(decode(cluster.operator().send_json("POST", "/kms", body), NamedKeyEntry), as_json=as_json)
@@ -79,17 +100,17 @@ def add(name: str, cluster: NamedCluster, as_json: bool, **options: Any) -> None
 @_takes_settings
 @uses_operator_port
 def change(name: str, cluster: NamedCluster, as_json: bool, **options: Any) -> None:
-    """Replace the users of the key NAME, or its address or credentials in Vault."""
+    """Change the users who may use the key NAME, or its Vault address or credentials."""
     body = _body(**options)
     if not body:
-        raise click.UsageError("nothing to change; give --for or an option of Vault")
+        raise click.UsageError("nothing to change; give --for or one of the --vault options")
     _change(name, body, cluster, as_json=as_json)
 
 
 @kms.command("list")
 @uses_operator_port
 def ls(cluster: NamedCluster, as_json: bool) -> None:
-    """List the keys, and count the objects of each."""
+    """List the keys, with the number of objects that each key encrypts."""
     found = decode(cluster.operator().call("GET", "/kms"), NamedKeyList)
     if as_json:
         print_json(found)
@@ -107,7 +128,8 @@ def ls(cluster: NamedCluster, as_json: bool) -> None:
 @click.option("--no-wait", is_flag=True, help="Do not wait until all objects are rewrapped.")
 @uses_operator_port
 def rotate(name: str, no_wait: bool, cluster: NamedCluster, as_json: bool) -> None:
-    """Add a version to the key NAME, and wrap the keys of its objects with it. No data moves.
+    """Add a new version to the key NAME, and rewrap the data keys of its objects with that version. Object data is not
+    rewritten.
 
     The steward does the work, and continues if this command is interrupted.
     """
@@ -126,7 +148,7 @@ def rotate(name: str, no_wait: bool, cluster: NamedCluster, as_json: bool) -> No
 @click.argument("name", type=TEXT)
 @uses_operator_port
 def disable(name: str, cluster: NamedCluster, as_json: bool) -> None:
-    """Refuse all reads and writes under the key NAME, until it is enabled."""
+    """Disable the key NAME. Reads and writes of the objects that it encrypts are refused until it is enabled again."""
     _change(name, {"enabled": False}, cluster, as_json=as_json)
 
 
@@ -140,7 +162,9 @@ def enable(name: str, cluster: NamedCluster, as_json: bool) -> None:
 
 @kms.command("remove")
 @click.argument("name", type=TEXT)
-@click.option("--in-use", is_flag=True, help="Also if objects use it. They are then unreadable for good.")
+@click.option(
+    "--in-use", is_flag=True, help="Remove the key even if objects use it. Those objects become permanently unreadable."
+)
 @yes_option
 @uses_operator_port
 def rm(name: str, in_use: bool, yes: bool, cluster: NamedCluster, as_json: bool) -> None:
@@ -151,10 +175,10 @@ def rm(name: str, in_use: bool, yes: bool, cluster: NamedCluster, as_json: bool)
         if error.code != "NamedKeyInUse":
             raise
         if not in_use:
-            advice = "--in-use removes it nevertheless, which makes them unreadable for good"
+            advice = "--in-use removes the key anyway, which makes those objects permanently unreadable"
             raise Refused(error.code, f"{error.message}; {advice}") from None
         if not yes:
-            say(f"{shown(error.message)}. Without the key they are unreadable for good.")
+            say(f"{shown(error.message)}. Without the key, those objects are permanently unreadable.")
             confirm("the key was not removed")
         _remove(name, cluster, in_use=True)
     print_json({"name": name, "removed": True}) if as_json else click.echo(f"removed {shown(name)}")
@@ -169,7 +193,7 @@ def _change(name: str, body: dict[str, Any], cluster: NamedCluster, *, as_json: 
 
 
 def _body(users: tuple[str, ...], **options: str | None) -> dict[str, Any]:
-    """The fields of a request for the options that were given."""
+    """Return the request fields for the options that were given."""
     vault = {name: value for name, value in options.items() if value is not None}
     for name, what in (("secret", "token"), ("ca", "certificate"), ("certificate", "certificate")):
         if name in vault:
@@ -183,7 +207,10 @@ def _body(users: tuple[str, ...], **options: str | None) -> dict[str, Any]:
 
 
 def _wait(client: Client, entry: NamedKeyEntry) -> NamedKeyEntry:
-    """The key, once nothing is left to rewrap. Raises Refused (NamedKeyDisabled, NamedKeyUnusable)."""
+    """Poll the key until all its objects are rewrapped, and return its final state.
+
+    Raises Refused if the key is disabled (NamedKeyDisabled) or cannot be used (NamedKeyUnusable).
+    """
     with meter(in_bytes=False) as progress:
         progress.start("rewrapping", entry.outdated)
         stalled_at: float | None = time.monotonic() + _STALLED_S
@@ -206,7 +233,8 @@ def _wait(client: Client, entry: NamedKeyEntry) -> NamedKeyEntry:
 
 
 def _require_usable(client: Client, name: str) -> None:
-    for entry in decode(client.call("GET", "/kms"), NamedKeyList).keys:  # only the list probes Vault
+    # Only the list request checks the connection to Vault.
+    for entry in decode(client.call("GET", "/kms"), NamedKeyList).keys:
         if entry.name == name and entry.problem:
             raise Refused("NamedKeyUnusable", f"rewrapping continues once the key can be used: {entry.problem}")
 

@@ -1,4 +1,4 @@
-"""`trilith ldap`: tries the settings of the LDAP directory."""
+"""`trilith ldap`: tests the settings for the LDAP directory."""
 
 import click
 
@@ -15,7 +15,7 @@ from cluster.outside_proxy import set_proxy
 
 @click.group(cls=Verbs)
 def ldap() -> None:
-    """Try the LDAP directory by which users sign in."""
+    """Test the LDAP directory that authenticates users."""
 
 
 @ldap.command("test")
@@ -23,7 +23,7 @@ def ldap() -> None:
 @dir_option()
 @json_option
 def try_directory(name: str | None, directory: str | None, as_json: bool) -> None:
-    """Try each server from this host, or show the groups and policies of the user NAME."""
+    """Test each LDAP server from this host, or show the groups and policies of the user NAME."""
     config = config_of(directory)
     if not config.ldap.urls:
         raise Refused("BadConfig", "ldap.urls is not set; `trilith settings set --file FILE` sets the section [ldap]")
@@ -40,7 +40,10 @@ def try_directory(name: str | None, directory: str | None, as_json: bool) -> Non
     try:
         attached = _policies_of_stand_ins(person, directory)
     except TrilithError as error:
-        say(f"only the policies in ldap.policies are known, because the cluster gave no others: {error.message}")
+        say(
+            "showing only the policies in ldap.policies, because the attached policies could not be read from the "
+            f"cluster: {error.message}"
+        )
         attached = set()
     policies = [*person.policies, *sorted(attached.difference(person.policies))]
     for label, values in (("user", [person.dn]), ("group", person.groups), ("policy", policies)):

@@ -1,4 +1,5 @@
-"""The commands of `trilith policy` for named policies, which users and groups get. IAM calls them managed policies."""
+"""The `trilith policy` commands for named policies, which are attached to users and groups. IAM calls them managed
+policies."""
 
 from urllib.parse import unquote
 
@@ -21,7 +22,7 @@ _BUILT_IN = "arn:aws:iam::aws:"
 @click.command()
 @uses_object_port
 def show_all(cluster: NamedCluster, as_json: bool) -> None:
-    """List the named policies, and who has them."""
+    """List the named policies, and the users, groups and roles that they are attached to."""
     with Iam(*cluster) as iam:
         found = [(each, _holders(iam, each)) for each in _policies(iam)]
     if as_json:
@@ -36,12 +37,15 @@ def show_all(cluster: NamedCluster, as_json: bool) -> None:
 @click.command()
 @click.argument("name", type=TEXT)
 @click.argument("file", shell_complete=complete_file)
-@click.option("--force", is_flag=True, help="Replace the policy NAME if it exists, for all who have it.")
+@click.option(
+    "--force", is_flag=True, help="Replace the policy NAME if it exists. This affects everyone that it is attached to."
+)
 @uses_object_port
 def add(name: str, file: str, force: bool, cluster: NamedCluster, as_json: bool) -> None:
     """Store FILE as the named policy NAME.
 
-    FILE (or standard input, -) is an IAM policy in JSON. `trilith policy attach` gives it to users and groups.
+    FILE (or standard input, -) is an IAM policy in JSON. Use `trilith policy attach` to attach the policy to users and
+    groups.
     """
     try:
         document = decode_text(read_document(file, "policy"))
@@ -64,8 +68,8 @@ def add(name: str, file: str, force: bool, cluster: NamedCluster, as_json: bool)
 def _attachment(verb: str, text: str) -> click.Command:
     @click.command(help=text)
     @click.argument("name", type=TEXT)
-    @click.option("--user", "users", type=TEXT, multiple=True, help="A user. Repeat it for several.")
-    @click.option("--group", "groups", type=TEXT, multiple=True, help="A group. Repeat it for several.")
+    @click.option("--user", "users", type=TEXT, multiple=True, help="Name of a user. Repeatable.")
+    @click.option("--group", "groups", type=TEXT, multiple=True, help="Name of a group. Repeatable.")
     @uses_object_port
     def run(name: str, users: tuple[str, ...], groups: tuple[str, ...], cluster: NamedCluster, as_json: bool) -> None:
         if not users and not groups:
@@ -87,44 +91,53 @@ def _attachment(verb: str, text: str) -> click.Command:
 
 attach = _attachment(
     "Attach",
-    """Give the policy NAME to users or groups.
+    """Attach the policy NAME to users or groups.
 
     \b
     trilith policy attach AmazonS3ReadOnlyAccess --user ann
 
-    NAME is built in, or was stored by `trilith policy add`; `trilith policy list` shows both kinds. It may be an ARN.
+    NAME is the name or ARN of a built-in policy, or of a policy stored with `trilith policy add`.
+    `trilith policy list` shows both kinds.
     """,
 )
-detach = _attachment("Detach", "Take the policy NAME from users or groups.")
+detach = _attachment("Detach", "Detach the policy NAME from users or groups.")
 
 
 def document_of(iam: Iam, name: str) -> str:
-    """The document that is in force. Raises Refused (NoSuchPolicy)."""
+    """Return the document of the policy's default version. Raises Refused (NoSuchPolicy) if there is no such policy."""
     policy = _find(iam, name)
     found = iam.call("GetPolicyVersion", PolicyArn=_arn(policy), VersionId=policy.value("DefaultVersionId") or "")
     return unquote(xml.required_child(found, "PolicyVersion").value("Document") or "")
 
 
 def remove_policy(iam: Iam, name: str) -> None:
-    """Raises Refused (NoSuchPolicy, DeleteConflict), and changes nothing then."""
+    """Delete a named policy with all its versions.
+
+    Raises Refused, and changes nothing, if the policy does not exist (NoSuchPolicy) or is still attached
+    (DeleteConflict).
+    """
     policy = _find(iam, name, to_change=True)
     if holders := _holders(iam, policy):
-        message = f"{plural(len(holders), 'holder')} of {name!r} would lose it: {', '.join(holders)}"
-        raise Refused("DeleteConflict", f"{message}; `trilith policy detach` takes it from them first")
+        message = (
+            f"the policy {name!r} is still attached to {plural(len(holders), 'identity', 'identities')}: "
+            f"{', '.join(holders)}"
+        )
+        raise Refused("DeleteConflict", f"{message}; detach it first with `trilith policy detach`")
     _drop_old_versions(iam, _arn(policy), keep=0)
     iam.call("DeletePolicy", PolicyArn=_arn(policy))
 
 
 def _policies(iam: Iam) -> list[xml.Node]:
-    """The account's policies, and then the built-in policies."""
+    """Return the account's own policies, followed by the built-in policies."""
     return sorted(iam.listed("ListPolicies", "Policies"), key=lambda each: _arn(each).startswith(_BUILT_IN))
 
 
 def _find(iam: Iam, name: str, *, to_change: bool = False) -> xml.Node:
-    """The policy with this name or ARN. As in IAM, the name's letter case does not count.
+    """Find the policy with this name or ARN. As in IAM, names are case-insensitive.
 
-    Whoever may create policies can give one the name of a built-in policy, and must not get it attached in its place.
-    Only that of the account can be changed. IAM itself guards the names of MinIO's policies.
+    A user who may create policies could reuse the name of a built-in policy, to get that policy attached instead. So an
+    ambiguous name is refused. With `to_change` the account's policy is chosen, because built-in policies cannot be
+    changed. The IAM API itself protects the names of MinIO's policies.
     """
     found = [each for each in _policies(iam) if name.lower() in (_name(each).lower(), _arn(each).lower())]
     if len(found) > 1 and not to_change and not replaces_built_in(name):
@@ -132,7 +145,7 @@ def _find(iam: Iam, name: str, *, to_change: bool = False) -> xml.Node:
         raise Refused("InvalidArgument", message)
     if found:
         return found[0]
-    advice = "`trilith policy list` shows the policies, and `trilith policy add NAME FILE` stores a file as one"
+    advice = "`trilith policy list` shows the policies, and `trilith policy add NAME FILE` creates one"
     raise Refused("NoSuchPolicy", f"there is no policy {name!r}; {advice}", detail={"status": "404"})
 
 
@@ -147,7 +160,7 @@ def _holders(iam: Iam, policy: xml.Node) -> list[str]:
 
 
 def _drop_old_versions(iam: Iam, arn: str, *, keep: int) -> None:
-    """Delete the versions that are not in force, except the newest `keep`."""
+    """Delete the non-default versions of a policy, except the newest `keep`."""
     versions = iam.listed("ListPolicyVersions", "Versions", PolicyArn=arn)
     old = [each.value("VersionId") or "" for each in versions if each.value("IsDefaultVersion") != "true"]
     for version in sorted(old, key=lambda version: -int(version.removeprefix("v")))[keep:]:

@@ -1,4 +1,4 @@
-"""`trilith policy`: policies of buckets, named policies, and why a request is allowed or denied."""
+"""`trilith policy`: manages bucket policies and named policies, and explains why a request is allowed or denied."""
 
 from collections.abc import Callable
 from typing import Any
@@ -29,14 +29,16 @@ from cluster.text import printable_json
 def policy() -> None:
     """Attach and set policies, and explain who may do what.
 
-    A named policy is given to users and groups: see `list`, `add` and `attach`. A bucket has one policy of its own: see
-    `set`.
+    Named policies are attached to users and groups: see `list`, `add` and `attach`. Each bucket can also have one
+    bucket policy: see `set`.
     """
 
 
 def _bucket_or_name[F: Callable[..., Any]](function: F) -> F:
     bucket = click.argument("bucket", type=BUCKET, required=False, shell_complete=complete_bucket)
-    return bucket(click.option("--name", type=TEXT, help="This named policy, in place of a bucket's.")(function))
+    return bucket(
+        click.option("--name", type=TEXT, help="Use this named policy instead of a bucket's policy.")(function)
+    )
 
 
 def _require_one(bucket: str | None, name: str | None) -> None:
@@ -48,11 +50,14 @@ def _require_one(bucket: str | None, name: str | None) -> None:
 @click.argument("bucket", type=BUCKET, shell_complete=complete_bucket)
 @click.argument("file", shell_complete=complete_file)
 @click.option(
-    "--confirm-remove-self-bucket-access", "confirmed", is_flag=True, help="Even if you cannot change it again then."
+    "--confirm-remove-self-bucket-access",
+    "confirmed",
+    is_flag=True,
+    help="Set the policy even if it prevents you from changing it again.",
 )
 @uses_object_port
 def set_policy(bucket: str, file: str, confirmed: bool, cluster: NamedCluster, as_json: bool) -> None:
-    """Make FILE (or standard input, -) the policy of BUCKET."""
+    """Set the policy of BUCKET from FILE (or standard input, -)."""
     document = read_document(file, "policy")
     headers = {"x-amz-confirm-remove-self-bucket-access": "true"} if confirmed else {}
     cluster.client().send_json("PUT", _path(bucket), document, headers=headers).body()
@@ -90,13 +95,14 @@ def rm(bucket: str | None, name: str | None, cluster: NamedCluster, as_json: boo
 
 @policy.command()
 @click.argument("file")
-@click.option("--bucket", type=BUCKET, help="Check it as the policy of this bucket; default: of a user.")
-@click.option("--trust", is_flag=True, help="Check it as the trust policy of a role.")
+@click.option("--bucket", type=BUCKET, help="Check the file as the policy of this bucket (default: as a user policy).")
+@click.option("--trust", is_flag=True, help="Check the file as the trust policy of a role.")
 @uses_operator_port
 def check(file: str, bucket: str | None, trust: bool, cluster: NamedCluster, as_json: bool) -> None:
-    """Say what is wrong or has no effect in the policy FILE (or standard input, -), and where. Changes nothing."""
+    """Validate the policy in FILE (or standard input, -), and report errors and parts that have no effect. Changes
+    nothing."""
     if trust and bucket is not None:
-        raise click.UsageError("--bucket and --trust name a kind of policy each; give one of them")
+        raise click.UsageError("--bucket and --trust select different kinds of policy; give only one of them")
     document = read_document(file, "policy")
     with cluster.operator() as client:
         query = {"kind": "trust"} if trust else {} if bucket is None else {"bucket": bucket}
@@ -107,11 +113,15 @@ def check(file: str, bucket: str | None, trust: bool, cluster: NamedCluster, as_
 
 
 @policy.command()
-@click.option("--action", type=TEXT, required=True, help="Such as s3:GetObject.")
-@click.option("--resource", type=TEXT, default="", metavar="BUCKET[/KEY]", help="What the request is about.")
-@click.option("--user", type=TEXT, help="Who sends it, or root. Without this and --access-key: somebody without a key.")
-@click.option("--access-key", cls=Renamed, formerly="--key", type=TEXT, help="The access key that signs it.")
-@click.option("--policy", "file", help="As if this file were the policy of the bucket.")
+@click.option("--action", type=TEXT, required=True, help="The action of the request, such as s3:GetObject.")
+@click.option("--resource", type=TEXT, default="", metavar="BUCKET[/KEY]", help="The bucket or object of the request.")
+@click.option(
+    "--user",
+    type=TEXT,
+    help="The user who sends the request, or root. Without this option and --access-key, the request is anonymous.",
+)
+@click.option("--access-key", cls=Renamed, formerly="--key", type=TEXT, help="The access key that signs the request.")
+@click.option("--policy", "file", help="Evaluate the request as if this file were the bucket's policy.")
 @click.option(
     "--context", type=TEXT, multiple=True, metavar="KEY=VALUE", help="A condition key, such as aws:SourceIp=10.0.0.1."
 )
@@ -126,7 +136,7 @@ def explain(
     cluster: NamedCluster,
     as_json: bool,
 ) -> None:
-    """Say whether a request is allowed, and which statement, grant or rule decides. Changes nothing."""
+    """Show whether a request would be allowed, and which statement, grant or rule decides that. Changes nothing."""
     named = {"action": action, "resource": resource, "user": user, "access_key": access_key}
     query = {name: value for name, value in named.items() if value is not None}
     for each in context:

@@ -1,4 +1,4 @@
-"""`trilith share --public` and `--private`."""
+"""`trilith share --public` and `--private`: make a folder of a bucket readable by everybody, or private again."""
 
 from collections.abc import Callable
 from contextlib import suppress
@@ -17,7 +17,7 @@ from cluster.exit_codes import CommandExit
 
 
 def open_to_all(client: Client, name: Name, origin: Callable[[], str], *, listing: bool, as_json: bool) -> None:
-    """Let everybody read a folder, and print the beginning of its objects' URLs."""
+    """Make a folder publicly readable, and print the base URL of its objects."""
     if (folder := as_folder(name.key)) != name.key:
         raise click.UsageError(f"--public is for a folder, such as {name}/; for one object, give --expires never")
     sent = client.send_json("PUT", f"{bucket_path(name.bucket)}/public", {"listing": listing}, {"folder": folder})
@@ -27,29 +27,36 @@ def open_to_all(client: Client, name: Name, origin: Callable[[], str], *, listin
         return
     click.echo(url)
     is_listed = report["access"] == "public-read" or any(one["listing"] for one in _covering(report, folder))
-    lists = "and list the folder" if is_listed else "by their names; --with-listing also opens the list of names"
+    lists = (
+        "and list the folder" if is_listed else "if they know the names; --with-listing also lets them list the folder"
+    )
     say(f"everybody may read the objects below this address, {lists}")
 
 
 def close(client: Client, name: Name, *, as_json: bool) -> None:
-    """Undo `open_to_all`. Raises Refused (StillPublic) if the bucket's mode or another folder still opens it.
-    Exits with NOT_FOUND if the folder was not public, because its name may be mistyped."""
+    """Make a public folder private again.
+
+    Raises Refused (StillPublic) if the bucket's access mode or a parent folder keeps it public. Exits with NOT_FOUND if
+    the folder was not public, because its name may be mistyped.
+    """
     folder, was_public = as_folder(name.key), True
-    with suppress(Refused):  # the caller may lack the right to read the policy
+    with suppress(Refused):  # the caller may lack the permission to read the policy
         before = decode(client.call("GET", f"{bucket_path(name.bucket)}/access"), dict[str, Any])
         was_public = bool(_covering(before, folder))
     sent = client.call("DELETE", f"{bucket_path(name.bucket)}/public", query={"folder": folder})
     report, closed = decode(sent, dict[str, Any]), f"{name.bucket}/{folder}"
     if report["access"] == "public-read":
         remedy = f"`trilith bucket set {name.bucket} --access private`"
-        raise Refused("StillPublic", f"{closed} is still public, because the whole bucket is; {remedy} ends that")
+        raise Refused(
+            "StillPublic", f"{closed} is still public, because the whole bucket is; {remedy} makes the bucket private"
+        )
     for one in _covering(report, folder):
         raise Refused("StillPublic", f"{closed} is still public, because {name.bucket}/{one['folder']} is")
     if as_json:
         print_json(report)
-    say(f"{shown(closed)} {'is private again' if was_public else 'was no public folder, so nothing has changed'}")
+    say(f"{shown(closed)} {'is private again' if was_public else 'was not a public folder, so nothing has changed'}")
     for one in report.get("still_public", ()):
-        say(f"the bucket is {'' if one['certain'] else 'possibly '}still open by {shown(one['by'])}")
+        say(f"the bucket is {'' if one['certain'] else 'possibly '}still public through {shown(one['by'])}")
     if not was_public:
         raise SystemExit(CommandExit.NOT_FOUND)
 

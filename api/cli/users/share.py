@@ -1,4 +1,4 @@
-"""`trilith share`: links and public folders, for people who have no key."""
+"""`trilith share`: creates links and public folders, for people who have no access key."""
 
 import ipaddress
 import os
@@ -21,16 +21,26 @@ from api.protocols.s3.auth.signing_key import EXPIRES_S_MAX
 from cluster.config import FILE_NAME, load
 
 _CONTAINER_MARKS = ("/.dockerenv", "/run/.containerenv", "/run/secrets/kubernetes.io")
-"""A container cannot find out under which number its port is published."""
+"""Paths whose existence shows that the command runs in a container. A container cannot find out under which number its
+port is published."""
 
 
 @click.command()
 @click.argument("name", shell_complete=complete_name)
-@click.option("--expires", type=Duration(never=True), metavar="TIME", help="Such as 30d, or never. Default 1h.")
-@click.option("--withdrawable", is_flag=True, help="Store a short link to an object too, so that you can withdraw it.")
-@click.option("--put", is_flag=True, help="A link to upload the object, for at most 7d: curl -T FILE LINK")
+@click.option(
+    "--expires",
+    type=Duration(never=True),
+    metavar="TIME",
+    help="How long the link is valid, such as 30d, or never (default 1h).",
+)
+@click.option(
+    "--withdrawable",
+    is_flag=True,
+    help="Store even a short-lived link to an object in the cluster, so that you can revoke it.",
+)
+@click.option("--put", is_flag=True, help="Create an upload link, valid for at most 7d. Use it with: curl -T FILE LINK")
 @click.option("--list", "lists", is_flag=True, help="List your links and the public folders of BUCKET.")
-@click.option("--withdraw", metavar="ID", help="End one link in BUCKET.")
+@click.option("--withdraw", metavar="ID", help="Revoke the link with this ID in BUCKET.")
 @click.option("--public", is_flag=True, help="Let everybody read the folder, without a link.")
 @click.option("--with-listing", is_flag=True, help="With --public: everybody may also list the folder.")
 @click.option("--private", is_flag=True, help="Undo --public.")
@@ -38,8 +48,11 @@ _CONTAINER_MARKS = ("/.dockerenv", "/run/.containerenv", "/run/secrets/kubernete
 @json_option
 @click.option(
     "--endpoint",
-    help="URL of the object port for the link, as others reach it (default: s3.public_url of the local cluster). With "
-    "this option, the keys are AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY if those are set.",
+    help=(
+        "URL of the object port to put into the link, as others reach it (default: s3.public_url of the local "
+        "cluster). With this option, the credentials are read from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY if "
+        "those are set."
+    ),
 )
 @dir_option("a local cluster")
 def share(
@@ -57,26 +70,26 @@ def share(
     endpoint: str | None,
     directory: str | None,
 ) -> None:
-    """Print a link to BUCKET/KEY or BUCKET/FOLDER/ that works without a key, or make a folder public.
+    """Print a link to BUCKET/KEY or BUCKET/FOLDER/ that works without an access key, or make a folder public.
 
     \b
     trilith share photos/cat.jpg               a link for an hour
     trilith share photos/2026/ --expires 30d   a link to a folder
     trilith share photos --list                your links, with their ids
-    trilith share photos --withdraw ID         end one link
-    trilith share photos/logos/ --public       no link is needed
+    trilith share photos --revoke ID           revoke one link
+    trilith share photos/logos/ --public       readable without a link
     """
     is_link = expires is not None or withdrawable or put or version is not None
     if sum((is_link, lists, withdraw is not None, public, private)) > 1 or (with_listing and not public):
-        raise click.UsageError("give only one of --list, --withdraw, --public, --private and the options of a link")
+        raise click.UsageError("give only one of --list, --revoke, --public, --private and the options of a link")
     target, lasts_s = replace(names.parse(name), version=version), 3600 if expires is None else expires
     is_folder, is_long = names.without_scheme(name).endswith("/"), not 0 < lasts_s <= EXPIRES_S_MAX
     if put and version is not None:
         raise click.UsageError("--put stores a new version; leave out --version-id")
     if put and (is_long or withdrawable or not target.key):
-        raise click.UsageError("a link for --put names one key, works for at most 7d, and cannot be withdrawn")
+        raise click.UsageError("a link for --put is for one key, works for at most 7d, and cannot be revoked")
     if not (target.key or is_folder or lists or withdraw is not None or private):
-        raise click.UsageError(f"{name!r} names no key; write BUCKET/KEY, or {name}/ for the whole bucket")
+        raise click.UsageError(f"{name!r} has no key; write BUCKET/KEY, or {name}/ for the whole bucket")
     access, shown_endpoint = _find(directory, endpoint)
     with Client(access) as client:
         if withdraw is not None:
@@ -88,7 +101,8 @@ def share(
             objects.stat(client, target)  # fail now if the object is missing, not when somebody opens the link
 
         def origin() -> str:
-            return client.endpoint if shown_endpoint == access.endpoint else shown_endpoint  # the first may be down
+            # The client may have failed over from the first endpoint.
+            return client.endpoint if shown_endpoint == access.endpoint else shown_endpoint
 
         if lists:
             return stored_links.print_all(client, target, origin, as_json=as_json)
@@ -115,17 +129,20 @@ def _warn_if_local(access: Access, shown_endpoint: str, *, is_chosen: bool, is_s
     shown = urlsplit(shown_endpoint)
     is_own_port = not is_chosen and access.directory is not None and shown_endpoint == access.endpoint
     if is_own_port and _is_loopback(shown.hostname or "") and any(map(os.path.exists, _CONTAINER_MARKS)):
-        refused = ", and an edited link is refused" if is_signed else ""
+        refused = ", and editing the address invalidates the link's signature" if is_signed else ""
         say(
             f"this link has the address inside the container, {shown.netloc}{refused}. Give the "
             "published address with --endpoint URL, or for all links with `trilith settings set s3.public_url=URL`"
         )
     elif _is_loopback(shown.hostname or ""):
-        say("this link works only on this machine; --endpoint URL or s3.public_url gives the address that others use")
+        say(
+            "this link works only on this machine; use --endpoint URL or s3.public_url to set the address that others "
+            "use"
+        )
 
 
 def _find(directory: str | None, endpoint: str | None) -> tuple[Access, str]:
-    """Return the access that this command uses, and the endpoint to put into the link."""
+    """Return the endpoint and credentials with which this command connects, and the endpoint to put into the link."""
     if endpoint is None:
         access = find(directory, None)
         public_url = "" if access.directory is None else load(access.directory / FILE_NAME).s3.public_url

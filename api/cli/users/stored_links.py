@@ -1,4 +1,5 @@
-"""What `trilith share` does with links that can be revoked. `origin` returns the address for a link."""
+"""Creates, lists and revokes the share links that are stored in the cluster, for `trilith share`. The parameter
+`origin` returns the base URL for a link."""
 
 from collections.abc import Callable
 from contextlib import suppress
@@ -18,7 +19,7 @@ from cluster.errors import Refused
 
 
 def create(client: Client, target: Name, lasts_s: int, origin: Callable[[], str], *, as_json: bool) -> None:
-    """Store a link that lasts `lasts_s`, or forever for 0, and print it."""
+    """Create and print a revocable link that is valid for `lasts_s` seconds, or forever if that is 0."""
     body = {"key": target.key, "expires_s": lasts_s, "version": target.version}
     try:
         made = _with_url(decode(client.send_json("POST", _path(target.bucket), body), dict[str, Any]), origin)
@@ -32,12 +33,12 @@ def create(client: Client, target: Name, lasts_s: int, origin: Callable[[], str]
         print_json(made | {"method": "GET"})
         return
     click.echo(made["url"])
-    until = f"until {_time(made['expires'])}" if made["expires"] else "without an end"
-    say(f"it works {until}; `trilith share {shell_quote(target.bucket)} --withdraw {made['id']}` ends it")
+    until = f"until {_time(made['expires'])}" if made["expires"] else "indefinitely"
+    say(f"the link works {until}; `trilith share {shell_quote(target.bucket)} --revoke {made['id']}` revokes it")
 
 
 def print_all(client: Client, where: Name, origin: Callable[[], str], *, as_json: bool) -> None:
-    """Print the links below a name, and the public folders if the caller may read the bucket's policy."""
+    """Print the stored links below a prefix, and the public folders if the caller may read the bucket's policy."""
     found = decode(client.call("GET", _path(where.bucket)), dict[str, Any])["links"]
     links, access = [_with_url(one, origin) for one in found if one["key"].startswith(where.key)], {}
     with suppress(Refused):
@@ -54,19 +55,19 @@ def print_all(client: Client, where: Name, origin: Callable[[], str], *, as_json
     if rows:
         click.echo(table([("ID", "NAME", "OWNER", "UNTIL", "LINK"), *rows]))
     else:
-        say("there is no link that can be withdrawn; short links to objects are not stored")
+        say("there are no revocable links; short-lived links to objects are not stored, so they are not listed")
     for one in folders:
         click.echo(f"public{', with its listing' if one['listing'] else ''}: {where.bucket}/{shown(one['folder'])}")
 
 
 def withdraw(client: Client, bucket: str, link_id: str, *, as_json: bool) -> None:
-    """End the link with an id, which may also be given as the whole link."""
+    """Revoke a stored link. `link_id` is the link's id or its entire URL."""
     link_id = link_id.rpartition("=")[2][:12] if "=" in link_id else link_id
     client.call("DELETE", f"{_path(bucket)}/{quote(link_id, safe='')}").body()
     if as_json:
         print_json({"withdrawn": link_id})
     else:
-        say(f"the link {link_id} has ended")
+        say(f"revoked the link {link_id}")
 
 
 def _path(bucket: str) -> str:
@@ -79,4 +80,4 @@ def _with_url(link: dict[str, Any], origin: Callable[[], str]) -> dict[str, Any]
 
 
 def _time(iso: str | None) -> str:
-    return f"{iso[:16].replace('T', ' ')} UTC" if iso else "no end"
+    return f"{iso[:16].replace('T', ' ')} UTC" if iso else "no expiry"

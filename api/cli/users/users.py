@@ -1,4 +1,4 @@
-"""`trilith user`: users and what they may do."""
+"""`trilith user`: manages users and their permissions."""
 
 import secrets
 from typing import Any
@@ -34,23 +34,25 @@ def user() -> None:
 
     \b
     trilith user add ann
-    trilith user set ann --bucket photos --rights read,list
+    trilith user set ann --bucket photos --permissions read,list
 
-    By default, commands use the root key of the cluster. To act as a user, export its key as AWS_ACCESS_KEY_ID and
-    AWS_SECRET_ACCESS_KEY, and give --endpoint with the URL of the object port.
+    By default, commands use the root key of the cluster. To act as a user, export the user's key as AWS_ACCESS_KEY_ID
+    and AWS_SECRET_ACCESS_KEY, and give --endpoint with the URL of the object port.
     """
 
 
 @user.command(cls=PairsRights)
 @click.argument("name", type=TEXT)
 @takes_key
-@click.option("--no-rights", is_flag=True, help="It may do nothing until it gets rights, a policy or a group.")
+@click.option(
+    "--no-rights", is_flag=True, help="The user may do nothing until you assign permissions, a policy or a group."
+)
 @click.option(
     "--canonical-id",
     cls=Renamed,
     formerly="--id",
     type=TEXT,
-    help="Canonical id, recorded as owner (default: generated).",
+    help="The user's canonical id, which is recorded as the owner of buckets and objects (default: generated).",
 )
 @click.option("--display-name", type=TEXT, help="Name shown to other users (default: NAME).")
 @click.option("--email", type=TEXT, help="Email address.")
@@ -65,14 +67,14 @@ def add(
     as_json: bool,
     **options: Any,
 ) -> None:
-    """Create a user with a key. A generated secret is shown only once.
+    """Create a user with an access key. A generated secret is shown only once.
 
-    With --bucket and --rights, the user may do that and nothing else. Without, it has an account of its own: it may
-    create buckets, and do everything with them. As long as it has no bucket, `trilith user set`, `trilith group` and
-    `trilith policy attach` can give it other permissions in place of that account.
+    With --bucket and --permissions, the user gets exactly those permissions. Without them, the user gets a separate
+    account, in which the user may create buckets and has full access to them. As long as the user owns no bucket,
+    `trilith user set`, `trilith group` and `trilith policy attach` can replace that account with other permissions.
     """
     if no_rights and (options["buckets"] or options["rights"]):
-        raise click.UsageError("--no-rights excludes --bucket and --rights")
+        raise click.UsageError("--no-permissions cannot be combined with --bucket and --permissions")
     body = key_body(**options) | ({"own_account": False} if no_rights else {})
     body |= {"name": name, "id": secrets.token_hex(32) if canonical_id is None else canonical_id}
     body |= {key: value for key, value in (("display_name", display_name), ("email", email)) if value is not None}
@@ -99,13 +101,14 @@ def change(
 ) -> None:
     """Change the permissions, the quota or the rate limits of user NAME.
 
-    --bucket and --rights replace the user's permissions. Its policies and groups stay in force, and a warning names
-    them. A quota is for all buckets of a user with an account of its own. Rate limits are for all requests of the user.
+    --bucket and --permissions replace the user's permissions. The user's policies and groups stay in force, and a
+    warning lists them. A quota covers all buckets of a user who has a separate account. Rate limits cover all requests
+    of the user.
     """
     body, limits = rights_body(buckets, rights), quota_body(quota, quota_objects)
     rates = rates_body(limit_requests, limit_bytes)
     if bool(body) == bool(limits or rates):
-        raise click.UsageError("give --bucket and --rights, or else --quota or --quota-objects, or a rate limit")
+        raise click.UsageError("give either --bucket and --permissions, or --quota, --quota-objects or a rate limit")
     path = f"/users/{quote(name, safe='')}"
     with cluster.operator() as client:
         if limits:
@@ -138,7 +141,7 @@ def ls(cluster: NamedCluster, as_json: bool) -> None:
         return
     for each in found:
         shown_name = "" if each.display_name == each.name else f" ({each.display_name})"
-        rights = "; ".join(each.rights or ()) or "no rights"
+        rights = "; ".join(each.rights or ()) or "no permissions"
         rights = f"stand-in: {rights}" if is_stand_in(each.name) else rights if each.keys else "no key"
         click.echo(shown(f"{each.name}{shown_name}  {rights}  {each.arn}".rstrip()))
         if each.quota is not None:
@@ -153,6 +156,6 @@ def ls(cluster: NamedCluster, as_json: bool) -> None:
 @click.argument("name", type=TEXT)
 @uses_operator_port
 def rm(name: str, cluster: NamedCluster, as_json: bool) -> None:
-    """Remove a user and its keys. Its buckets stay, managed by root."""
+    """Remove a user and the user's keys. The user's buckets are kept, and root manages them."""
     cluster.operator().call("DELETE", f"/users/{quote(name, safe='')}").body()
     print_json({"name": name, "removed": True}) if as_json else click.echo(f"removed {shown(name)}")

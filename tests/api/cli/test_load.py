@@ -21,10 +21,10 @@ async def test_limits_are_set_shown_and_removed():
             (("user", "set", "ann", *port), ("user", "list", *port)),
         ]:
             await trilith(*change, "--limit-requests", "200", "--limit-bytes", "50MiB")
-            assert "at most 200 requests and 50.0 MiB a second" in (await trilith(*show)).stdout
+            assert "at most 200 requests and 50.0 MiB per second" in (await trilith(*show)).stdout
             assert "at least 64.0 KiB" in (await trilith(*change, "--limit-bytes", "50", code=2)).stderr
             await trilith(*change, "--limit-requests", "none", "--limit-bytes", "none")
-            assert "a second" not in (await trilith(*show)).stdout
+            assert "per second" not in (await trilith(*show)).stdout
 
 
 async def test_a_trace_prints_requests_and_fails_if_it_lacks_some(monkeypatch):

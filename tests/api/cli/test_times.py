@@ -65,10 +65,10 @@ def test_a_time_names_one_moment(typed, meant):
         ("14:30 +99", "unknown or ambiguous zone"),
         ("18:00", '"yesterday 18:00"'),
         ("999999999 weeks ago", "before 1970"),
-        ("25:00", "is no time"),
-        ("13pm", "is no time"),
-        ("2026-02-30 10:00", "is no time"),
-        ("0001-01-01 00:00 +14", "is no time"),
+        ("25:00", "is not a valid time"),
+        ("13pm", "is not a valid time"),
+        ("2026-02-30 10:00", "is not a valid time"),
+        ("0001-01-01 00:00 +14", "is not a valid time"),
     ],
 )
 def test_a_text_with_no_meaning_or_two_is_refused_with_advice(typed, advice):

@@ -38,7 +38,7 @@ async def test_after_an_unknown_outcome_the_level_is_not_raised_twice() -> None:
         async with members_of(config) as (_, client), trio.open_nursery() as nursery:
             unsure = Unsure(config, identity(config, OPERATOR_NAME))
             await nursery.start(unsure.run)
-            with pytest.raises(OutcomeUnknown, match=f"`trilith level --raise {LEVEL}` completes it"):
+            with pytest.raises(OutcomeUnknown, match=f"`trilith level --raise {LEVEL}` to finish"):
                 await raise_to(unsure, LEVEL)
             command = [sys.executable, "-P", "-m", "api.cli.main", "level", "--dir", config.base]
             for named in ([str(LEVEL)], []):

@@ -100,7 +100,7 @@ def test_existing_key_files_in_the_folder_are_kept(old: Path, tmp_path: Path) ->
 def test_the_text_output_names_lost_keys_and_the_next_command(old: Path, tmp_path: Path) -> None:
     done = run("restore", old / "file", tmp_path / "new", "--members", 1)
     assert "lost: access key GOODKEY of user ann" in done.stderr
-    assert f"of the metadata of cluster {OLD}" in done.stdout
+    assert f"from the metadata of cluster {OLD}" in done.stdout
     for disk in (1, 2, 3):
         assert disk_id(disk).hex() in done.stdout
     assert "trilith backup adopt" in done.stdout
@@ -141,7 +141,7 @@ def test_an_adopted_disk_is_added_to_the_configuration_with_its_path(old: Path, 
     for node in config.chunkd:
         assert read_format(config.path(node.directory)).cluster_id == config.cluster_id
     again = run("adopt", tmp_path / "old-1", "--dir", tmp_path / "new").stdout
-    assert "it was before" in again
+    assert "it was already adopted" in again
     assert load(tmp_path / "new" / FILE_NAME) == config
 
     (tmp_path / "old-1").rename(tmp_path / "moved")

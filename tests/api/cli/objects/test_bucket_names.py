@@ -25,6 +25,6 @@ async def test_a_bucket_may_have_a_scheme_and_a_slash(name: str, tmp_path: Path)
         ):
             await trilith(*words)
         assert "NoSuchUpload" in (await trilith("uploads", "abort", name, "key", "0" * 32, code=3)).stderr
-        assert "names no bucket" in (await trilith("rb", "s3://", code=2)).stderr
+        assert "contains no bucket name" in (await trilith("rb", "s3://", code=2)).stderr
         await trilith("rb", "-r", "s3://box/prefix", code=3)
         assert (await trilith("rb", "-r", name)).stdout == "removed box\n"

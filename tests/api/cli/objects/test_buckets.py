@@ -62,16 +62,23 @@ def test_a_bucket_that_stays_public_is_not_just_called_private() -> None:
         exposure = {"by": "an ACL", "remedy": "remove it", **more}
         with scripted(json_response(access="private", other_statements=0, still_public=[exposure])) as script:
             lines = run_on(script, "bucket", "set", "box", "--access", "private").stdout.splitlines()
-        assert lines[1:] == [f"  access private, but {verdict}", f"  {verdict} by an ACL", "    to end that: remove it"]
+        assert lines[1:] == [
+            f"  access private, but {verdict}",
+            f"  {verdict} by an ACL",
+            "    to remove this access: remove it",
+        ]
 
 
 def test_a_coding_is_chosen_and_shown() -> None:
     with scripted(json_response(name="box", coded="4+2")) as script:
-        assert run_on(script, "mb", "box", "--coded", "auto").stdout == "made box, coded 4+2\n"
+        assert run_on(script, "mb", "box", "--coded", "auto").stdout == "made box, erasure-coded 4+2\n"
     assert script.seen[0].body == b'{"coded":"auto"}'
     with scripted(json_response(copies=None, coded="4+2", converting=False, disks=5)) as script:
         lines = run_on(script, "bucket", "set", "box", "--coded", "4+2").stdout.splitlines()
-    assert lines[1:] == ["  coded 4+2 (1.5 times the content)", "  degraded: 6 fragments need 6 disks, and there are 5"]
+    assert lines[1:] == [
+        "  erasure-coded 4+2 (1.5 times the content)",
+        "  degraded: 6 fragments need 6 disks, and there are 5",
+    ]
     assert (requests(script), script.seen[0].body) == (["PUT /buckets/box/copies"], b'{"coded":"4+2"}')
     with scripted() as script:
         assert "either" in run_on(script, "bucket", "set", "box", "--coded", "4+2", "--copies", "2").stderr

@@ -29,7 +29,7 @@ async def test_cp_uploads_downloads_and_copies(tmp_path, monkeypatch):
         (tmp_path / "photos").mkdir()
         (tmp_path / "photos/cat.jpg").write_text("another cat")
         done = await trilith("cp", "photos/cat.jpg", "default/both")
-        assert "photos/cat.jpg is here and in the store" in done.stderr
+        assert "photos/cat.jpg exists both locally and in the store" in done.stderr
         assert (await trilith("cat", "default/both")).stdout == "cat"
 
         for line, code, said in (

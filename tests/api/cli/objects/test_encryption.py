@@ -32,11 +32,16 @@ async def test_each_mode_is_stored_shown_copied_and_fetched():
     async with commands() as (trilith, _):
         for options, shown in ((["--encrypt"], "SSE-S3"), (["--key", "default"], "SSE-KMS with the key default")):
             assert "stored" in (await trilith("put", "-r", "in", "default", *options)).stdout
-            assert "stored already: 1" in (await trilith("put", "-r", "in", "default", *options)).stderr
+            assert (
+                "skipped, because already stored: 1" in (await trilith("put", "-r", "in", "default", *options)).stderr
+            )
             assert shown in (await trilith("stat", "default/a")).stdout
             assert (await trilith("cat", "default/a")).stdout == "content" * 1000
         await trilith("put", "-r", "in", "default", "--customer-key", "raw")
-        assert "stored already" in (await trilith("put", "-r", "in", "default", "--customer-key", "hex")).stderr
+        assert (
+            "skipped, because already stored"
+            in (await trilith("put", "-r", "in", "default", "--customer-key", "hex")).stderr
+        )
         assert "SSE-C" in (await trilith("stat", "default/a")).stdout
         await trilith("cp", "default/a", "default/b", "--source-customer-key", "hex", "--customer-key", "other")
         assert (await trilith("get", "default/b", "-", "--customer-key", "other")).stdout == "content" * 1000

@@ -36,7 +36,7 @@ async def test_existing_objects_are_encrypted_by_one_command_and_their_progress_
             await cluster.apps.meta.commit(command, deadline=trio.current_time() + PATIENCE_S)
         assert (await keyed.trilith("bucket", "show", "default")).stdout.splitlines()[2:5] == [
             "  rewriting: 2 versions left, 1.0 MiB; 0 done, 0 B",
-            "    it waits: no\\nkey",
+            "    waiting: no\\nkey",
             "    1 failed, such as large: a chunk is lost",
         ]
         note = "rewriting the bucket default: 0 % done, 2 versions left; it waits: 'no\\nkey'; 1 failed, such as "

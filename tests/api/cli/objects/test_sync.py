@@ -216,7 +216,7 @@ async def test_a_file_that_changes_during_a_long_upload_is_stored_again(
     async with commands() as (trilith, _):
         done = await trilith("sync", str(tree), "default", code=8)
     assert stored == ["a.txt"] * 2 + ["b ü.txt"] * 3
-    assert "changed whenever it was stored" in done.stderr
+    assert "changed during every upload attempt" in done.stderr
 
 
 async def test_a_backup_replaces_a_newer_object_of_the_same_size(
@@ -289,7 +289,7 @@ async def test_put_leaves_out_files_that_are_stored_already(tmp_path: Path) -> N
     async with commands() as (trilith, _):
         assert (await trilith(*put)).stdout.count("stored ") == 2
         again = await trilith(*put)
-        assert (again.stdout, again.stderr) == ("", "stored already: 2\n")
+        assert (again.stdout, again.stderr) == ("", "skipped, because already stored: 2\n")
         assert len(json.loads((await trilith(*put, "--json")).stdout)["unchanged"]) == 2
         assert (await trilith(*put, "--content-type", "x/y")).stdout.count("stored ") == 2
         (tree / "a.txt").write_text("two")

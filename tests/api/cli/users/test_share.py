@@ -95,7 +95,7 @@ async def test_long_links_and_public_folders_are_made_listed_and_ended() -> None
         public = (await trilith("share", "default/a/", "--public")).stdout.strip()
         assert [await status(url) for url in (folder["url"], long, f"{public}b/c")] == [200, 200, 200]
         listed = (await trilith("share", "default", "--list")).stdout
-        assert [text for text in (folder["id"], long, "no end", "public: default/a/") if text not in listed] == []
+        assert [text for text in (folder["id"], long, "no expiry", "public: default/a/") if text not in listed] == []
         assert "because default/a/ is" in (await trilith("share", "default/a/b/", "--private", code=1)).stderr
         assert "nothing has changed" in (await trilith("share", "default/typo/", "--private", code=3)).stderr
         await trilith("share", "default/a/", "--private")

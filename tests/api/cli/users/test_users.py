@@ -155,7 +155,7 @@ def test_rights_and_expiry_are_sent_with_a_user_and_with_a_key() -> None:
         (["--rights", "read"], "--rights needs --bucket"),
         (
             ["--bucket", "photos", "--rights", "reed"],
-            "'reed' is none of read, write, delete, list, past, snapshot, import, all",
+            "'reed' is not one of read, write, delete, list, past, snapshot, import, all",
         ),
         (
             ["--bucket=a", "--bucket=b", "--rights=read", "--bucket=c", "--rights=all"],
