@@ -1,4 +1,4 @@
-"""Creates the cluster of a new host, with its root key, and says how clients reach that host."""
+"""Creates the cluster of a new host, with its root key, and tells the operator how clients can reach that host."""
 
 import os
 import re
@@ -27,7 +27,7 @@ from cluster.text import decode_json
 
 ROOT_VARIABLES = ("TRILITH_ROOT_ACCESS_KEY", "TRILITH_ROOT_SECRET_KEY")
 
-_ACCESS_KEY = re.compile(r"((?![/:,=])[!-~]){3,128}")  # these four signs divide the parts of an Authorization header
+_ACCESS_KEY = re.compile(r"((?![/:,=])[!-~]){3,128}")  # excludes the four separators of an Authorization header
 
 
 def create_cluster(spec: HostSpec) -> Config:
@@ -39,8 +39,10 @@ def create_cluster(spec: HostSpec) -> Config:
 
 
 def create_locked(spec: HostSpec, key: Credentials | None = None, *, forks: bool = False, **fields: Any) -> Config:
-    """Create a cluster in folders that the caller has locked. `key` replaces the root key of the spec.
-    `cluster.local.create.create` explains the other arguments and the refusals."""
+    """Create a cluster in folders that the caller has already locked. `key` overrides the root key of `spec`.
+
+    `cluster.local.create.create` documents the other arguments and the errors.
+    """
     shape = replace(spec.shape(), root_key=key or root_key(spec.root_key_file))
     made = create(spec.folder, shape, forks=forks, **fields)
     if not spec.is_server or len(spec.folders) > 1:
@@ -49,12 +51,15 @@ def create_locked(spec: HostSpec, key: Credentials | None = None, *, forks: bool
 
 
 def means_address(host: str) -> bool:
-    """Whether a name or an address is one by which other hosts can reach this host."""
-    return host not in ("0.0.0.0", "::") and not is_loopback(host)  # noqa: S104 - compared only
+    """Return whether other hosts can use this name or address, which excludes wildcard and loopback addresses."""
+    return host not in ("0.0.0.0", "::") and not is_loopback(host)  # noqa: S104 - only compared, never bound
 
 
 def root_key(file: Path | None) -> Credentials | None:
-    """The root key in the file or in the environment, if any. Raises Refused (NoKeys) if that key is not valid."""
+    """Return the root key from `file` or from the environment, or None if neither specifies one.
+
+    Raises Refused (NoKeys) if the key is not valid.
+    """
     values = [os.environ.get(name, "") for name in ROOT_VARIABLES]
     if file is not None:
         try:
@@ -69,42 +74,46 @@ def root_key(file: Path | None) -> Credentials | None:
 
 
 def checked_root_key(found: Credentials, source: str) -> Credentials:
-    """Return the key if it is valid for root. Otherwise raise Refused (NoKeys), whose message does not quote it."""
+    """Validate a root key, and return it. Raises Refused (NoKeys) if it is invalid; the message never quotes the
+    key."""
     secret = found.secret_key
     is_usable = secret.isprintable() and secret == secret.strip() and 8 <= len(secret.encode()) <= 1024
     if not _ACCESS_KEY.fullmatch(found.access_key) or not is_usable:
         raise Refused(
             "NoKeys",
-            f"the root key in {source} is not allowed: the access key has 3 to 128 "
-            "ASCII characters without spaces and /:,= and the secret key has 8 to 1024 bytes on one line",
+            f"the root key in {source} is not allowed: the access key must have 3 to 128 ASCII characters, "
+            "without spaces or any of /:,= and the secret key must have 8 to 1024 bytes on one line",
         )
     if ACCESS_KEY.fullmatch(found.account_id):
         return found
-    return Credentials(found.access_key, secret, "root")  # ACLs and headers could not carry this name as an id
+    return Credentials(found.access_key, secret, "root")  # the given account id would not be valid in ACLs and headers
 
 
 def public_endpoint(config: Config, host: str) -> str:
-    """The HTTPS URL of the host with this address. It is empty unless `s3.public_listen` is set."""
+    """Return the HTTPS URL of the object port at the address `host`, or "" if `s3.public_listen` is not set."""
     if not config.api or not config.s3.public_listen:
         return ""
     return f"https://{join_listen(host, _object_port(config))}"
 
 
 def _object_port(config: Config) -> int:
-    """The port of the running host, which an option of its start may have chosen. Otherwise the configured port."""
+    """Return the object port of the running host, which a command-line option may have set, or else the configured
+    port."""
     with suppress(TrilithError, OSError):
         return urlsplit(read_endpoints(Path(config.base)).object).port or 0
     return parse_listen(config.api[0].object_listen)[1]
 
 
 def is_private_server(config: Config) -> bool:
-    """Whether `trilith server` runs on one machine, and its `--address` is not known to name all addresses."""
+    """Return whether this is a single-machine `trilith server` that is not known to listen on all addresses."""
     return config.is_server and not is_open_to_hosts(config) and not listens_on_all_addresses(_object_port(config))
 
 
 def https_settings(config: Config, host: str) -> dict[str, object]:
-    """The settings that turn HTTPS on: for the object port, and for a console that `trilith server` has opened to other
-    machines. `host` is this host's address."""
+    """Return the settings that enable HTTPS on the object port. `host` is this host's address.
+
+    If `trilith server` serves the console to other machines, the settings enable HTTPS for the console too.
+    """
     values: dict[str, object] = {"s3.public_listen": all_addresses(host)}
     if plain_port_warning(config):
         with suppress(Unavailable):
@@ -114,8 +123,11 @@ def https_settings(config: Config, host: str) -> dict[str, object]:
 
 
 def plain_port_warning(config: Config) -> str:
-    """A warning if HTTPS is turned on while `trilith server` serves plain HTTP to other machines, or else the empty
-    string. `config` is the configuration before that change."""
+    """Return a warning if HTTPS is being enabled while `trilith server` serves plain HTTP to other machines, or else
+    "".
+
+    `config` is the configuration before that change.
+    """
     is_plain = not config.s3.public_listen and any(not api.tls_cert for api in config.api)
     if config.is_server and is_plain and listens_on_all_addresses(_object_port(config)):
         return "warning: this host serves plain HTTP until you restart it; other machines then need HTTPS"
@@ -123,8 +135,10 @@ def plain_port_warning(config: Config) -> str:
 
 
 def stale_url_advice(config: Config, gone: Collection[str], host: str) -> str:
-    """What to do if the public URL has the address of a host that is `gone`; otherwise empty. `host` is this host's
-    address, which the advice suggests unless it is gone too."""
+    """Return advice to change the public URL if it points to one of the removed hosts in `gone`, or else "".
+
+    `host` is this host's address, which the advice suggests unless this host was removed too.
+    """
     if urlsplit(url := config.s3.public_url).hostname not in gone:
         return ""
     direct = "" if host in gone else public_endpoint(config, host)
@@ -135,8 +149,11 @@ def stale_url_advice(config: Config, gone: Collection[str], host: str) -> str:
 
 
 def _certified_name(folder: Path) -> str:
-    """A name by which clients can verify this host: its own name, or else the first name in the certificate, as in a
-    container."""
+    """Return a host name that clients can verify against this host's certificate.
+
+    This is the machine's host name if the certificate lists it, and otherwise the certificate's first name, as in a
+    container.
+    """
     own, names = socket.gethostname(), []
     if os.path.exists(folder / CERTIFICATE):
         with suppress(Refused, OSError, ValueError):
@@ -145,8 +162,10 @@ def _certified_name(folder: Path) -> str:
 
 
 def advice_for_clients(config: Config, host: str) -> str:
-    """Where clients connect, and how they get the cluster's authority. Empty if other machines are not served. `host`
-    is this host's address, if it has one."""
+    """Return instructions that say where clients connect, and how they get the cluster's CA certificate.
+
+    The result is empty if the host does not serve other machines. `host` is this host's address, if it has one.
+    """
     url, folder = config.s3.public_url, config.path(config.identity.tls)
     if not (direct := public_endpoint(config, host or urlsplit(url).hostname or _certified_name(folder))):
         return ""
@@ -156,6 +175,6 @@ def advice_for_clients(config: Config, host: str) -> str:
             "The cluster has issued its own certificate. To trust it, run this on each client:",
             f"curl -fsSk --pinnedpubkey {key_pin(folder)} {direct}{AUTHORITY_PATH} -o trilith-ca.pem"
             ' && export AWS_CA_BUNDLE="$PWD/trilith-ca.pem"',
-            f"For the command on another machine: trilith login {url or direct} --pin {key_pin(folder)}",
+            f"To use the trilith command on another machine: trilith login {url or direct} --pin {key_pin(folder)}",
         ]
     return "\n".join(lines)

@@ -1,4 +1,4 @@
-"""Supervises a host's roles until a signal, and prints when it is ready or what is missing (`readiness`).
+"""Supervises a host's nodes until a signal arrives, and prints when the host is ready or what it lacks (`readiness`).
 
 A signal that was ignored when this process started (nohup, `&`) stays ignored.
 """
@@ -39,22 +39,29 @@ from cluster.log import configure, redirect
 from cluster.ports import is_loopback, join_listen, listens_on_all_addresses, parse_listen
 from cluster.process import release_memory
 
-READY_S = 120.0  # a start that takes longer prints a message, and continues
+READY_S = 120.0  # a slower start prints a warning, but continues
 _STATUS_S = 5.0  # timeout of one status request
-_PUBLISH_S = 45.0  # how long a start that has a quorum waits for the cluster to store a new address
+_PUBLISH_S = 45.0  # how long a host with a quorum waits until its new address is stored
 _POLL_S = 0.1
-_RECHECK_S = 2.0  # while something is missing; the pace of `trilith status --watch`
+_RECHECK_S = 2.0  # poll interval until ready; the same as for `trilith status --watch`
 
 CONTACT_S = 5.0
-"""Time to find the nodes of other hosts. cluster.toml omits their chunk daemons and may have old addresses of members,
-so an API process reads both from the members, which takes two or three seconds."""
+"""How long a starting host waits to discover the nodes of other hosts.
+
+cluster.toml omits their chunk daemons and may have old addresses of members, so an API process reads both from the
+members, which takes two or three seconds.
+"""
 
 MIRRORS_S = 30.0
-"""How long a host that is otherwise ready waits for the first mirrors of its members (for slow machines)."""
+"""How long a host that is otherwise ready waits for the first metadata mirrors of its members. Allows for slow
+machines."""
 
 type Step = Callable[[Config, Endpoints], None]
-"""Work of a start that needs the cluster, such as creating buckets. It runs in a thread as soon as the cluster takes
-writes, before the host counts as ready or healthy. A TrilithError or OSError ends the host."""
+"""A startup task that needs the running cluster, such as creating buckets.
+
+It runs in a thread as soon as the cluster accepts writes, before the host counts as ready or healthy. If it raises
+TrilithError or OSError, the host stops.
+"""
 
 
 @contextlib.contextmanager
@@ -76,7 +83,7 @@ def socket_folders(config: Config) -> Iterator[None]:
 
 
 class _HostAddress:
-    """This host's address during one run of its processes. `whole` has the nodes of all hosts."""
+    """Tracks changes of this host's address while its processes are running. `whole` lists the nodes of all hosts."""
 
     def __init__(self, whole: Config, change: AddressChange | None) -> None:
         self.left_out = readiness.left_out(whole)
@@ -87,7 +94,8 @@ class _HostAddress:
 
     async def publish(self) -> None:
         if self._change is not None:
-            from api.host.new_address import complete_change  # the supervisor would keep megabytes of modules
+            # Imported late, to save megabytes of the supervisor's memory.
+            from api.host.new_address import complete_change
 
             await complete_change(self._whole, self._change, self._note_failure)
             self._change = None
@@ -96,16 +104,20 @@ class _HostAddress:
         self._failure = cause
 
     async def wait_changed(self) -> None:
-        """Return when a command has recorded another address, or the lost one is back."""
-        pause_s = SCAN_S / 2 if is_open_to_hosts(self._whole) else SCAN_S  # the cluster may open to other hosts later
+        """Wait until a command has recorded a new address for this host, or until the host has its lost address
+        again."""
+        # Poll in any case, because the cluster may open to other hosts later.
+        pause_s = SCAN_S / 2 if is_open_to_hosts(self._whole) else SCAN_S
         while pending_change(self._whole) in (None, self._change):
             await trio.sleep(_RECHECK_S if self.left_out else pause_s)
             if self.left_out and not await trio.to_thread.run_sync(lost_address, self._whole, abandon_on_cancel=True):
                 return
 
     def added_to(self, found: Missing | str | None) -> Missing | str | None:
-        """Add an unpublished address to what is missing, because a host is not ready until the cluster knows its
-        address."""
+        """Return the readiness result `found`, extended by an address change that the cluster has not stored yet.
+
+        A host is not ready until the cluster has stored its address.
+        """
         if self._change is None or isinstance(found, str):
             return found
         if found is not None and not found.serves:
@@ -115,8 +127,11 @@ class _HostAddress:
 
 
 type Next = Literal["stop", "restart", "execute"]
-"""What the host does after its roles have ended. `restart` starts them again, with another address or from a work
-folder. `execute` runs a server's command line again, which SIGUSR2 asks for (`api.operator.minio.admin.service`)."""
+"""What the host does after its nodes have stopped.
+
+`restart` starts the nodes again, with another address or from a work folder. `execute` re-executes the server's command
+line, which SIGUSR2 requests (`api.operator.minio.admin.service`).
+"""
 
 
 async def run(
@@ -127,11 +142,11 @@ async def run(
     change: AddressChange | None,
     steps: Sequence[Step],
 ) -> Next:
-    """Run this host's nodes until SIGINT, SIGTERM or SIGHUP, and publish a `change` of its address.
+    """Run this host's nodes until SIGINT, SIGTERM or SIGHUP, and publish a pending `change` of its address.
 
-    `config` has the nodes of this host, and `whole` those of all hosts. A signal to stop wins over any reason for a
-    restart, also if it comes later. Raises the error of a step, and Unavailable (StartFailed, CannotServe) if the nodes
-    cannot serve.
+    `config` lists the nodes of this host, and `whole` the nodes of all hosts. A stop signal overrides any reason for a
+    restart, even if the signal arrives later. Raises the error of a startup step, and Unavailable (StartFailed,
+    CannotServe) if the nodes cannot serve.
     """
     own, again = _HostAddress(whole, change), False
     received: set[int] = set()
@@ -168,9 +183,13 @@ async def run(
                     nursery.start_soon(task)
                 received.add(await anext(signals))
                 nursery.cancel_scope.cancel()
-            with contextlib.suppress(OSError):  # the drive has failed
+            with contextlib.suppress(OSError):  # the drive may have failed
                 (folders.base / ENDPOINTS_FILE).unlink()
-            reason = "with the sockets off the drive" if must_move else "with the address"
+            reason = (
+                "with the sockets in a temporary folder, because the drive is not writable"
+                if must_move
+                else "to apply the host's address"
+            )
             again = again and not received
             if not config.is_taking_over:
                 say(f"restarting {reason}" if again else "stopping")
@@ -201,14 +220,16 @@ def _signals(*, is_server: bool) -> list[signal.Signals]:
 async def _own_log(config: Config) -> AsyncIterator[None]:
     pipe = LogPipe()
     async with pipe.written_to(lambda: Path(config.home, RUN_NAME, LOG_FILE)):
-        with open(pipe.open(), "w", closefd=False) as file:  # noqa: ASYNC230 - it is open already
+        # The file descriptor is already open, so this does not block.
+        with open(pipe.open(), "w", closefd=False) as file:  # noqa: ASYNC230
             configure("supervisor", "supervisor")
             redirect(file)
             yield
 
 
 async def _announce(supervisor: Supervisor, config: Config, own: _HostAddress, steps: list[Step]) -> None:
-    """Report the outcome of the start. If something is missing, report each change until the host is ready."""
+    """Run the startup steps, and report the outcome of the start. If the host is not ready, report each change until it
+    is."""
     starting = config.path(config.run) / STARTING_FILE
     logs, late_at, waits_since = Path(config.home, config.run), trio.current_time() + READY_S, math.inf
 
@@ -241,19 +262,21 @@ async def _announce(supervisor: Supervisor, config: Config, own: _HostAddress, s
         latest, _ = await _examine(supervisor, config, own.left_out)
         if not isinstance(latest := own.added_to(latest), str) and latest != found:
             await take_steps(found := latest)
-            with contextlib.suppress(OSError):  # a full disk or a closed terminal must not end a running cluster
+            with contextlib.suppress(OSError):  # a full disk or a closed terminal must not stop a running cluster
                 _report(supervisor, found, config)
 
 
 async def _examine(
     supervisor: Supervisor, config: Config, left_out: dict[str, str]
 ) -> tuple[Missing | str | None, float]:
-    """Return what is missing, and how many seconds a start should wait for a better result. In place of what is
-    missing, a text says what is still starting, and None means that the host is ready."""
+    """Check whether the host is ready. Returns the result, and how many seconds to wait for a better result.
+
+    The result is None if the host is ready, a text if something is still starting, and otherwise what is missing.
+    """
     own, failed = {child.name for child in supervisor.children}, left_out | supervisor.failed
     if supervisor.starting:
         return f"{', '.join(sorted(supervisor.starting))} not up", 0
-    if all(api.name in failed for api in config.api):  # only an API knows the state of the cluster
+    if all(api.name in failed for api in config.api):  # only an API process can report the state of the cluster
         serves = not config.api and not left_out and bool(own - failed.keys())
         return Missing(serves, failed) if failed else None, 0
 
@@ -288,9 +311,10 @@ def _report(supervisor: Supervisor, found: Missing | None, config: Config) -> No
         folder, logs = home.relative_to(Path.cwd()) if outer.parent == Path.cwd() else home, home / config.run
         say(welcome(folder, logs, objects, operator, endpoints.operator, has_bucket=not config.is_server))
     else:
-        say(f"This host's nodes run: {', '.join(node.name for node in config.nodes)}")
+        say(f"This host's nodes are running: {', '.join(node.name for node in config.nodes)}")
     if config.is_server and config.api and (found is None or found.serves):
-        # Scripts wait for these lines of MinIO. Its releases differ in the stream to which they print them.
+        # Scripts written for MinIO wait for these lines. Some MinIO releases print them to standard error, and others
+        # to standard output.
         say(f"API: {endpoints.object}\nWebUI: {endpoints.operator}")
         with contextlib.suppress(OSError):
             if not os.path.sameopenfile(1, 2):
@@ -298,12 +322,15 @@ def _report(supervisor: Supervisor, found: Missing | None, config: Config) -> No
 
 
 def objects_shown(config: Config, url: str) -> str:
-    """The object port for display. `s3.public_listen` opens it to other machines, but only with TLS."""
+    """Return the URL of the object port as it is shown to the user.
+
+    `s3.public_listen` opens the port to other machines, but only with TLS.
+    """
     return _with_public_port(config, config.api[0].object_listen, url)
 
 
 def operator_shown(config: Config, url: str) -> str:
-    """The operator port for display."""
+    """Return the URL of the operator port as it is shown to the user."""
     return (
         _with_public_port(config, config.api[0].operator_listen, url) if config.s3.public_operator else as_listened(url)
     )
@@ -316,7 +343,10 @@ def _with_public_port(config: Config, listen: str, url: str) -> str:
 
 
 def as_listened(url: str) -> str:
-    """A URL of `endpoints.json` for display. That file has a loopback address also for a port that is open on all."""
+    """Return a URL from `endpoints.json` as it is shown to the user, with the address on which the port really listens.
+
+    That file has a loopback address even for a port that listens on all addresses.
+    """
     scheme, _, listen = url.partition("://")
     host, port = parse_listen(listen)
     if not is_loopback(host) or not listens_on_all_addresses(port):
@@ -327,7 +357,7 @@ def as_listened(url: str) -> str:
 def welcome(
     folder: Path, logs: Path, objects: str, operator: str, operator_url: str, *, has_bucket: bool = True
 ) -> str:
-    """The message with endpoints, files, and commands to copy."""
+    """Return the message that is printed when the host is ready: its endpoints, its files, and example commands."""
     where = "" if (named := outer_folder(folder)) == Path("data") else f" --dir {shlex.quote(str(named))}"
     command = _shortest(program())
     first = "" if has_bucket else f"\n  {command} bucket add default{where}"
@@ -348,15 +378,21 @@ def _shortest(path: str) -> str:
 
 
 def check_startable(whole: Config, config: Config) -> None:
-    """Raises Refused if no process, or no API process, could start. `config` has this host's nodes."""
+    """Check that the configuration has an API process, and that this host has nodes and valid keys.
+
+    `config` lists this host's nodes, and `whole` the nodes of all hosts. Raises Refused if the check fails.
+    """
     if not whole.api:
-        raise Refused("BadConfig", f"{whole.base} has no [[api]] process, so nobody could reach it")
+        raise Refused(
+            "BadConfig",
+            f"the configuration in {whole.base} has no [[api]] process, so no client could reach the cluster",
+        )
     if not config.nodes:
         raise Refused(
             "NoNodesHere",
-            f"none of the nodes in {whole.base} is this host's, by their addresses; `host` in {FILE_NAME} says where a "
-            "node runs, by the host's name",
+            f"none of the nodes in {whole.base} has an address of this host; to assign a node to this host, "
+            f"set its `host` in {FILE_NAME} to this host's name",
         )
     if config.api:
-        local(config, "http:")  # checks the root key
+        local(config, "http:")  # only checks that the root key can be read
         read_cluster_key(config.path(config.identity.cluster_key))

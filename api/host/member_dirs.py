@@ -1,7 +1,8 @@
-"""`trilith up --member-dir` for a cluster that exists: moves stopped members out of the cluster's folder.
+"""Moves the stopped members of an existing cluster out of the cluster folder, for `trilith up --member-dir`.
 
-A copy counts only once `cluster.toml` names it. So after an interruption the member runs from its previous folder, and
-the next attempt copies it again. A member that is in one of the given folders stays there.
+The copy of a member takes effect only once `cluster.toml` references it. So after an interruption the member runs from
+its previous folder, and the next attempt copies it again. A member that is already in one of the given folders stays
+there.
 """
 
 import shutil
@@ -20,8 +21,11 @@ from metaraft.storage.filesystem import write_in_place
 
 
 def spread_members(config: Config, folders: tuple[str, ...]) -> Config:
-    """Move this host's members into these folders, each into the one with the fewest. Returns the new configuration.
-    Raises Refused (AlreadyRunning, FolderNotEmpty) if a member runs or its new place is taken, and OSError."""
+    """Move each of this host's members into the one of `folders` that has the fewest members.
+
+    Returns the new configuration. Raises Refused (AlreadyRunning, FolderNotEmpty) if a member is running or its new
+    path is taken, and OSError if copying fails.
+    """
     places = [Path(folder).resolve() for folder in folders]
     for node in local_nodes_only(config).member:
         old = config.path(node.directory)
@@ -33,7 +37,10 @@ def spread_members(config: Config, folders: tuple[str, ...]) -> Config:
 
 def separate_members(config: Config, folders: Sequence[Path]) -> Config:
     """If two members of a server share a folder, as after a recovery, move one of them into a folder without a member.
-    Raises Refused (AlreadyRunning, FolderNotEmpty) if the member runs or its new place is taken, and OSError."""
+
+    Raises Refused (AlreadyRunning, FolderNotEmpty) if the member is running or its new path is taken, and OSError if
+    copying fails.
+    """
     for node in reversed(config.member):
         members = [config.path(other.directory) for other in config.member]
         used = [one.parent for one in members]
@@ -51,7 +58,7 @@ def _move(config: Config, node: MemberConfig, new: Path, *, hides_old: bool = Fa
     if new.exists() and incarnation_of(new) != incarnation_of(old):
         raise Refused("FolderNotEmpty", f"{new} exists, and is not the member {node.name} of this cluster")
     if (lock := lock_journal(old)) is None:
-        raise Refused("AlreadyRunning", f"a process uses {old}; stop it")
+        raise Refused("AlreadyRunning", f"a process is using {old}; stop it first")
     with lock:
         say(f"moving {node.name} to {new}")
         if new.exists():
@@ -64,7 +71,7 @@ def _move(config: Config, node: MemberConfig, new: Path, *, hides_old: bool = Fa
         for path in own:
             (shutil.copytree if path.is_dir() else shutil.copy2)(path, partial / path.name)
         Disk().sync_filesystem(partial)
-        if hides_old:  # a server finds members by name, and refuses to start if two folders have the same
+        if hides_old:  # a server refuses to start if two folders contain the same member
             old = set_aside(old) or old
             own = [old / path.name for path in own]
         partial.rename(new)
@@ -72,6 +79,6 @@ def _move(config: Config, node: MemberConfig, new: Path, *, hides_old: bool = Fa
         config = edit_config(config.base, change)
         for path in own:
             (shutil.rmtree if path.is_dir() else Path.unlink)(path)
-        with suppress(OSError):  # a mount point, or the operator keeps something else there
+        with suppress(OSError):  # keep the folder if it is a mount point, or contains other files
             old.rmdir()
     return config

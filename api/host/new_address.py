@@ -1,4 +1,4 @@
-"""`trilith up --address NEW --peer ADDRESS`: checks a change of addresses, records it, and completes it."""
+"""Validates, records and publishes a change of a host's address, for `trilith up --address NEW --peer ADDRESS`."""
 
 import ipaddress
 import shlex
@@ -30,10 +30,10 @@ _RETRY_S = 1.0
 
 
 def record_change(config: Config, new: str | None, peers: tuple[str, ...]) -> bool:
-    """Record this host's `new` address, and the `peers` at which to look for the members. Returns whether anything
-    differs from the last record.
+    """Record this host's `new` address, and the `peers` at which to look for the members.
 
-    Raises Refused (ShapeFixed, BadAddress, HostKnown, HostResponds, LevelTooLow), and has changed nothing then.
+    Returns whether anything differs from the last record. Raises Refused (ShapeFixed, BadAddress, HostKnown,
+    HostResponds, LevelTooLow), without changing anything, if the change is not allowed.
     """
     before = read_change(config) or AddressChange(config.cluster_id, is_published=True)
     if not before.is_published:
@@ -50,12 +50,16 @@ def record_change(config: Config, new: str | None, peers: tuple[str, ...]) -> bo
             f"option, and run `{program()} host add --address {new or 'ADDRESS'} --dir {shlex.quote(config.home)}`",
         )
     if config.founding_level < RESIZE_LEVEL and not own_gate(config).current().revision:
-        raise Refused("LevelTooLow", f"addresses can change from feature level {RESIZE_LEVEL} on (`trilith level`)")
+        raise Refused(
+            "LevelTooLow", f"changing an address requires feature level {RESIZE_LEVEL} or higher; see `trilith level`"
+        )
     for peer in peers:
         try:
             listen_address(peer, 0)
         except (OSError, UnicodeError):
-            raise Refused("BadAddress", f"--peer {peer!r} is neither an address nor a known name") from None
+            raise Refused(
+                "BadAddress", f"--peer {peer!r} is neither an IP address nor a host name that resolves"
+            ) from None
     leaving = {old, *before.leaving} - {new, ""}
     if new != old:
         _check(config, old, new, servers)
@@ -82,7 +86,11 @@ def _canonical(host: str) -> str:
 
 def _check(config: Config, old: str, new: str, servers: list[Server]) -> None:
     if not old:
-        raise Refused("BadAddress", "no member or disk in this folder has run here; leave out --address")
+        raise Refused(
+            "BadAddress",
+            "no member or disk in this folder has run on this host, so there is no address to change; "
+            "leave out --address",
+        )
     if not is_this_host(new):
         raise Refused("BadAddress", f"this host does not have the address {new!r}; try --address {likely_address(old)}")
     require_reachable_name(new)
@@ -97,28 +105,35 @@ def _check(config: Config, old: str, new: str, servers: list[Server]) -> None:
     if new in taken:
         raise Refused(
             "HostKnown",
-            f"the cluster knows another host at {new}. Give this host an unused address; or first give that host its "
-            "new one, and start this one without --address, so that it learns of that",
+            f"the cluster has another host at {new}. Give this host an unused address. Or first change the address of "
+            "the other host, and start this host once without --address, so that it receives that change",
         )
     if isinstance(config.role(operator_name(config)), ChunkdConfig):
         raise Refused(
-            "BadAddress", "this host has only the keys of disks, which may not change addresses; add a steward"
+            "BadAddress",
+            "this host runs only chunk daemons, whose keys are not allowed to change addresses; "
+            "add a steward to this host first",
         )
     if not is_this_host(old) and trio.run(_responds, config, servers[0]):
-        raise Refused("HostResponds", f"{servers[0].name} still runs at {old}, so this folder is a copy of that host's")
+        raise Refused(
+            "HostResponds",
+            f"{servers[0].name} still runs at {old}, so this folder must be a copy of that host's folder",
+        )
 
 
 async def _responds(config: Config, node: Server) -> bool:
     with trio.move_on_after(config.timings.connect_s), suppress(TrilithError):
-        me = replace(operator_identity(config), run=None)  # without the shortcut to the processes of this host
+        me = replace(operator_identity(config), run=None)  # connect over TCP, bypassing the local Unix sockets
         (await dial(address(place_of(config, node)), node.name, me)).close()
         return True
     return False
 
 
 def _follow_members(config: Config, servers: list[Server]) -> None:
-    """Write the present addresses of other hosts' members to the configuration, which may still give one of them the
-    address that this host takes over."""
+    """Write the current addresses of other hosts' members to the configuration.
+
+    Otherwise the configuration might still list one of them at the address that this host takes over.
+    """
     for node in config.member:
         place = dial_address(config, node, remembered(config))
         if node not in servers and isinstance(place, TcpAddress) and str(place) != (node.dial or node.listen):
@@ -126,13 +141,16 @@ def _follow_members(config: Config, servers: list[Server]) -> None:
 
 
 async def complete_change(config: Config, change: AddressChange, report: Callable[[str], None]) -> None:
-    """Tell the cluster the new address, however long that takes. `report` gets the cause of each failure."""
+    """Publish this host's new address to the cluster, retrying until it succeeds.
+
+    `report` is called with the cause of each failure.
+    """
     async with connected(config, operator_identity(config)) as operator:
         while True:
             try:
                 await _publish_members(config, operator, change)
                 await publish(config, operator.client, change)
-                if read_change(config) == change:  # a command may have recorded the next one
+                if read_change(config) == change:  # a command may have recorded a newer change in the meantime
                     write_change(config, msgspec.structs.replace(change, is_published=True, leaving=()))
             except (TrilithError, OSError) as error:
                 report(str(error))
@@ -147,5 +165,5 @@ async def _publish_members(config: Config, operator: Operator, change: AddressCh
         assigned = leader.in_force.assignments.get(member.slot)
         if member.name in change.nodes and assigned is not None:
             place = place_of(config, member)
-            if change.translated(assigned.address or place) == place:  # otherwise another host has the slot
+            if change.translated(assigned.address or place) == place:  # otherwise this member has moved to another host
                 await set_address(operator, member.slot, place)

@@ -1,8 +1,8 @@
-"""Adds a chunk daemon to this host: plans its section of the configuration, and makes its certificate and its disk.
+"""Adds a chunk daemon to this host: plans its section of the configuration, and creates its certificate and its disk.
 
-The section is written last, and until then the cluster does not know the daemon. If an interrupted attempt left a disk
-in the daemon's folder, that disk is used. But a disk in that folder may also have been removed from the cluster, and
-only the metadata knows which case applies. So when the metadata is not available, a new node gets a folder that does
+The section is written last, and until then the daemon is not part of the cluster. If an interrupted attempt left a disk
+in the daemon's folder, that disk is reused. But a disk in that folder may also have been removed from the cluster, and
+only the metadata shows which case applies. So when the metadata is not available, a new node gets a folder that does
 not exist yet.
 """
 
@@ -42,20 +42,21 @@ def plan_node(
     zones: Mapping[str, str] | None = None,
     scale: Sequence[tuple[int, int]] = (),
 ) -> ChunkdConfig:
-    """Plan the section of a new chunk daemon on this host. By default it is set up like this host's other nodes.
+    """Return the configuration for a new chunk daemon on this host. By default it is set up like this host's other
+    nodes.
 
-    `taken` has the names that the metadata knows in addition to the configured ones. It is None if the metadata was not
-    read. `zones` has the zones in the metadata by node, which win over the configured ones. `scale` has the weight and
-    the size of the cluster's disks; without it, the disks of this host set the scale of the default weight.
+    `taken` has the node names in the metadata, in addition to the configured names. It is None if the metadata was not
+    read. `zones` has each node's zone in the metadata, which overrides the configured zone. `scale` has the weights and
+    sizes of the cluster's disks; without it, the default weight is scaled to the disks of this host.
 
-    Raises Refused (NameTaken, BadConfig, NoFreePorts).
+    Raises Refused (NameTaken, BadConfig, NoFreePorts) if the name is in use, the result is invalid, or no port is free.
     """
     names = {node.name for node in config.nodes} | {*(taken or ())}
     if name is None:
         free = (each for number in count(1) if (each := f"{_NAME}{number}") not in names)
         name = next(each for each in free if taken is not None or not os.path.lexists(config.path(each)))
     elif name in names:
-        raise Refused("NameTaken", f"the cluster has, or had, a node {name}; choose another name")
+        raise Refused("NameTaken", f"the name {name} is taken by a current or removed node; choose another name")
     local = local_nodes_only(config)
     neighbours = _neighbours(config)
     if weight is None:
@@ -77,16 +78,22 @@ def plan_node(
         raise Refused("BadConfig", reason)
     place = address(own, config.base)
     if isinstance(place, TcpAddress) and not place.port:
-        raise Refused("BadAddress", f"{own} has no port; others must know where to find {name}")
+        raise Refused("BadAddress", f"{own} has no port; specify one, so that other nodes can connect to {name}")
     if isinstance(place, TcpAddress) and not speaks_tcp(config):
         raise Refused("BadAddress", "this cluster was created with --transport unix, and has no keys for TCP")
     return node
 
 
 def free_addresses(config: Config, name: str) -> tuple[str, str]:
-    """The `listen` and `dial` addresses of a new node on this host. Raises Refused (BadAddress, NoFreePorts)."""
+    """Choose free `listen` and `dial` addresses for a new node on this host.
+
+    Raises Refused: BadAddress if the host has no node to copy the address from, and NoFreePorts if no port is free.
+    """
     if not (neighbours := _neighbours(config)):
-        raise Refused("BadAddress", "no member and no chunk daemon runs on this host yet; give --socket tcp:HOST:PORT")
+        raise Refused(
+            "BadAddress",
+            "this host has no member or chunk daemon yet whose address could be used; specify --socket tcp:HOST:PORT",
+        )
     return _addresses(config, neighbours, name)
 
 
@@ -96,18 +103,20 @@ def _neighbours(config: Config) -> list[MemberConfig | ChunkdConfig]:
 
 
 def _here(config: Config, node: MemberConfig) -> MemberConfig:
-    """A member of this host with its present address, which is not the configured one if the member has moved."""
+    """Return the configuration of a local member with its current address, which differs from cluster.toml if it has
+    moved."""
     moved = moved_to(config, node)
     return msgspec.structs.replace(node, listen=moved, dial="") if moved else node
 
 
 def _shared_host(config: Config, node: MemberConfig | ChunkdConfig) -> str:
-    """The host under which other hosts reach a node; empty if only this machine reaches it."""
+    """Return the host name or IP address at which other hosts reach a node, or "" if only this machine can reach it."""
     return host_of(address(node.dial or node.listen, config.base))
 
 
 def _zone(config: Config, local: Config, node: ChunkdConfig, registered: Mapping[str, str]) -> str:
-    """A new daemon is in its host's zone by default. In a cluster for one machine, each daemon has its own zone."""
+    """Return the default zone of a new daemon: the zone of its host, or a zone of its own in a single-machine
+    cluster."""
     host = _shared_host(config, node)
     if not host and local.chunkd == config.chunkd:
         return re.sub(f"^{_NAME}", "zone-", node.name)
@@ -117,10 +126,11 @@ def _zone(config: Config, local: Config, node: ChunkdConfig, registered: Mapping
 
 
 def _addresses(config: Config, neighbours: Sequence[MemberConfig | ChunkdConfig], name: str) -> tuple[str, str]:
-    """The `listen` and `dial` addresses of a new node on the host of the `neighbours`."""
+    """Choose the `listen` and `dial` addresses of a new node on the same host as the `neighbours`."""
     neighbour = neighbours[0]
     listen = address(neighbour.listen, config.base)
-    if _shared_host(config, neighbour) and not host_of(listen):  # the cluster has opened to other hosts
+    # A single-machine cluster that was later opened to other hosts.
+    if _shared_host(config, neighbour) and not host_of(listen):
         return _addresses(
             config, [msgspec.structs.replace(one, listen=one.dial or one.listen, dial="") for one in neighbours], name
         )
@@ -129,7 +139,8 @@ def _addresses(config: Config, neighbours: Sequence[MemberConfig | ChunkdConfig]
     if not _shared_host(config, neighbour):
         port = next(port for port in free_ports(8) if not is_taken(TcpAddress(listen.host, port)))
     else:
-        places = [address(other.listen, config.base) for other in neighbours]  # their processes may be stopped
+        # Avoid their ports, even if their processes are stopped.
+        places = [address(other.listen, config.base) for other in neighbours]
         [port] = host_ports(listen.host, 1, [place.port for place in places if isinstance(place, TcpAddress)])
     dialled = address(neighbour.dial, config.base) if neighbour.dial else None
     return str(TcpAddress(listen.host, port)), (
@@ -138,19 +149,20 @@ def _addresses(config: Config, neighbours: Sequence[MemberConfig | ChunkdConfig]
 
 
 def has_disk(config: Config, node: ChunkdConfig) -> bool:
-    """Whether the folder of a planned node is a disk already."""
+    """Return whether the folder of a planned node is already formatted as a disk."""
     return has_format(config.path(node.directory))
 
 
 def add_node(
     config: Config, node: ChunkdConfig, in_use: Mapping[str, str] | None = None
 ) -> tuple[Config, ChunkdConfig]:
-    """Make the certificate and the disk of a planned node, and write its section.
+    """Create the certificate and the disk of a planned node, and add its section to cluster.toml.
 
     `in_use` maps the disk ids of other nodes to the names of these nodes. Returns the new configuration, and the node
     with the id of its disk.
 
-    Raises Refused (NoAuthority, PrepareFailed, DiskInUse, BadConfig), Unavailable (ConfigInUse).
+    Raises Refused (NoAuthority, PrepareFailed, DiskInUse, BadConfig) if one of these steps is not possible, and
+    Unavailable (ConfigInUse) if another command is editing cluster.toml.
     """
     claim_folder(config, node, in_use, only_check=True)
     if speaks_tcp(config):
@@ -162,7 +174,10 @@ def add_node(
 def claim_folder(
     config: Config, node: ChunkdConfig, in_use: Mapping[str, str] | None, *, only_check: bool = False
 ) -> str:
-    """Make the folder of a planned node its disk, and return its id. Raises Refused (PrepareFailed, DiskInUse)."""
+    """Format the folder of a planned node as its disk, and return the disk id.
+
+    Raises Refused: PrepareFailed if the folder cannot be formatted, and DiskInUse if it belongs to another node.
+    """
     folder = config.path(node.directory)
     for other in config.nodes:
         if isinstance(other, ChunkdConfig | MemberConfig) and folder == config.path(other.directory):
@@ -171,7 +186,7 @@ def claim_folder(
         disk_id = prepare_first_disk(folder, config.cluster_id, only_check=only_check)
     except (Refused, OSError) as error:
         reason = f"{error.code}: {error}" if isinstance(error, Refused) else error
-        raise Refused("PrepareFailed", f"no disk was made for {node.name}: {reason}") from error
+        raise Refused("PrepareFailed", f"could not create a disk for {node.name}: {reason}") from error
     owner = ({other.disk_id: other.name for other in config.chunkd} | {**(in_use or {})}).get(disk_id)
     if owner is not None:
         raise Refused("DiskInUse", f"{folder} is the disk of {owner}")

@@ -1,4 +1,5 @@
-"""Lets a host that root starts run as the owner of its folder, and still use the paths that root has named."""
+"""Lets a host that is started by root run as the owner of its folder, and still use the paths that root has
+specified."""
 
 import os
 from copy import replace
@@ -12,19 +13,20 @@ from cluster.local.waiting import refuse_waiting_host
 
 
 def start_as_owner(spec: HostSpec, *, serves: bool = False) -> HostSpec:
-    """Continue as the owner of the spec's folder, and give that owner the new folders for disks and members.
+    """Switch to the user who owns the spec's folder, and make that user the owner of the new disk and member folders.
 
-    Returns the spec with files that the owner can read. A process that `serves` keeps none of root's permissions.
-    Raises Refused: WrongOwner or BadFolder if the owner cannot use a folder, and AlreadyRunning if `autojoin` waits
-    there.
+    Returns the spec with files that the owner can read. If `serves` is set, the process drops root's privileges
+    permanently. Raises Refused: WrongOwner or BadFolder if the owner cannot use a folder, and AlreadyRunning if
+    `autojoin` is waiting in the folder.
     """
     act_as_owner(folder := spec.folder, starts=True)
     refuse_waiting_host(folder)
-    is_repeated = serves and os.path.exists(folder / FILE_NAME)  # a host starts also without some of its drives
+    # An existing host must start even if some of its drives are missing.
+    is_repeated = serves and os.path.exists(folder / FILE_NAME)
     for named in (*(() if is_repeated else spec.disks), *spec.member_dir):
         prepare_folder(folder, Path(named))
     if was_root():
-        from cluster.local.sudo import give_up_root, readable  # a supervisor would keep the module in memory
+        from cluster.local.sudo import give_up_root, readable  # imported late, to save the supervisor's memory
 
         if public := spec.public:
             public = replace(public, certificate=readable(public.certificate), key=readable(public.key))
@@ -36,8 +38,11 @@ def start_as_owner(spec: HostSpec, *, serves: bool = False) -> HostSpec:
 
 def prepare_folder(cluster: Path, folder: Path, *, plan: bool = False) -> None:
     """Make sure that the processes of the cluster in the folder `cluster` can write to a folder that the user has
-    named. With `plan`, nothing is changed. Raises Refused (BadFolder, WrongOwner), OSError."""
-    from cluster.local.services import refuse_outside_sandbox  # a supervisor would keep these in memory
+    specified.
+
+    With `plan`, nothing is changed. Raises Refused (BadFolder, WrongOwner) or OSError if they cannot.
+    """
+    from cluster.local.services import refuse_outside_sandbox  # imported late, to save the supervisor's memory
     from cluster.local.sudo import provide_folder
 
     refuse_outside_sandbox(cluster, folder)

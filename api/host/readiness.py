@@ -15,10 +15,10 @@ from cluster.local.endpoints import Missing
 from cluster.local.hints import other_cluster
 
 type Facts = dict[str, Any]
-"""The response to `GET /status`."""
+"""The decoded JSON response to `GET /status`."""
 
 _UNREGISTERED = "disks and the default bucket are not registered yet"
-JOINING = "not all hosts have joined yet; `trilith status` names them"
+JOINING = "not all hosts have joined yet; `trilith status` lists them"
 _FORK = "has run on its own"
 _UNWRITABLE = ("DriveReadOnly", "DriveHangs")
 _SMALL_BYTES = 32 * MIB  # a mirror of this size takes a few seconds
@@ -26,14 +26,17 @@ _UNUSABLE = ("failed", "read_only", "new_disk")
 
 
 def left_out(whole: Config) -> dict[str, str]:
-    """Why the members and disks in this folder are not started, if the host has lost their address."""
+    """Return, by node name, why members and disks of this folder are not started because the host has lost their
+    address."""
     names, advice = [node.name for node in own_servers(whole)[1]], address_advice(whole)
     return dict.fromkeys(names, f"{', '.join(names)}: not started, because {advice}") if advice else {}
 
 
 def awaited(facts: Facts, own: Collection[str], failed: Collection[str]) -> str | None:
-    """What a start should still wait for, or None. A start waits only for things that need neither an operator nor
-    another host."""
+    """Return what a starting host should still wait for, or None.
+
+    It waits only for things that need neither an operator nor another host.
+    """
     nodes = _up(facts)
     if down := sorted(name for name, up in nodes.items() if not up and name in own and name not in failed):
         return f"{', '.join(down)} not up"
@@ -49,20 +52,24 @@ def awaited(facts: Facts, own: Collection[str], failed: Collection[str]) -> str 
 
 
 def may_find_more(facts: Facts, own: Collection[str]) -> bool:
-    """Whether the status lacks a node or a quorum that the API process may merely not have contacted yet."""
+    """Return whether the status lacks a node or a quorum that the API process may simply not have contacted yet."""
     is_blocked = facts["state"] == "unavailable" and not _is_forming(facts)
     return is_blocked or not all(up or name in own for name, up in _up(facts).items())
 
 
 def lacks_mirrors(facts: Facts, own: Collection[str]) -> bool:
-    """Whether a member of this host is about to write its mirror, and its database is so small that this is quick."""
+    """Return whether a member of this host is about to write its mirror, and its database is small enough to wait for
+    that."""
     small = (one for one in facts["members"] if one["name"] in own and one.get("database_bytes", 0) <= _SMALL_BYTES)
     mirrors = [one.get("mirror") or {} for one in small]
     return any(one.get("is_undecided") or one.get("state") == "starting" for one in mirrors)
 
 
 def missing(facts: Facts, own: Collection[str], failed: Mapping[str, str]) -> Missing | None:
-    """None if the host is ready. `own` names the supervised nodes; `failed` says why nodes of this host do not run."""
+    """Return what keeps this host from being ready, or None if it is ready.
+
+    `own` lists the supervised nodes, and `failed` has the reason for each node of this host that is not running.
+    """
     up = _up(facts)
     others = [up[name] for name in up if name not in own]
     nodes = {name: why for name, why in failed.items() if not up.get(name)}  # a member may have moved to another host
@@ -95,17 +102,27 @@ def missing(facts: Facts, own: Collection[str], failed: Mapping[str, str]) -> Mi
 
 
 def exit_code(found: Missing | None) -> CommandExit:
-    """The exit code of a start. Hosts start one after the other, so a host that only waits for others has succeeded."""
+    """Return the exit code of a start command.
+
+    Hosts start one after the other, so a host that only waits for other hosts counts as a success.
+    """
     if found is None or (found.waits_for_hosts and not found.nodes):
         return CommandExit.OK
     return CommandExit.INCOMPLETE if found.serves else CommandExit.UNAVAILABLE
 
 
 def describe(found: Missing) -> str:
-    """A heading, and a line for each missing thing. Scripts look for the word "ready", so the heading avoids it."""
-    heading = "Trilith serves, but something is missing:" if found.serves else "Trilith runs, but does not serve yet:"
+    """Return a heading, followed by one line for each thing that is missing.
+
+    The heading avoids the word "ready", because scripts look for that word.
+    """
+    heading = (
+        "Trilith is serving requests, but something is missing:"
+        if found.serves
+        else "Trilith is running, but does not serve yet:"
+    )
     if found.serves and found.waits_for_hosts and not found.nodes:
-        heading = "Trilith runs, and waits for other hosts:"
+        heading = "Trilith is running, and waits for other hosts:"
     return "\n  ".join(filter(None, (heading, *dict.fromkeys(found.nodes.values()), found.cluster)))
 
 
@@ -118,19 +135,22 @@ def _closed_ports(facts: Facts, own: Collection[str]) -> dict[str, str]:
 
 
 def _is_read(disk: Facts) -> bool:
-    """Whether a disk serves reads. A failed disk still serves the chunks that its daemon has found."""
+    """Return whether a disk serves reads. A failed disk still serves the chunks that its daemon has found."""
     has_chunks = disk["state"] != "failed" or disk.get("chunks") or disk.get("loading")
     return bool(disk["up"] and disk["state"] != "new_disk" and has_chunks)
 
 
 def _is_forming(facts: Facts) -> bool:
-    """Whether the cluster has fewer disks than replicas, as it has until additional hosts join the first."""
+    """Return whether the cluster has fewer disks than copies, as is normal until more hosts have joined the first
+    host."""
     return facts["leader"] is not None and len(facts["chunkds"]) < (facts.get("copies") or 0)
 
 
 def _awaits_joins(facts: Facts) -> bool:
-    """Whether a host is joining, or is in the list of `autojoin` and has yet to join. Of the other findings about
-    hosts, only that of a host that is down can be `passing`, and it has a `cause`."""
+    """Return whether a host is joining, or is listed for `autojoin` and has not joined yet.
+
+    The only other transient (`passing`) finding about hosts is for a host that is down, and that finding has a `cause`.
+    """
     findings = facts.get("findings", ())
     return any(one["subject"] == "hosts" and one.get("passing") and not one.get("cause") for one in findings)
 

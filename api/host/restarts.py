@@ -1,7 +1,7 @@
 """Waits until the API processes and stewards of all hosts use changed settings (`api.steward.host_sync.restarts`).
 
-A process counts only if it has found its settings current after its host got the change. So the wait is also right if
-a host had the value already, or if the restarts of an earlier change are still going on.
+A process counts only if it has confirmed that its settings are current after its host received the change. So the wait
+is also correct if a host already had the value, or if the restarts for an earlier change are still in progress.
 """
 
 import time
@@ -22,7 +22,11 @@ from metaraft.protocol.client import MetaClient
 
 
 class Restarts:
-    """Create this before a change. It notes the processes that run, because each is absent during its restart."""
+    """Waits for the API processes and stewards to apply a change of settings.
+
+    Create it before the change: it records which processes are running, because a process is not visible while it
+    restarts.
+    """
 
     def __init__(self, config: Config) -> None:
         self._config = config
@@ -33,24 +37,35 @@ class Restarts:
             self._running |= operate(config, lambda _meta, nodes: read_workers(nodes, is_command=True)).phases.keys()
 
     def wait(self, *, without: set[str]) -> None:
-        """Wait for the processes, and name each one that cannot follow. Raises OutcomeUnknown (RestartsStalled)."""
+        """Wait until all processes except those in `without` use the change, and print the names of any that cannot
+        confirm it.
+
+        Raises OutcomeUnknown (RestartsStalled) if the restarts make no progress.
+        """
         self._running -= without
         if not self._running:
-            say("each process uses the change from its next start on")
+            say("each process will use the change after its next start")
             return
         say("waiting until the API processes use the change; they restart one after another if they must")
         found = operate(self._config, self._follow)
         if found.unsupervised:
-            say(f"not yet in use by {', '.join(sorted(found.unsupervised))}: restart what `trilith up` has not started")
+            say(
+                f"the change is not yet in use by {', '.join(sorted(found.unsupervised))}: restart them yourself, "
+                "because `trilith up` did not start them"
+            )
         if earlier := sorted(self._running - found.settings_checked_at.keys()):
-            say(f"not confirmed by {', '.join(earlier)}: an earlier release does not report its restart")
+            say(
+                f"the change was not confirmed by {', '.join(earlier)}, because earlier releases do not report their "
+                "restarts"
+            )
 
     async def _follow(self, _meta: MetaClient, nodes: Nodes) -> ClusterWorkers:
         began = trio.current_time()
         deadline, done = began + STALLED_S, set[str]()
         while True:
             found = await read_workers(nodes, is_command=True)
-            changed_at = time.time() - (trio.current_time() - began)  # the wall clock may have been set meanwhile
+            # Recomputed each time, in case the wall clock is adjusted.
+            changed_at = time.time() - (trio.current_time() - began)
             awaited = self._running | found.settings_checked_at.keys()
             settled = {name for name in awaited if _is_settled(found, name, changed_at)}
             if settled == awaited:
@@ -67,7 +82,9 @@ class Restarts:
 
 
 def _is_settled(found: ClusterWorkers, name: str, changed_at: float) -> bool:
-    """Whether the wait for a process is over. It serves, and it either uses the change, or cannot restart or report by
-    itself."""
+    """Return whether there is no need to wait for a process any longer.
+
+    That is the case if the process is serving, and either uses the change or cannot restart or report automatically.
+    """
     is_current = found.settings_checked_at.get(name, changed_at) >= changed_at
     return found.phases.get(name) == "serving" and (is_current or name in found.unsupervised)

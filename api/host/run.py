@@ -1,4 +1,5 @@
-"""Runs a host: `run` opens its folders, fits the configuration to the spec, and supervises the roles until a signal.
+"""Runs a host: opens its folders, applies the start options to the configuration, and supervises the nodes until a
+signal.
 
 The supervisor stays in memory as long as the host runs. So code that only some starts need is imported where it is
 used.
@@ -59,11 +60,11 @@ def run(
     folders: FolderSet | None = None,
     early: EarlyPort | None = None,
 ) -> foreground.Next:
-    """Run a host until a signal, and create its cluster first if there is none.
+    """Run a host until a signal arrives, and create its cluster first if there is none.
 
-    The `steps` run as soon as the cluster takes writes. A caller that has prepared the host's files passes its open
-    `folders`, and one that has opened the object port passes it as `early`. Raises Refused if the folders or the spec
-    forbid the start, and Unavailable if the host cannot serve.
+    The `steps` run as soon as the cluster accepts writes. A caller that has prepared the host's files passes its open
+    `folders`, and a caller that has opened the object port passes it as `early`. Raises Refused if the folders or the
+    spec do not allow the start, and Unavailable if the host cannot serve.
     """
     if spec.apply_file:
         steps = [*steps, partial(apply_at_start, spec.apply_file)]
@@ -73,34 +74,47 @@ def run(
 
 @contextlib.contextmanager
 def open_folders(spec: HostSpec, create: Callable[[FolderSet], object] | None = None) -> Iterator[FolderSet]:
-    """Lock the folders of a host, and repair their small files. If they have no cluster, `create` makes one; by default
-    the spec describes it. Raises Refused if a folder must not be used, and Unavailable (DriveHangs)."""
-    paths = spec.folders if spec.is_server else [spec.folder.resolve()]  # a drive of a server may hang
+    """Lock the folders of a host, and repair their configuration and key files.
+
+    If the folders contain no cluster, `create` creates one, by default from the spec. Raises Refused if a folder must
+    not be used, and Unavailable (DriveHangs) if a needed drive hangs.
+    """
+    # A server's paths are not resolved, because a drive may hang.
+    paths = spec.folders if spec.is_server else [spec.folder.resolve()]
     with FolderSet(paths, is_server=spec.is_server, check=partial(_check_folder, spec)) as folders:
         folders.open(partial(create, folders) if create else partial(create_locked, spec, forks=True))
         yield folders
 
 
 def apply_at_start(file: str, config: Config, endpoints: Endpoints) -> None:
-    """Apply a file of `trilith apply` in a process of its own, because the supervisor would keep megabytes of modules.
-    That process prints the outcome. Raises Refused (NotApplied) if it fails."""
+    """Apply a `trilith apply` file in a child process, which prints the outcome.
+
+    In the supervisor itself, the imports would permanently use megabytes of memory. Raises Refused (NotApplied) if the
+    file cannot be applied.
+    """
     line = [sys.executable, "-P", "-m", "api.operator.declarations.file", file, config.base, endpoints.operator]
     if subprocess.run(line, stdin=subprocess.DEVNULL, check=False).returncode:  # noqa: S603 - our own module
         raise Refused("NotApplied", f"{file} could not be applied; see above")
 
 
 def _check_folder(spec: HostSpec, folder: Path) -> None:
-    """Refuse a folder that root, another start or a recovery has left unusable, or whose paths lead to the drives of
-    the folder from which it was copied."""
+    """Check that a host may start from this folder.
+
+    Raises Refused if root, another start or an unfinished recovery has left the folder unusable, or if the folder is a
+    copy whose paths still lead to the original's drives.
+    """
     refuse_files_of_root(folder)
     refuse_waiting_host(folder)
     refuse_unfinished_recovery(folder)
     with suppress_refused("BadConfig"):
         config = load(folder / FILE_NAME)
-        if not spec.is_server or is_open_to_hosts(config):  # a single server corrects its paths itself
+        if not spec.is_server or is_open_to_hosts(config):  # a single-machine server corrects its paths automatically
             refuse_copy(config)
         if not spec.is_server and has_moved(config):
-            message = f"{folder} is a folder of a server that was moved or copied; give all of them to `trilith server`"
+            message = (
+                f"{folder} is a folder of a server that was moved or copied; start it with `trilith server` and all "
+                "of its folders"
+            )
             raise Refused("CopiedFolder", message)
         if not spec.is_server:
             refuse_unchecked_takeover(config)
@@ -112,15 +126,16 @@ def _check_folder(spec: HostSpec, folder: Path) -> None:
 def _run_with_restarts(
     spec: HostSpec, folders: FolderSet, steps: Sequence[foreground.Step], early: EarlyPort
 ) -> foreground.Next:
-    """Run the roles, and run them again when the host gets another address or must move to a work folder."""
+    """Run the host's nodes, and restart them when the host gets another address or must switch to a work folder."""
     is_first = True
     try:
         while (then := _run_roles(spec, folders, steps, early, forks=is_first)) == "restart":
-            is_first, spec = False, replace(spec, root_key_file=None)  # the file may have been deleted since
+            # The root key file may have been deleted since the first start.
+            is_first, spec = False, replace(spec, root_key_file=None)
             folders.refresh()
             if not is_work_folder(folders.base) and not folders.can_run_in_place():
                 folders.use_work_folder()
-            (folders.base / RUN_NAME / PID_FILE).touch()  # commands see the restart by the time of this file
+            (folders.base / RUN_NAME / PID_FILE).touch()  # commands detect the restart by this file's modification time
     finally:
         with contextlib.suppress(OSError, TrilithError, ProgramReplaced):
             folders.refresh(marks=True)
@@ -131,9 +146,13 @@ def _run_with_restarts(
 
 
 def _stop_requested_work(folder: Path) -> None:
-    """A check or a restore outlives its API process, and would keep the drive of a stopped host busy."""
+    """Stop any check or restore that was started through the operator API.
+
+    These processes outlive their API process, and would keep the drive of a stopped host busy.
+    """
     if any((folder / RUN_NAME).glob("requested-*")):
-        from api.operator.admin.requested_work import KINDS, RequestedWork  # slow to import
+        # Imported late, because it is slow to import.
+        from api.operator.admin.requested_work import KINDS, RequestedWork
 
         for kind in KINDS:
             RequestedWork(load(folder / FILE_NAME), kind).stop()
@@ -142,7 +161,7 @@ def _stop_requested_work(folder: Path) -> None:
 def _run_roles(
     spec: HostSpec, folders: FolderSet, steps: Sequence[foreground.Step], early: EarlyPort, *, forks: bool
 ) -> foreground.Next:
-    """Start the roles of this host once, and supervise them. With `forks`, they start as forks of this process."""
+    """Start the nodes of this host once, and supervise them. With `forks`, they are forked from this process."""
     folder = folders.base
     if change := pending_change(stored := load(folder / FILE_NAME)):
         apply_change(stored, change)
@@ -151,7 +170,7 @@ def _run_roles(
     config = local_nodes_only(whole)
     os.environ[EXTRAS_VARIABLE] = "1" if follows_load and len(config.api) == 1 else ""
     refuse_unfinished_takeover(whole)
-    if whole.is_taking_over:  # the steward would expire objects, and a repeated copy would then miss them
+    if whole.is_taking_over:  # no steward: it would expire objects, which a repeated import would miss
         config = replace(config, steward=())
     if advice := address_advice(whole):
         say(advice)
@@ -159,9 +178,9 @@ def _run_roles(
         say(f"warning: {warning}")
     foreground.check_startable(whole, config)
     _check_memory(config)
-    if not folders.keeps_copies:  # a server uses only the folders that it is given
+    if not folders.keeps_copies:  # only for `trilith up`; a server uses just the folders that it is given
         note_location(whole)
-    with contextlib.suppress(OSError):  # a host also starts on a full drive
+    with contextlib.suppress(OSError):  # a host must also start on a full drive
         note_first_layout(whole)
     known_clusters.remember(folders.home, [one.path for one in folders.folders])
     if not config.member and not config.chunkd and not advice and not (folder / JOINING_FILE).exists():
@@ -175,7 +194,7 @@ def _run_roles(
         supervisor = Supervisor(config, say=say, ports=ports, early=early)
         if forks:
             supervisor.fork_children()
-        unblock_stderr()  # after the forks, because it starts threads
+        unblock_stderr()  # must come after the forks, because it starts threads
         try:
             return trio.run(foreground.run, supervisor, whole, config, folders, change, steps)
         except* (OSError, TrilithError) as errors:
@@ -183,7 +202,7 @@ def _run_roles(
 
 
 def _check_memory(config: Config) -> None:
-    """Warn of a low memory limit. Raises Refused (TooLittleMemory) if this host's processes cannot even start."""
+    """Warn if the memory limit is low. Raises Refused (TooLittleMemory) if it is too low for the processes to start."""
     limit, roles = memory_limit(), [role_of(node) for node in config.nodes]
     if limit is not None and (text := shortage(limit, roles)):
         text += ", or start fewer API processes with --apis" if len(config.api) > 1 else ""
@@ -193,7 +212,7 @@ def _check_memory(config: Config) -> None:
 
 
 def _without_steward(config: Config) -> str:
-    """Advice for a configuration that has no steward, because an older release wrote it."""
+    """Return advice for a configuration that has no steward because an older release wrote it."""
     keys = f", and run `trilith process cert {STEWARD_NAME}`" if config.member[0].listen.startswith("tcp:") else ""
     return (
         f"there is no steward in {FILE_NAME}, so nothing frees disk space; "
@@ -202,25 +221,25 @@ def _without_steward(config: Config) -> str:
 
 
 def _config(folder: Path, spec: HostSpec, *, follows_load: bool) -> Config:
-    """Load the configuration, and apply the spec to it.
+    """Load the configuration, and apply the start options in `spec` to it.
 
     Ports, listen addresses and the number of API processes may differ at each start, and chunk daemons may be added.
-    Raises Refused (ShapeFixed) if the spec asks for any other change.
+    Raises Refused (ShapeFixed) if the spec requests any other change.
     """
     config = _with_chunkds(load(folder / FILE_NAME), spec.chunkds)
     _check_first_start(config, spec)
     if spec.member_dir:
-        from api.host.member_dirs import spread_members  # the supervisor would keep megabytes of modules
+        from api.host.member_dirs import spread_members  # imported late, to save megabytes of the supervisor's memory
 
         config = spread_members(config, spec.member_dir)
     members = len(config.member)
-    first = len(config.first_incarnations)  # a service keeps the options of its first start
+    first = len(config.first_incarnations)  # a system service keeps passing the --members of its first start
     if spec.members not in (None, members, first):
-        hint = "`trilith member add` and `trilith member remove` change that"
-        raise Refused("ShapeFixed", f"this cluster has --members {members}; {spec.members} was asked for; {hint}")
+        hint = "use `trilith member add` or `trilith member remove` to change the number"
+        raise Refused("ShapeFixed", f"this cluster has --members {members}, not the requested {spec.members}; {hint}")
     made_with = "unix" if config.member[0].listen.startswith("unix:") else "tcp"
     if spec.transport not in (None, made_with):
-        raise Refused("ShapeFixed", f"this cluster was made with --transport {made_with}")
+        raise Refused("ShapeFixed", f"this cluster was made with --transport {made_with}, which cannot be changed")
     config = fit_apis(config, spec.apis, follows_load=follows_load)
     apis = tuple(
         replace(
@@ -235,21 +254,31 @@ def _config(folder: Path, spec: HostSpec, *, follows_load: bool) -> Config:
 
 
 def _check_first_start(config: Config, spec: HostSpec) -> None:
-    """Raises Refused (ShapeFixed) if options of the first start ask for something that the cluster does not have. A
-    service repeats these options at each start."""
+    """Check that the options that only apply to a new cluster agree with the existing cluster.
+
+    A system service repeats these options at each start. Raises Refused (ShapeFixed) if they request something that the
+    cluster does not have.
+    """
     folders = {config.path(node.directory) for node in config.chunkd}
     for folder in spec.disks:
         if Path(folder).resolve() not in folders:
             raise Refused(
-                "ShapeFixed", f"{folder} is no disk of this host: start without it, and `trilith disk add` it"
+                "ShapeFixed",
+                f"{folder} is not a disk of this host: start without it, and then add it with `trilith disk add`",
             )
     if spec.public is not None and not config.s3.public_listen:
-        raise Refused("ShapeFixed", "this cluster was made without --public-url; `trilith certificate` opens it")
+        raise Refused(
+            "ShapeFixed",
+            "this cluster was made without --public-url; use `trilith certificate` to open it to other machines",
+        )
     if spec.copies not in (None, config.copies):
-        say(f"--copies counts only for a new cluster; this one has {config.copies} (see `trilith settings`)")
+        say(f"--copies applies only to a new cluster; this one has {config.copies} (see `trilith settings`)")
     key = root_key(spec.root_key_file)
     if key is not None and key != read_credentials(config.path(config.identity.credentials)):
-        say(f"the given root key counts only for a new cluster; this one keeps that in {config.identity.credentials}")
+        say(
+            "the given root key applies only to a new cluster; this cluster keeps the root key in "
+            f"{config.identity.credentials}"
+        )
 
 
 def _with_chunkds(config: Config, count: int | None) -> Config:
@@ -260,16 +289,16 @@ def _with_chunkds(config: Config, count: int | None) -> Config:
     if count < present:
         raise Refused(
             "ShapeFixed",
-            f"this cluster has {present} chunk daemons, and --chunkds {count} removes none: start it without this "
-            "option; then `trilith disk drain NAME` moves the chunks of one to the others, and `trilith disk remove "
-            "NAME` removes it",
+            f"this cluster has {present} chunk daemons, and --chunkds {count} cannot remove any. Start it without "
+            "this option, move a disk's chunks to the others with `trilith disk drain NAME`, "
+            "and then run `trilith disk remove NAME`",
         )
     if local_nodes_only(config).chunkd != config.chunkd:
         raise Refused(
             "ShapeFixed",
             "this cluster has several hosts: start it, and run `trilith disk add` on the host of each new daemon",
         )
-    from api.host.new_node import add_node, plan_node  # the supervisor would keep megabytes of modules
+    from api.host.new_node import add_node, plan_node  # imported late, to save megabytes of the supervisor's memory
 
     for _ in range(count - present):
         config, node = add_node(config, plan_node(config))

@@ -17,19 +17,27 @@ from metaraft.protocol.client import MetaClient
 
 
 def operate[T](config: Config, act: Callable[[MetaClient, Nodes], Awaitable[T]]) -> T:
-    """Run `act` with connections to members and chunk daemons. Raises what `act` raises; Refused (BadKeys)."""
+    """Run the async function `act` with connections to the members and chunk daemons, and return its result.
+
+    The errors of `act` propagate. Raises Refused (BadKeys) if this host's keys cannot be loaded.
+    """
     return _run_within(connected(config), lambda connections: act(*connections))
 
 
 def administer[T](config: Config, act: Callable[[Admin], Awaitable[T]], *, quiet: bool = False) -> T:
-    """As `operate`, for an action of `api.operator.admin`. A progress bar counts the scanned chunks, unless `quiet` is
-    set."""
+    """Run an action of `api.operator.admin` with connections to the cluster, and return its result.
+
+    A progress bar counts the scanned chunks, unless `quiet` is set. The errors are the same as for `operate`.
+    """
     with meter(quiet=quiet, in_bytes=False) as progress:
         return operate(config, lambda meta, nodes: act(Admin(config, meta, nodes, progress)))
 
 
 def operate_members[T](config: Config, act: Callable[[operator.Operator], Awaitable[T]]) -> T:
-    """Run `act` with connections to the members alone. Raises what `act` raises; Refused (BadKeys)."""
+    """Run the async function `act` with connections to the members only, and return its result.
+
+    The errors of `act` propagate. Raises Refused (BadKeys) if this host's keys cannot be loaded.
+    """
     return _run_within(operator.connected(config, operator_identity(config)), act)
 
 

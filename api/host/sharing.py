@@ -1,4 +1,4 @@
-"""What commands do so that a change on this host reaches all hosts (`api.steward.host_sync`)."""
+"""Propagates a command's change of settings or keys from this host to all hosts (`api.steward.host_sync`)."""
 
 from collections.abc import Mapping
 from functools import partial
@@ -24,17 +24,18 @@ from metaraft.protocol.addresses import dial_address, remembered
 from metaraft.protocol.client import MetaClient
 
 HOSTS_S = 20.0
-"""How long a command waits for the hosts that run. They need about three seconds."""
+"""How long a command waits for the running hosts to apply a change. They normally need about three seconds."""
 
 _POLL_S = 0.2
 
 
 class Sharing:
-    """A command's changes of shared items. The constructor brings this host's files up to date.
+    """Publishes a command's changes of shared settings and keys to all hosts.
 
-    Below feature level 3 the changes stay on this host, and `is_shared` is false. With `needs_all`, they also stay here
-    until the registry has all hosts. If there is no leader, this host shares the changes later; with `needs_all`, the
-    constructor raises Unavailable instead. `late` names the hosts that lack the last change.
+    The constructor first brings this host's files up to date. Below feature level 3 the changes stay on this host, and
+    `is_shared` is false. With `needs_all`, they also stay here until all hosts have registered their keys. If there is
+    no leader, this host shares the changes later; with `needs_all`, the constructor raises Unavailable instead. `late`
+    lists the hosts that lack the last change.
     """
 
     def __init__(self, config: Config, *, needs_all: bool = False) -> None:
@@ -56,7 +57,10 @@ class Sharing:
             self._defers = not (self.is_shared or needs_all) and own_gate(config).current().revision > 0
 
     def publish(self, items: Mapping[str, bytes]) -> None:
-        """Give all hosts these contents, and wait for the hosts that run. Raises TrilithError, OSError."""
+        """Send new contents of shared items to all hosts, and wait until the running hosts have applied them.
+
+        May raise TrilithError and OSError.
+        """
         if self.is_shared:
             operate(self._config, partial(self._publish, items))
         elif self._defers:
@@ -65,30 +69,43 @@ class Sharing:
             write_items(self._config, items)
 
     def spread(self, name: str) -> None:
-        """Publish this host's files of an item, and wait until all API processes use them. Raises Unavailable
-        (KeysNotLoaded) if a process does not read them in time, and the errors of the metadata."""
+        """Publish this host's files of the shared item `name`, and wait until all API processes use them.
+
+        Raises Unavailable (KeysNotLoaded) if a process does not load them in time. The errors of the metadata client
+        propagate.
+        """
         self.publish({name: read_item(self._config, name)})
         wait_until_loaded(self._config)
 
     def report(self) -> None:
-        """Say which hosts lack the change."""
+        """Print which hosts have not received the change."""
         if self.late:
-            say(f"not yet on {', '.join(self.late)}; a host gets the change when it runs (`trilith status` shows it)")
+            say(
+                f"the change is not yet on {', '.join(self.late)}; a stopped host receives it when it starts (see "
+                "`trilith status`)"
+            )
         elif not self.is_shared and _has_other_hosts(self._config):
             if self._defers:
                 say(f"so far only this host has the change, because {self._why_not}")
-                say("the other hosts get it when this host reaches a leader, unless they change the same value first")
+                say(
+                    "the other hosts receive the change when this host reaches a leader, "
+                    "unless they change the same value first"
+                )
             else:
                 say(f"only this host was changed, because {self._why_not}; make the same change on each host")
 
     def finish(self, restarts: Restarts | None) -> None:
-        """Report, and wait for the `restarts`, if any. Raises OutcomeUnknown (NotApplied, RestartsStalled)."""
+        """Print which hosts lack the change, and wait for the `restarts`, if any.
+
+        Raises OutcomeUnknown: NotApplied if a running host has not applied the change, and RestartsStalled if the
+        restarts make no progress.
+        """
         if self._late_host_runs:
             message = f"the change is stored, but not applied on {', '.join(self.late)}; `trilith status` shows why"
             raise OutcomeUnknown("NotApplied", message)
         self.report()
         if restarts is None or self._defers:  # without a leader, a restarted process does not serve
-            say("the change may not be in use yet; `trilith status` names the processes that wait for their restart")
+            say("the change may not be in use yet; `trilith status` lists the processes that still have to restart")
         else:
             restarts.wait(without=self._late_nodes)
 
@@ -124,7 +141,10 @@ class Sharing:
 
 def certify_node(config: Config, name: str, role: str, *, renew: bool = False) -> None:
     """Create the key and certificate of a node in this host's `tls` folder, unless they exist, and register the key.
-    `renew` replaces them. Raises Refused (BadName, NoAuthority); with `renew`, Unavailable."""
+
+    `renew` replaces existing files. Raises Refused (BadName, NoAuthority) if the name is invalid or this host lacks the
+    CA's key. With `renew`, raises Unavailable if the new key cannot be registered.
+    """
     folder, known = config.path(config.identity.tls), own_gate(config).current()
 
     def register(certificate: bytes) -> None:
@@ -134,7 +154,7 @@ def certify_node(config: Config, name: str, role: str, *, renew: bool = False) -
                 operate(config, lambda meta, _nodes: register_keys(config, meta, host, [certificate]))
         except Unavailable as error:
             if renew and _has_other_hosts(config):
-                message = f"other hosts would refuse a new key, which cannot be registered: {error.message}"
+                message = f"the new key cannot be registered, so other hosts would refuse it: {error.message}"
                 raise Unavailable(error.code, message) from error
             if name not in {node.name for node in local_nodes_only(config).nodes}:
                 say(f"other hosts refuse {name} until its key is registered; run this again while the cluster runs")
@@ -147,7 +167,8 @@ def certify_node(config: Config, name: str, role: str, *, renew: bool = False) -
 
 
 def _host_of(config: Config, registry: Registry, name: str) -> str:
-    """The host of a node's new key. A member may have moved since its last key was registered."""
+    """Return the host under which to register a node's new key. A member may have moved since its last key was
+    registered."""
     for member in config.member:
         if member.name == name and (host := host_of(dial_address(config, member, remembered(config)))):
             return host
@@ -160,7 +181,7 @@ def _has_other_hosts(config: Config) -> bool:
 
 
 def _are_down(synced: SyncState, hosts: list[str], nodes: Nodes) -> bool:
-    """Whether each of these hosts has a disk that is silent, and none that responds."""
+    """Return whether all these hosts are down: each has a disk that does not respond, and no disk that responds."""
     down, up = {*nodes.not_up()}, {node.name for node in nodes.up()}
     names = [{entry.key.name for entry in synced.registry.active if entry.host == host} for host in hosts]
     return all(theirs & down and not theirs & up for theirs in names)

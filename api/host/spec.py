@@ -1,4 +1,7 @@
-"""`HostSpec`, which has all that the start of a host is given. `trilith up`, `server` and `autojoin` each build one."""
+"""Defines `HostSpec`, the folders and options with which a host starts.
+
+`trilith up`, `trilith server` and `trilith autojoin` each build one.
+"""
 
 import json
 import sys
@@ -13,14 +16,15 @@ from cluster.local.public import PublicAccess
 from cluster.ports import require_reachable_name
 
 APPLY_VARIABLE = "TRILITH_APPLY"
-"""Names the `apply_file` of a start that is given none."""
+"""The environment variable that specifies the `apply_file` if the command line does not."""
 
 
 class HostSpec(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """The folders and options of one start. With None, a host keeps its stored value, and a new one gets the default.
+    """The folders and options with which a host starts.
 
-    In the layout `up`, the host has one folder, and `cluster.toml` says where its disks are. In the layout `server`,
-    each of the folders is a disk, and has a copy of the configuration and the keys.
+    For an option that is None, an existing host keeps its stored value, and a new host gets the default. In the layout
+    `up`, the host has one folder, and `cluster.toml` says where its disks are. In the layout `server`, each of the
+    folders is a disk, and has a copy of the configuration and the keys.
     """
 
     folders: tuple[Path, ...]
@@ -37,7 +41,7 @@ class HostSpec(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     member_dir: tuple[str, ...] = ()
     apply_file: str | None = None
 
-    # These values create a new cluster. A later start only compares them with the cluster.
+    # These values are used to create a new cluster. A later start only compares them with the existing cluster.
     members: int | None = None
     copies: int | None = None
     transport: Literal["unix", "tcp"] | None = None
@@ -56,8 +60,10 @@ class HostSpec(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return self.layout == "server"
 
     def shape(self) -> Shape:
-        """The processes and addresses of a new cluster, without its root key. Raises Refused (BadAddress) if other
-        hosts could not reach `address`."""
+        """Return the processes and addresses of a new cluster, without its root key.
+
+        Raises Refused (BadAddress) if other hosts could not reach `address`.
+        """
         if self.address is not None:
             require_reachable_name(self.address)
         members, chunkds, disks, member_dir = Shape.members, Shape.chunkds, self.disks, self.member_dir
@@ -85,11 +91,11 @@ class HostSpec(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         )
 
     def command(self) -> list[str]:
-        """The command line of a new process that runs this host (`api.host.__main__`)."""
-        values = msgspec.to_builtins(self, enc_hook=str)  # the JSON of msgspec refuses paths that are not UTF-8
+        """Return the command line that runs this host in a new process (`api.host.__main__`)."""
+        values = msgspec.to_builtins(self, enc_hook=str)  # msgspec's JSON encoder rejects paths that are not UTF-8
         return [sys.executable, "-P", "-m", "api.host", json.dumps(values)]
 
     @classmethod
     def decode(cls, text: str) -> Self:
-        """Read the JSON that `command` passes as its last argument."""
+        """Decode a spec from the JSON that `command` passes as its last argument."""
         return msgspec.convert(json.loads(text), cls, dec_hook=lambda _kind, path: Path(path))

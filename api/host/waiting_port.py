@@ -1,6 +1,7 @@
-"""The port of a host that cannot serve yet. The liveness check succeeds, and all other requests get 503 with a reason.
+"""Answers on the port of a host that cannot serve yet: the liveness check succeeds, and all other requests get 503.
 
-`trilith autojoin` uses it until the host has a cluster, and a takeover uses it during the copy.
+The 503 response states the reason. `trilith autojoin` uses this until the host has a cluster, and a takeover uses it
+during the import.
 """
 
 import socket
@@ -21,13 +22,17 @@ _CONNECTION_S = 10.0
 async def serve_waiting(
     bound: socket.socket, reason: Callable[[], str], retry_s: int, tls: ssl.SSLContext | None = None
 ) -> None:
-    """Answer on a listening socket until cancelled, and then close it. Clients are asked to retry after `retry_s`."""
+    """Answer requests on a listening socket with 503 and the current `reason` until cancelled, and then close the
+    socket.
+
+    Clients are asked to retry after `retry_s` seconds.
+    """
 
     async def serve(plain: trio.SocketStream) -> None:
         try:
             with plain.socket, trio.move_on_after(_CONNECTION_S):
                 await answer(plain)
-        except BaseException as error:  # noqa: BLE001 - raises what must pass
+        except BaseException as error:  # noqa: BLE001 - `contain` re-raises the errors that must propagate
             contain(error, expected=(trio.BrokenResourceError,))
         free.release()
 
@@ -48,9 +53,9 @@ async def serve_waiting(
 
 
 def response_to(head: bytes, reason: str, retry_s: int) -> bytes:
-    """The whole response to the head of a request. Pure."""
+    """Return the complete HTTP response for the head of a request. Does no I/O."""
     method, _, rest = head.partition(b" ")
-    is_signed = b"\nauthorization:" in rest.lower()  # the path of a signed request names an object
+    is_signed = b"\nauthorization:" in rest.lower()  # in a signed request, the health path would be an object key
     if method in (b"GET", b"HEAD") and rest.startswith(b"/minio/health/live ") and not is_signed:
         return b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\nconnection: close\r\n\r\n"
     text = escape(reason)

@@ -170,7 +170,7 @@ def describe_voters(config: Config, membership: Membership) -> str:
     return (
         text
         if count % 2
-        else f"{text}; that is no better than {count - 1} members, so add a member or remove another one"
+        else f"{text}; that tolerates no more failures than {count - 1} would, so add a member or remove another one"
     )
 
 

@@ -1,4 +1,5 @@
-"""The folders on which a host runs: what is in them, the copies of its small files, and replaced drives.
+"""Manages the folders on which a host runs: their contents, the copies of its configuration and key files, and replaced
+drives.
 
-`cluster/host_files.py` has the table of the small files.
+The configuration and key files are called the **small files** here. `cluster/host_files.py` lists them.
 """

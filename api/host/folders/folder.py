@@ -1,7 +1,8 @@
-"""One of the folders that a host was given. At any time its drive may be missing, full, read-only or frozen, or hang.
+"""One of the folders that a host was started with. Its drive may at any time be missing, full, read-only, frozen or
+hung.
 
-Each access runs in a thread that can be abandoned. Reads and writes have a thread each, because a frozen drive can
-still be read. A drive that may spin is not accessed while nothing changes, so it can stop.
+Each access runs in a thread that can be abandoned. Reads and writes use separate threads, because a frozen drive can
+still be read. A spinning drive is not accessed while nothing changes, so that it can spin down.
 """
 
 import errno
@@ -39,10 +40,10 @@ _ON_EMPTY_DRIVES = re.compile(rf"lost\+found|\..*|{RUN_NAME}")
 
 @dataclass(frozen=True)
 class FolderScan:
-    """What one scan has found in a folder.
+    """The result of one scan of a folder.
 
-    `written` names the small files that were modified later than the `copy`. `nodes` names the subfolders of nodes that
-    are not empty. `disks` has the format of each disk, by its path in the folder.
+    `written` lists the configuration and key files that were modified later than `cluster.copy`. `nodes` lists the
+    nonempty subfolders of nodes. `disks` maps the path of each disk in the folder to its format.
     """
 
     identity: str = ""
@@ -59,13 +60,16 @@ class FolderScan:
 
     @property
     def config(self) -> Config | None:
-        """The configuration in the copy, or else in the plain file."""
+        """The configuration stored in `cluster.copy`, or in the plain cluster.toml if the folder has no valid copy."""
         return config_in(self.copy.files if self.copy else self.files)
 
     @property
     def cluster_id(self) -> str:
-        """The id of the cluster to which the folder belongs, if any. The id on its disks wins over the one in its
-        configuration, because a recovery rewrites the configuration only in the first folder."""
+        """The id of the cluster to which the folder belongs, or "" if there is none.
+
+        The id on the folder's disks overrides the id in its configuration, because a recovery rewrites the
+        configuration only in the first folder.
+        """
         ids = [disk.cluster_id for disk in self.disks.values()]
         named = config.cluster_id if (config := self.config) else ""
         return named if named in ids else min(ids, default=named)
@@ -84,34 +88,39 @@ class Access:
         return self._thread.is_alive()
 
     def start(self, work: Callable[[], None], *, keeps_error: bool = False) -> "Access":
-        """Start `work` in the thread, unless an earlier access still hangs. With `keeps_error`, its success says
-        nothing about the drive."""
+        """Start `work` in the thread, unless an earlier access still hangs.
+
+        With `keeps_error`, a success does not clear the previous error, because it does not prove that the drive works.
+        """
 
         def run() -> None:
             try:
                 work()
-            except Exception as error:  # noqa: BLE001 - reported by the thread that waits
+            except Exception as error:  # noqa: BLE001 - the waiting thread reports the error
                 self.error = error
             else:
                 self.error = self.error if keeps_error else None
 
         if not self.hangs:
-            use_one_heap()  # the roles are forks of this process, and would inherit a heap for each thread
+            use_one_heap()  # forked nodes would otherwise inherit one malloc arena per thread
             self._thread, self._began = threading.Thread(target=run, daemon=True), time.monotonic()
             self._thread.start()
         return self
 
     def wait(self, seconds: float) -> None:
-        """Wait until the access has ended, or until `seconds` have passed since its start."""
+        """Wait until the access has finished, or until `seconds` have passed since it started."""
         if self.hangs:
             self._thread.join(max(0.0, self._began + seconds - time.monotonic()))
-        if isinstance(self.error, ProgramReplaced):  # this is no fault of the drive, and must restart the host
+        if isinstance(self.error, ProgramReplaced):  # an upgrade, not a drive fault; the host must restart
             raise self.error
 
 
 class Folder:
-    """One folder with its lock. `known` has the small files as the host has last accepted or written them. The methods
-    block, and raise OSError if the drive fails."""
+    """One folder of a host, with its lock.
+
+    `known` has the configuration and key files as the host last accepted or wrote them. The methods block, and raise
+    OSError if the drive fails.
+    """
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -122,15 +131,15 @@ class Folder:
         self._published: tuple[Endpoints | None] | None = None
         self._watched = WatchedFiles()
         self.has_changed = True
-        """Whether the last `look` has found a reason to `read`."""
+        """Whether the last call of `look` detected a change, so that the folder must be scanned again."""
         self.rotates: bool | None = None
         self.is_let_go = False
-        """Whether the host leaves the folder without its lock, so that the drive can be unmounted."""
+        """Whether the host has released the folder and does not lock it, so that its drive can be unmounted."""
         self._version: object = None
 
     @property
     def scan(self) -> FolderScan:
-        """The result of the last `read`; empty if that has failed or hangs."""
+        """The result of the last scan of the folder, or an empty scan if that scan failed or still hangs."""
         return FolderScan() if self.reading.hangs or self.reading.error else self._scan
 
     @property
@@ -143,7 +152,7 @@ class Folder:
 
     @property
     def failure(self) -> str:
-        """The error of a drive that is dead, has stopped or is read-only; otherwise empty."""
+        """The error text if the drive is dead, shut down or read-only, or else the empty string."""
         for error in () if self.hangs else (self.reading.error, self.writing.error):
             if isinstance(error, OSError) and error.errno in (errno.EIO, errno.EROFS, errno.ENOTCONN, errno.ENXIO):
                 return error.strerror or str(error)
@@ -151,9 +160,9 @@ class Folder:
 
     @property
     def problem(self) -> str:
-        """Why the folder does not work, as the end of a sentence; empty if it does."""
+        """The reason why the folder is unusable, as a phrase such as "is missing", or the empty string if it works."""
         if self.hangs:
-            return "hangs" if self.reading.hangs else "takes no writes, because its drive hangs or is frozen"
+            return "hangs" if self.reading.hangs else "cannot be written, because its drive hangs or is frozen"
         if self.is_missing:
             return "is missing"
         for error, verb in ((self.reading.error, "read"), (self.writing.error, "written")):
@@ -162,7 +171,7 @@ class Folder:
         return ""
 
     def contents(self, config: Config) -> Contents:
-        """The nodes of a cluster in this folder. Does not block."""
+        """Return which nodes of the cluster this folder contains, according to the last scan. Does not block."""
         scan = self.scan
         if scan.cluster_id not in ("", config.cluster_id):
             return Contents(is_empty=False)
@@ -174,8 +183,11 @@ class Folder:
         return Contents(found, scan.mount, scan.is_empty or scan.copy is not None, self.reading.hangs)
 
     def read(self) -> None:
-        """Lock the folder if it has a lock file, and scan it. Raises Refused (AlreadyRunning, CannotLock) if another
-        process has the lock, or if the file system has no locks."""
+        """Lock the folder if it has a lock file, and scan it.
+
+        Raises Refused: AlreadyRunning if another process has the lock, and CannotLock if the file system does not
+        support locks.
+        """
         try:
             version, self._version = self._version, self._own_version()
             if self.is_let_go and version == self._version:
@@ -193,17 +205,17 @@ class Folder:
             scan = _scan_folder(self.path)
         except OSError:
             self._version = None
-            self.release()  # the drive must be free to be unmounted
+            self.release()  # close all files, so that the drive can be unmounted
             raise
         if scan.identity != self._scan.identity or (scan.copy is None) > (self._scan.copy is None):
             self.known = self.writing.error = None
             self.rotates = rotates(self.path)
         if (scan.files.keys(), scan.nodes) != (self._scan.files.keys(), self._scan.nodes):
-            self._watched.close()  # the next scan watches the new names
+            self._watched.close()  # the next scan starts watching the new set of files
         self._scan = scan
 
     def look(self) -> None:
-        """Set `has_changed`, without any access to the drive."""
+        """Check whether the folder has changed, without waking its drive, and store the result in `has_changed`."""
         self.has_changed = self._own_version() != self._version if self._lock is None else self._watched.have_changed()
 
     def _own_version(self) -> object:
@@ -211,15 +223,18 @@ class Folder:
         return facts.st_dev, facts.st_ino, facts.st_mtime_ns
 
     def let_go(self) -> None:
-        """Close all files of the folder, until the next `claim` that succeeds."""
+        """Close all files of the folder so that its drive can be unmounted. The next successful `claim` reopens the
+        folder."""
         with suppress(OSError):
             self.withdraw()
         self.is_let_go = True
         self.release()
 
     def probe(self) -> None:
-        """Check that the drive takes writes, without a write. This waits while the drive is frozen. A drive that does
-        not spin must also deliver a file."""
+        """Check that the drive is writable, without writing to it. Blocks while the drive is frozen.
+
+        A drive that does not spin must also be able to read a file.
+        """
         if has_aborted(self.path):
             raise OSError(errno.EIO, "its file system has stopped after an error")
         probe_for_writes(self.path / ".trilith-probe" if self._lock is None else self.path / RUN_NAME / LOCK_FILE)
@@ -227,8 +242,8 @@ class Folder:
             probe_by_reading([self.path / COPY_FILE, self.path / FILE_NAME])
 
     def claim(self) -> None:
-        """Lock the folder, and check that it takes writes. Raises Refused (AlreadyRunning, CannotLock) if the lock
-        cannot be taken."""
+        """Lock the folder, and check that it is writable. Raises Refused (AlreadyRunning, CannotLock) if locking
+        fails."""
         self.probe()
         if self.is_let_go:
             self.is_let_go, self._version = False, None
@@ -239,8 +254,10 @@ class Folder:
             self._lock = take_lock(self.path / RUN_NAME)
 
     def store(self, copy: Copy, *, keeps_copy: bool, spared: Iterable[str] = ()) -> None:
-        """Make the small files equal to those in `copy`, except for the `spared` ones. If a file has unknown content,
-        that content is kept as `NAME.damaged`."""
+        """Write the configuration and key files of `copy` to this folder, except for the files in `spared`.
+
+        If an existing file has unexpected content, that content is kept as `NAME.damaged`.
+        """
         _require_same(self.path, (scan := self._scan).identity)
         self.claim()
         known = self.known = {} if self.known is None else self.known
@@ -256,13 +273,16 @@ class Folder:
             write_copy(self.path, copy)
 
     def settle(self, copy: Copy) -> None:
-        """Write only `cluster.copy`. The last call of `store` must have written the same files as `copy` has."""
+        """Write only the file `cluster.copy`. The last call of `store` must have written the same files that `copy`
+        contains."""
         _require_same(self.path, self._scan.identity)
         write_copy(self.path, copy)
 
     def publish(self, endpoints: Endpoints | None) -> None:
-        """Write the pid file and the endpoints of a host that runs from a work folder, because scripts look for them
-        here. A full drive is no error."""
+        """Write the pid file and the endpoints file into this folder, for a host that runs from a work folder.
+
+        Scripts look for these files here. A full drive is ignored.
+        """
         if self._published != (endpoints,):
             with suppress(OSError):
                 (self.path / ENDPOINTS_FILE).unlink(missing_ok=True)
@@ -273,7 +293,7 @@ class Folder:
                 sync_directory(self.path / RUN_NAME)  # after a power cut, the next start must find the pid file
 
     def withdraw(self) -> None:
-        """Undo `publish`."""
+        """Delete the pid file and the endpoints file that `publish` wrote."""
         if self._published is not None:
             (self.path / ENDPOINTS_FILE).unlink(missing_ok=True)
             remove_pid(self.path / RUN_NAME / PID_FILE)
@@ -286,8 +306,10 @@ class Folder:
                 os.close(lock)
 
     def mend_modes(self) -> list[str]:
-        """Remove the permissions that other users have on the keys and the data. Returns the names of the keys that
-        stay open."""
+        """Remove other users' permissions from the key files and data folders.
+
+        Returns the names of the secret files that other users can still access.
+        """
         scan = self._scan
         names = [*filter(_SECRET.fullmatch, (*scan.files, COPY_FILE))]
         names += [FILE_NAME] * bool(scan.config and scan.config.has_secrets)
@@ -298,18 +320,18 @@ class Folder:
         return sorted(name for name in names if not _close(self.path / name, 0o077))
 
     def check_sockets(self, config: Config) -> None:
-        """Raises OSError if sockets and pid files cannot be in this folder."""
+        """Check that this folder can contain the sockets and pid files of the nodes. Raises OSError if it cannot."""
         run = self.path / RUN_NAME
         listens = [node.listen for nodes in (config.member, config.chunkd) for node in nodes]
         paths = [self.path / one.removeprefix("unix:") for one in listens if one.startswith(f"unix:{RUN_NAME}/")]
         if not is_private(run.resolve(), os.geteuid()):
-            raise PermissionError(errno.EPERM, "the folder is not private")
+            raise PermissionError(errno.EPERM, "the folder is accessible to other users")
         if any(len(bytes(one)) > UNIX_PATH_BYTES_MAX for one in paths):
             raise OSError(errno.ENAMETOOLONG, "the path is too long for sockets")
         trial = run / "trial"
         try:
             trial.unlink(missing_ok=True)
-            trial.write_bytes(os.urandom(256 * 1024))  # as much as all pid files take
+            trial.write_bytes(os.urandom(256 * 1024))  # as much space as all pid files need
             if paths:
                 trial.unlink()
                 with socket.socket(socket.AF_UNIX) as probe:
@@ -333,7 +355,7 @@ def _scan_folder(folder: Path) -> FolderScan:
                 written.add(name)
     mount, is_empty = _mount_of(folder), all(map(_ON_EMPTY_DRIVES.fullmatch, names))
     replacing = frozenset(name.removesuffix(PLAN_SUFFIX) for name in names if name.endswith(PLAN_SUFFIX))
-    _require_same(folder, identity)  # after an unmount, the bare mount point must not count as the nodes' place
+    _require_same(folder, identity)  # an unmount during the scan must not look like an empty folder
     is_foreign = not all(_ON_EMPTY_DRIVES.fullmatch(name) or _NODE.fullmatch(name) for name in names)
     return FolderScan(
         identity, copy, files, frozenset(written), disks, frozenset(nodes), mount, is_empty, replacing, is_foreign
@@ -341,8 +363,10 @@ def _scan_folder(folder: Path) -> FolderScan:
 
 
 def _standing_for(folder: Path) -> Path:
-    """The folder to scan. A new drive that replaces a drive of MinIO has no `.trilith` yet, so its top folder is
-    scanned."""
+    """Return the folder to scan, which is the parent if the `.trilith` subfolder does not exist yet.
+
+    That is the case on a new drive that replaces one of MinIO's drives.
+    """
     return folder.parent if folder.name == INNER_NAME and not os.path.lexists(folder) else folder
 
 
@@ -358,8 +382,10 @@ def _require_same(folder: Path, identity: str) -> None:
 
 
 def _close(path: Path, bits: int) -> bool:
-    """Remove permission bits, and return whether they are gone. A link is left alone, because its target may belong to
-    another program."""
+    """Clear permission bits of a file, and return whether they are cleared.
+
+    A symbolic link is left alone, because its target may belong to another program.
+    """
     try:
         if (mode := path.lstat().st_mode) & bits and not stat.S_ISLNK(mode):
             path.chmod(stat.S_IMODE(mode) & ~bits)

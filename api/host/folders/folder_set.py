@@ -1,11 +1,15 @@
-"""All folders on which a host runs, and the one current state of its small files. All methods block.
+"""All folders on which a host runs, and the single current version of its configuration and key files. All methods
+block.
 
-* All folders have the same rank. The current state is the newest `cluster.copy`, together with the changes that
-  somebody has made to the plain files in any folder.
-* The folder of a fork (`forks`) is neither used nor changed. A cluster key is dropped only if this history removed it.
-* The processes run from `base`. That is the given folder if there is only one and it can have sockets, and otherwise a
-  work folder. A server on a spinning drive has a work folder too, because its processes keep reading from `base`.
-* `trilith up` has one folder, keeps no copies unless the folder has them, and takes its disks from `cluster.toml`.
+* No folder is the primary. The current version is the newest `cluster.copy`, together with the changes that somebody
+  has made to the plain files in any folder.
+* The folder of a fork (see `forks`) is neither used nor changed. A cluster key is dropped only if it was removed in
+  this host's own history.
+* The processes run from `base`. That is the given folder if there is only one and it can contain sockets, and otherwise
+  a temporary work folder. A server on a spinning drive uses a work folder too, because its processes keep reading from
+  `base`.
+* `trilith up` has one folder, keeps no `cluster.copy` unless the folder already has one, and reads the paths of its
+  disks from `cluster.toml`.
 """
 
 import os
@@ -59,19 +63,22 @@ from cluster.work_folder import (
 )
 
 HANG_S = 5.0
-"""If an access to a folder takes longer, the host continues without that folder until it responds."""
+"""The timeout for one access to a folder. After that, the host continues without the folder until it responds."""
 
 PATIENCE_S = 60.0
-"""How long a start waits for folders that it cannot do without: drives may have to spin up."""
+"""How long a starting host waits for folders that it cannot do without. Their drives may have to spin up."""
 
 _FORK = "a copy of this server that has run on its own"
 
-_SHARED_SOCKETS = re.compile(r"^unix:/.*/trilith-[0-9]+-[0-9a-f]{12}/")  # `cluster.local.create.socket_folder`
+# Matches the folders of `cluster.local.create.socket_folder`.
+_SHARED_SOCKETS = re.compile(r"^unix:/.*/trilith-[0-9]+-[0-9a-f]{12}/")
 
 
 class FolderSet(ExitStack):
-    """Holds the locks of the folders until the end of its context. `check` raises Refused for a folder that must not be
-    used."""
+    """The folders of a host. Holds their locks until the context exits.
+
+    `check` is called for each folder, and raises Refused if the folder must not be used.
+    """
 
     def __init__(self, paths: Sequence[Path], *, is_server: bool, check: Callable[[Path], None]) -> None:
         super().__init__()
@@ -87,7 +94,7 @@ class FolderSet(ExitStack):
 
     @property
     def own(self) -> list[Folder]:
-        """The folders that have data of this host, or are to get some."""
+        """The folders that contain data of this host, or are about to receive some."""
         return [one for one in self.folders if str(one.path) in self._placement.own and one.scan.identity]
 
     @property
@@ -96,13 +103,14 @@ class FolderSet(ExitStack):
 
     @property
     def drives(self) -> int:
-        """The number of folders in which the server has a disk, also if they are missing."""
+        """The number of folders in which the server has a disk, including folders that are missing."""
         places = self._placement.places
         return len({places[node.name].folder for node in self.config.chunkd if node.name in places})
 
     @property
     def new(self) -> list[Folder]:
-        """The given folders that the server has yet to take: empty drives, and those with an unused disk of its own."""
+        """The given folders that the server has not added yet: empty drives, and drives with an unused disk of this
+        cluster."""
         mounts, retired = {one.path: one.scan.mount for one in self.folders}, self.layout.retired
         return [
             one
@@ -121,7 +129,8 @@ class FolderSet(ExitStack):
 
     @property
     def needs_reshape(self) -> bool:
-        """Whether the server has to gain or lose a drive, or has fewer members than a new one of its size."""
+        """Whether the server must add or remove a drive, or has fewer members than a new server of its size would
+        have."""
         layout, config = self.layout, self.config
         if not layout.drives or not self.is_server or not is_work_folder(self.base):
             return False
@@ -130,7 +139,7 @@ class FolderSet(ExitStack):
 
     @property
     def _nodes(self) -> dict[str, tuple[str, ...]]:
-        """The members and disks of each folder, the disks first."""
+        """The names of the nodes in each folder, by the folder's path, with the disks before the members."""
         nodes: dict[str, tuple[str, ...]] = {}
         for name, one in sorted(self._placement.places.items()):
             nodes[one.folder] = (*nodes.get(one.folder, ()), name)
@@ -141,14 +150,17 @@ class FolderSet(ExitStack):
         return path in self.layout.retired and path not in self._nodes and one not in self.new
 
     def folder_of(self, node: str) -> Folder | None:
-        """The given folder of a member or a disk."""
+        """Return the folder that contains a member or a disk, or None if that folder was not given."""
         found = self._placement.places.get(node)
         return next((one for one in self.folders if found and str(one.path) == found.folder), None)
 
     def open(self, create: Callable[[], object]) -> None:
-        """Lock the folders, repair their small files, and set `base`. If no folder has a cluster, `create` makes one in
-        the first folder. Raises Refused if the folders do not make up one usable host, and Unavailable (DriveHangs) if
-        a hanging folder may have the only cluster."""
+        """Lock the folders, repair their configuration and key files, and set `base`.
+
+        If no folder contains a cluster, `create` is called to create one in the first folder. Raises Refused if the
+        folders do not make up one usable host, and Unavailable (DriveHangs) if a hanging folder may contain the only
+        cluster.
+        """
         self.callback(self._release)
         self._read_first()
         if not any(one.scan.copy or FILE_NAME in one.scan.files for one in self.folders):
@@ -169,8 +181,10 @@ class FolderSet(ExitStack):
         self.refresh(marks=True)
 
     def can_run_in_place(self) -> bool:
-        """Whether the host can run from its only folder. That folder must take the small files, sockets and pid
-        files."""
+        """Return whether the host can run directly from its only folder, without a work folder.
+
+        The folder must be able to store the configuration and key files, the sockets and the pid files.
+        """
         (one,) = self.folders
         if not one.hangs:
             with suppress(OSError):
@@ -181,15 +195,15 @@ class FolderSet(ExitStack):
         return False
 
     def use_work_folder(self) -> None:
-        """Change `base` to a work folder. No process may run."""
+        """Switch `base` to a temporary work folder. No node may be running."""
         self.base = self.enter_context(work_folder([one.scan.identity for one in self.own]))
         self._in_work = read_files(self.base)
         self._fill_work_folder()
         self._link()
 
     def needs_refresh(self) -> bool:
-        """Whether a file or a drive has changed since the last refresh, or a drive does not work. This wakes no
-        drive."""
+        """Return whether a file or drive has changed since the last refresh, or a drive has a problem. Does not wake
+        any drive."""
         if not self.keeps_copies and not is_work_folder(self.base):
             return False
         if any(one.problem for one in self.folders):
@@ -201,11 +215,12 @@ class FolderSet(ExitStack):
         return is_work_folder(self.base) and read_files(self.base, self._in_work) != self._in_work
 
     def refresh(self, *, trusts_base: bool = False, marks: bool = False) -> str:
-        """Scan all folders, accept the changes of files and drives, and store the new state in each folder.
+        """Scan all folders, accept changes of files and drives, and store the new state in each folder.
 
-        Returns the empty string if at least one drive has the state, and otherwise the reasons. With `trusts_base`, no
-        change in `base` counts as damage. `marks` makes a new generation even if nothing has changed. A start and a
-        stop do that, so that a copy of the folders which runs elsewhere is recognized as a fork.
+        Returns "" if at least one drive has stored the state, and otherwise the problems of the folders. With
+        `trusts_base`, no change in `base` counts as damage. `marks` creates a new generation even if nothing has
+        changed. The host does that when it starts and stops, so that a copy of the folders which runs elsewhere is
+        recognized as a fork.
         """
         if not self.keeps_copies and not is_work_folder(self.base):
             return ""
@@ -234,15 +249,18 @@ class FolderSet(ExitStack):
         return "" if any(not one.problem for one in self.own) else "; ".join(problems)
 
     def findings(self) -> list[FolderFinding]:
-        """The problems of the folders, for the status. Does not block."""
+        """Return the problems of the folders, as findings for the status. Does not block."""
         found = [*filter(None, map(self._finding_of, self.folders))]
         explained = {name for one in found for name in one.nodes}.union(self.layout.leaving)
         nodes: list[Server] = [*self.config.chunkd, *self.config.member]
         absent = {node.name for node in nodes if node.directory.startswith(f"{MISSING}/")} - explained
         for path, names in () if any(one.reading.hangs for one in self.folders) else self._nodes.items():
             if absent.issuperset(names):
-                text = f"none of the given folders has the content of {path}"
-                remedy = "Give that folder again, or an empty one in its place. Only to do without it, run the command"
+                text = f"none of the given folders contains the data that was in {path}"
+                remedy = (
+                    "Add that folder to the command line again, or an empty folder instead. "
+                    "Run the following command only to continue without it"
+                )
                 found.append(FolderFinding("degraded", text, ("disk", "remove", path), names, remedy, path))
         return [*found, *(FolderFinding("advice", text) for text in self._notes)]
 
@@ -253,7 +271,9 @@ class FolderSet(ExitStack):
             return FolderFinding("degraded", text, words, nodes, remedy, str(name))
 
         if self._is_retired(one):
-            return FolderFinding("advice", f"the folder {name} was taken out; remove it from the command line")
+            return FolderFinding(
+                "advice", f"the folder {name} was taken out of the server; remove it from the command line"
+            )
         if nodes and {*nodes} <= {*self.layout.leaving} and (one.problem or one not in self.own):
             return None
         if one.failure:
@@ -261,17 +281,22 @@ class FolderSet(ExitStack):
             return replace(failed, failure=one.failure)
         if one.is_missing:
             remedy = "Mount its drive again" + ", or an empty one there" * (len(self.folders) > 1)
-            return cause(f"the folder {name} is missing", remedy if nodes else "Create it on its drive")
+            return cause(f"the folder {name} is missing", remedy if nodes else "Create the folder on its drive")
         if one.hangs:
-            return cause(f"the folder {name} {one.problem}", "Thaw the drive, or else check it with `dmesg`")
+            return cause(
+                f"the folder {name} {one.problem}",
+                "Unfreeze the drive if it is frozen, or else check `dmesg` for drive errors",
+            )
         if one.problem:
             return FolderFinding("degraded", f"the folder {name} {one.problem}")
         if one.scan.cluster_id not in ("", self.config.cluster_id):
             return FolderFinding("degraded", f"the folder {name} belongs to another cluster, and is not used")
         if self._is_fork(one):
-            text = f"the folder {name} has another history than the other folders, and is not used"
-            remedy = f"If it is from {_FORK}, move its content away, and it is filled anew"
-            return cause(text, f"{remedy}. If the others were set back, keep it: it has the later changes")
+            text = f"the folder {name} has diverged from the other folders, and is not used"
+            remedy = f"If it is from {_FORK}, move its content away, and the server refills it"
+            return cause(
+                text, f"{remedy}. If the other folders were rolled back, keep it, because it has the later changes"
+            )
         disks = [node.name for node in self.config.chunkd if node.name in nodes]
         if one not in self.own and one not in self.new and (disks or str(one.path) in self._placement.spare):
             if one.scan.has_foreign_files and not disks:
@@ -280,7 +305,11 @@ class FolderSet(ExitStack):
             if one.is_let_go:
                 return cause(text, "Mount an empty drive there")
             words = ("disk", "replace", disks[0]) if disks else ("disk", "add", str(one.path))
-            return cause(text, "Mount a drive there. Only to use the folder as it is, run the command", *words)
+            return cause(
+                text,
+                "Mount a drive there. Run the following command only to use the folder without a drive of its own",
+                *words,
+            )
         if one in self._mistaken:
             text = f"{one.path / FILE_NAME} is not valid; correct it, or delete it to get the last valid one back"
             return FolderFinding("degraded", text)
@@ -292,8 +321,8 @@ class FolderSet(ExitStack):
         if one.is_let_go or self._has_members_without([other for other in self.folders if other.failure]):
             return "Unmount it, and mount an empty drive in its place"
         return (
-            "Stop the server, and repair the drive with fsck. If it is broken, mount an empty one, and the next start "
-            "names the recovery"
+            "Stop the server, and repair the drive with fsck. If it is broken, mount an empty one; "
+            "the next start then prints the recovery command"
         )
 
     def _has_members_without(self, lost: Sequence[Folder]) -> bool:
@@ -301,11 +330,12 @@ class FolderSet(ExitStack):
         return 2 * sum(self.folder_of(node.name) not in lost for node in members) > len(members)
 
     def let_go(self, folder: Folder) -> None:
-        """Close the files of a folder whose nodes have ended."""
+        """Close the files of a folder whose nodes have stopped, so that its drive can be unmounted."""
         folder.writing.start(folder.let_go, keeps_error=True).wait(HANG_S)
 
     def recovery(self) -> str:
-        """The command that makes a cluster from what is left in the folders. Does not block."""
+        """Return the `trilith recover` command that rebuilds a cluster from the data left in the folders. Does not
+        block."""
         found = [one for one in self.folders if one.scan.disks] or self.folders
         disks = [str(one.path / inner) for one in found[1:] for inner in one.scan.disks]
         members = [str(one.path) for one in found[:3]] if len(found) > 1 else []
@@ -313,7 +343,7 @@ class FolderSet(ExitStack):
         options = [word for one in new for word in ("--new-drive", str(one.path))]
         return recover(str(found[0].path), disks, members, options)
 
-    # ---- the start
+    # ---- startup
 
     def _read_first(self) -> None:
         def read(one: Folder) -> None:
@@ -326,12 +356,12 @@ class FolderSet(ExitStack):
                 one.reading.wait(PATIENCE_S)
         _raise_refusals(one.reading.error for one in self.folders)
         is_new = not any(one.scan.config for one in self.folders)
-        for one in self.folders:  # a mount point without its drive often belongs to root
+        for one in self.folders:  # skip empty folders: an unused mount point often belongs to root
             if not one.hangs and (is_new or one.scan.config):
                 require_rights(one.path)
 
     def _create(self, create: Callable[[], object]) -> None:
-        for one in self.folders:  # a folder that does not respond is not empty
+        for one in self.folders:  # a folder that does not respond may contain a cluster
             if one.reading.hangs:
                 raise Unavailable("DriveHangs", f"{one.path} hangs, and no other folder has a cluster")
             if one.reading.error and not isinstance(one.reading.error, FileNotFoundError):
@@ -347,7 +377,10 @@ class FolderSet(ExitStack):
         owners = {one.scan.cluster_id: one.path for one in self.folders if one.scan.cluster_id}
         if len(owners) > 1:
             names = " and ".join(map(str, owners.values()))
-            advice = "give the folders of one. After a recovery, `trilith disk add` takes a folder of the old cluster"
+            advice = (
+                "specify only the folders of one cluster. After a recovery, use `trilith disk add` to add a folder of "
+                "the old cluster"
+            )
             raise Refused("BadFolder", f"{names} belong to different clusters; {advice}")
         scans = [one.scan for one in self.folders if one.scan.config]
         scans = [scan for scan in scans if scan.config and scan.config.cluster_id in owners] or scans
@@ -361,8 +394,8 @@ class FolderSet(ExitStack):
             raise Refused(
                 "BadFolder",
                 f"some of the folders are from {_FORK}, and no side has the majority. They were last used: {uses}. "
-                "Nothing was changed. Move the content of the copy's folders away, and start again. If those had "
-                "most of the metadata, that start names the recovery",
+                "Nothing was changed. Move the content of the copy's folders away, and start again. "
+                "If those folders had most of the metadata, the server then prints the recovery command",
             )
         self._copy = chosen
         self.keeps_copies |= any(scan.copy for scan in scans)
@@ -376,23 +409,27 @@ class FolderSet(ExitStack):
             for name in found.nodes:
                 if first.setdefault(name, path) != path:
                     raise Refused(
-                        "SameDisk", f"{first[name]} and {path} both have {name}; give only the one that was in use last"
+                        "SameDisk",
+                        f"{first[name]} and {path} both have {name}; specify only the folder that was used most "
+                        "recently",
                     )
         lost = [node.name for node in config.member if node.name in self._placement.places and node.name not in first]
         if self.layout.is_changing and len(lost) < len(config.member):
             lost = []  # the configuration may have members that do not vote yet, or that have left
         if first and 2 * len(lost) >= len(config.member) and not is_open_to_hosts(config):
             problems = "".join(f"; {one.path} {one.problem}" for one in self.folders if one.problem)
-            problems += "".join(f"; {one.path} has another history" for one in self.folders if self._is_fork(one))
+            problems += "".join(
+                f"; {one.path} has diverged from the other folders" for one in self.folders if self._is_fork(one)
+            )
             raise Refused(
                 "NoMetadata",
-                f"the given folders lack the metadata of {', '.join(lost)}{problems}. Mount all drives, and give all "
-                f"folders. If they are lost, run {self.recovery()}",
+                f"the given folders lack the metadata of {', '.join(lost)}{problems}. Mount all drives, "
+                f"and specify all folders. If they are lost, run {self.recovery()}",
             )
         for one in self.folders:
             is_spare = str(one.path) in self._placement.spare and not one.scan.cluster_id
             if is_spare and one.scan.has_foreign_files and not self._is_retired(one):
-                raise Refused("ShapeFixed", f"{one.path} is no disk of this host, and a new folder must be empty")
+                raise Refused("ShapeFixed", f"{one.path} is not a disk of this host, and a new folder must be empty")
 
     def _mend_modes(self, one: Folder) -> None:
         try:
@@ -400,24 +437,26 @@ class FolderSet(ExitStack):
         finally:
             if names := one.mend_modes():
                 self._note(
-                    f"other users can read {', '.join(names)} in {one.path}, and the modes cannot be changed; limit "
-                    "the access to that folder (SMB: mount it with `file_mode=0600,dir_mode=0700`)"
+                    f"other users can read {', '.join(names)} in {one.path}, and the file permissions cannot be "
+                    "changed; restrict access to that folder (SMB: mount it with `file_mode=0600,dir_mode=0700`)"
                 )
 
-    # ---- the files
+    # ---- configuration and key files
 
     @property
     def config(self) -> Config:
         config = config_in(self._copy.files)
-        assert config is not None, "only a valid configuration is taken"
+        assert config is not None, "an invalid configuration must never be accepted"
         return config
 
     def _of_cluster(self) -> list[Folder]:
         return [one for one in self.folders if one.scan.cluster_id == self.config.cluster_id and not self._is_fork(one)]
 
     def _is_fork(self, one: Folder) -> bool:
-        """Whether a folder has another history of this cluster. A folder whose copy is from the cluster before a
-        recovery is no fork."""
+        """Return whether a folder belongs to this cluster but has a diverged history.
+
+        A folder whose `cluster.copy` is from the cluster before a recovery is not a fork.
+        """
         copy, config = one.scan.copy, one.scan.config
         if copy is None or config is None or config.cluster_id != self.config.cluster_id:
             return False
@@ -443,7 +482,9 @@ class FolderSet(ExitStack):
             is_routine |= found is None and is_superseded(name, scan.files, scan.written)
             if found != self._copy.files.get(name):
                 if not is_routine and is_damaged(name, before, found, was_written=name in scan.written):
-                    self._note(f"{file} was {'missing' if found is None else 'damaged'}, so its copy is used")
+                    self._note(
+                        f"{file} was {'missing' if found is None else 'damaged'}, so the server's stored copy is used"
+                    )
                     continue
                 if name == FILE_NAME and config_in(scan.files) is None:
                     if is_start:
@@ -451,11 +492,13 @@ class FolderSet(ExitStack):
                     self._mistaken.add(one)
                     continue
                 if before != self._copy.files.get(name):
-                    self._note(f"the change of {file} is not used, because another folder has a newer version")
+                    self._note(f"the change to {file} is ignored, because another folder has a newer version")
                     continue
                 if name == CLUSTER_KEY and before and found and drops_all_keys(before, found):
                     self._change({f"{name}.replaced-{int(time.time())}": before})
-                    self._note(f"{file} has another key; the former one stays in {name}.replaced-*")
+                    self._note(
+                        f"{file} was replaced with a different key; the previous key is kept in {name}.replaced-*"
+                    )
                 self._change({name: found})
             one.known = _changed(one.known, {name: found})
 
@@ -463,10 +506,11 @@ class FolderSet(ExitStack):
         kept = (content for name, content in self._copy.files.items() if name.startswith(CLUSTER_KEY))
         if keys_in(found).difference(*map(keys_in, kept)):
             self._change({f"{CLUSTER_KEY}.replaced-{time.time_ns()}": found})
-            self._note(f"{file} had a key that the other folders lack; that file stays as {CLUSTER_KEY}.replaced-*")
+            self._note(f"{file} had a key that the other folders lack; that file is kept as {CLUSTER_KEY}.replaced-*")
 
     def _take_base(self) -> None:
-        """Accept the changes in `base` without a check for damage. Only Trilith writes to a work folder."""
+        """Accept the file changes in `base` without checking for damage, because only Trilith writes to a work
+        folder."""
         before = self._in_work if is_work_folder(self.base) else self._copy.files
         found = self._in_work = read_files(self.base, before)
         if config_in(found) is not None and all(name in found for name in KEYS if name in before):
@@ -487,8 +531,11 @@ class FolderSet(ExitStack):
             self._copy = forks.successor(new)
 
     def _settle(self, busy: set[Folder]) -> None:
-        """Mark the present generation as settled if the folders of most members have stored it. The `busy` folders do
-        not count, because they were still writing an earlier generation."""
+        """Mark the current generation of `cluster.copy` as settled if the folders of a majority of the members have
+        stored it.
+
+        The `busy` folders do not count, because they were still writing an earlier generation.
+        """
         if len(self.folders) > 1 and self._copy.settled != self._copy.generation:
             stored = [one for one in self.own if not one.problem and one not in busy]
             nodes = {name for name in self._placement.places if self.folder_of(name) in stored}
@@ -512,14 +559,14 @@ class FolderSet(ExitStack):
     def _note(self, text: str) -> None:
         self._notes[text] = None
 
-    # ---- the drives
+    # ---- drives
 
     def _place(self) -> None:
         if self.is_server:
             config = self.config
             nodes: list[Server] = [*config.chunkd, *config.member]
             found = place(nodes, self._copy.places, {str(one.path): self._contents(one) for one in self.folders})
-            # The folder of `trilith up --disk` may have only the configuration.
+            # With `trilith up --disk`, the cluster folder may contain the configuration but no disk.
             plain = {str(one.path) for one in self._of_cluster() if one.scan.config and not one.scan.disks}
             plain &= {*found.spare}
             spare = {*found.spare} - plain - {str(one.path) for one in self.folders if self._is_fork(one)}
@@ -531,14 +578,15 @@ class FolderSet(ExitStack):
             section["directory"] = self._placement.directories.get(section["name"], section["directory"])
             section["listen"] = _SHARED_SOCKETS.sub(
                 f"unix:{RUN_NAME}/", section["listen"]
-            )  # a copy of the folder would use the same sockets
+            )  # otherwise a copy of the folder would use the same sockets
 
     def _relocated(self) -> Config:
         self._relocate(document := msgspec.to_builtins(self.config))
         return msgspec.convert(document, Config)
 
     def _link(self) -> None:
-        """Choose the folder for the logs, list the folders for the processes, and let commands find the work folder."""
+        """Update the work folder: choose the folder for logs, write the list of folders, and create the links for
+        commands."""
         if is_work_folder(self.base):
             best = min(self.own, key=lambda one: (one.hangs, bool(one.problem), one.path != self.home), default=None)
             self.home = best.path if best else self.home
@@ -578,20 +626,21 @@ def _time_of(copy: Copy) -> str:
 
 
 def _raise_refusals(errors: Iterable[Exception | None]) -> None:
-    """Raise the first error that is no OSError. A failed drive must not prevent the start."""
+    """Raise the first error that is not an OSError. OSErrors are ignored, because a failed drive must not prevent the
+    start."""
     for error in errors:
         if error is not None and not isinstance(error, OSError):
             raise error
 
 
 def require_rights(folder: Path) -> None:
-    """Raises Refused (BadFolder) if this user has no right to write to a folder."""
+    """Check that the current user may write to a folder. Raises Refused (BadFolder) otherwise."""
     existing = next(one for one in (folder, *folder.parents) if os.path.exists(one))
     if not os.access(existing, os.W_OK | os.X_OK) and not is_read_only(existing):
         raise Refused(
             "BadFolder",
-            f"user {os.getuid()} cannot write to {existing}: give {folder} to that user, or run as its owner "
-            f'(in a compose file: user: "{existing.stat().st_uid}")',
+            f"user {os.getuid()} cannot write to {existing}: make that user the owner of {folder}, "
+            f'or run as its owner (in a compose file: user: "{existing.stat().st_uid}")',
         )
 
 
@@ -600,5 +649,5 @@ def _refuse_mistake(file: Path) -> None:
         load(file)
     except Refused as error:
         raise Refused(
-            error.code, f"{error.message}. Correct the file, or delete it to get the last valid one"
+            error.code, f"{error.message}. Correct the file, or delete it to get the last valid version back"
         ) from None

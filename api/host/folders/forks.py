@@ -1,14 +1,16 @@
-"""Tells a folder that is merely behind from the folder of a **fork**: a copy of the server that has run on its own.
+"""Distinguishes a folder that is merely out of date from the folder of a **fork**: a copy of the server that has run on
+its own.
 
-* Each start, each clean stop and each change of the small files makes a new generation of `cluster.copy`. A copy lists
-  the generations before it. A folder **knows** the generations that its copy lists.
+* Each start, each clean stop and each change of the configuration or key files creates a new generation of
+  `cluster.copy`. A copy lists the generations before it. A folder **knows** the generations that its copy lists.
 * A generation is **settled** once the folders of a majority of the members have stored it. A server needs such a
   majority to run, so every later copy of the same history knows that generation.
 * So two folders have different histories if neither knows the settled generation of the other. A folder also
-  contradicts a copy if that copy names it as a witness of the settled generation, and the folder does not know it.
+  contradicts a copy if that copy lists the folder as a witness of the settled generation, and the folder does not know
+  that generation.
 * The majority of the folders decides between two histories. In a tie, the folders that contradict the newest copy count
-  as restored from an old image if they have settled no generation of their own. The newest copy then wins,
-  unless their metadata has another history.
+  as restored from an old image if they have settled no generation of their own. The newest copy then wins, unless their
+  metadata has another history.
 """
 
 import secrets
@@ -21,26 +23,30 @@ from api.host.folders.folder import Folder, FolderScan
 from api.host.folders.own_files import Copy
 
 HISTORY_MAX = 1000
-"""The most generations that a copy lists. All older ones count as known (9 kB, and years of weekly
-restarts)."""
+"""The maximum number of earlier generations that `cluster.copy` lists. All older generations count as known.
+
+The list takes 9 kB, and covers years of weekly restarts.
+"""
 
 
 def successor(copy: Copy) -> Copy:
-    """The same content under the next generation number. The number has a random part, so that two forks get different
-    numbers even if their clocks are behind."""
+    """Return a copy with the same content and the next generation number.
+
+    The number has a random part, so that two forks get different numbers even if their clocks are behind.
+    """
     generation = max(time.time_ns(), copy.generation + 1) + secrets.randbelow(1_000_000)
     history = (*copy.history, copy.generation)[-HISTORY_MAX:] if copy.generation else ()
     return replace(copy, generation=generation, history=history, settled=_settled(copy))
 
 
 def knows(own: Copy, other: Copy) -> bool:
-    """Whether `own` knows the generation that `other` has settled."""
+    """Return whether the history of `own` includes the settled generation of `other`."""
     listed = (*own.history, own.generation)
     return _settled(other) in listed or _settled(other) < listed[0]
 
 
 def choose(scans: Sequence[FolderScan]) -> Copy | None:
-    """The newest copy that most folders agree with. None if as many folders are of another history."""
+    """Return the newest `cluster.copy` that most folders agree with, or None if two diverged histories are tied."""
     copies = [(scan.copy or Copy(files=scan.files), scan.nodes) for scan in scans]
     for own, _ in sorted(copies, key=lambda pair: (_settled(pair[0]), pair[0].generation), reverse=True):
         others = [(copy, nodes) for copy, nodes in copies if copy.generation and not knows(copy, own)]
@@ -49,28 +55,32 @@ def choose(scans: Sequence[FolderScan]) -> Copy | None:
         agreeing = sum(bool(copy.generation) for copy, _ in copies) - len(others)
         if forks and agreeing == forks + denying:
             return None
-        if agreeing >= forks + denying:  # one of two folders may have been set back, which is no fork
+        if agreeing >= forks + denying:  # a tie is fine: one of two folders may just have been rolled back
             return own
     return None
 
 
 def is_disputed(chosen: Copy, folders: Sequence[Folder]) -> bool:
-    """Whether half of the folders only seem to be older than the `chosen` copy, and have metadata of another history.
+    """Return whether half of the folders look older than the `chosen` copy, but have metadata that has diverged from
+    it.
 
-    An original that has crashed has made no generation since it was copied. So only its metadata shows that it has gone
-    on. Blocking.
+    If the original server crashed, it has created no generation since it was copied. So only its metadata shows that it
+    kept running. Blocks; call it in a thread.
     """
     copies = {one: one.scan.copy for one in folders if one.scan.copy}
     newer = [one for one, copy in copies.items() if knows(copy, chosen)]
     older = [one for one, copy in copies.items() if one not in newer and knows(chosen, copy)]
     if len(older) < len(newer):
         return False
-    from metaraft.recovery.sources import sources_in  # an ordinary start does not need it
+    from metaraft.recovery.sources import sources_in  # imported late, because a normal start does not need it
 
     ours, theirs = ([each for one in side for each in sources_in(one.path)] for side in (newer, older))
     return any(one.differs(other) for one in ours for other in theirs if one.cluster_id == other.cluster_id)
 
 
 def _settled(copy: Copy) -> int:
-    """The settled generation. A copy of an earlier release has no history, so its own generation counts as settled."""
+    """Return the last generation that a majority of the members' folders has stored.
+
+    A copy written by an earlier release has no history, so its own generation counts as settled.
+    """
     return copy.settled if copy.history else copy.generation

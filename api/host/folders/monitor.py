@@ -1,11 +1,14 @@
-"""Watches the folders of a running host. For a server, it lets go of a failed drive, fills a replaced one with new
-nodes, and starts the task that takes additional drives.
+"""Watches the folders of a running host.
 
-* A drive that takes no writes is let go if the others have a majority of the members. It is taken back if some chunks
-  cannot be read without it, because a file system that has stopped may still serve reads.
+For a server, it also releases a failed drive, creates new nodes on a replaced drive, and starts the task that adds new
+drives.
+
+* A drive that is not writable is released if the other drives have a majority of the members. It is used again if some
+  chunks cannot be read without it, because a file system that has shut down may still serve reads.
 * If a node has given up although its drive works, it is started once more. If it gives up again, the task `ReplaceNode`
-  replaces it. That task has all checks of the operator's commands, so it never drops a last replica or the quorum.
-* A server that cannot serve without an operator exits. Under `trilith up`, the health checks fail instead.
+  replaces it. That task runs the same checks as the operator's commands, so it never drops a last replica or loses the
+  quorum.
+* A server that cannot serve without an operator's help exits. Under `trilith up`, the health checks fail instead.
 """
 
 import math
@@ -41,15 +44,16 @@ SCAN_S = 10.0
 TROUBLE_S = 2.0
 
 EXITS_MAX = 10
-"""A process counts as lost after this many exits without becoming ready. With its backoff, that takes a minute."""
+"""The number of failed starts after which a process counts as lost. With the restart backoff, they take a minute."""
 
 RETRY = Backoff(2.0, 600.0)
 
 RESHAPE_RETRY = Backoff(2.0, 30.0)
-_RESHAPE = "the layout"  # a key beside the names of nodes
+_RESHAPE = "the layout"  # pseudo node name under which reshape retries are tracked
 
 REPLACED_S = 3600.0
-"""A node is replaced at most twice within this time, because its drive may damage each successor."""
+"""The period within which a node is replaced at most twice. A faulty drive might otherwise damage one replacement after
+another."""
 
 _KEEP_DRIVE = (
     "Do not replace this drive, because some objects have no other copy. Save what it still serves, then stop the "
@@ -58,7 +62,7 @@ _KEEP_DRIVE = (
 
 
 class FolderMonitor:
-    """Watches the folders during one run of the roles. `config` has the nodes of all hosts."""
+    """Watches the folders of a host while its nodes are running. `config` lists the nodes of all hosts."""
 
     def __init__(self, folders: FolderSet, supervisor: Supervisor, config: Config) -> None:
         self._folders = folders
@@ -67,7 +71,7 @@ class FolderMonitor:
         self._shown: list[FolderFinding] | None = None
         self._drives: dict[str, object] = {}
         self._retried: set[str] = set()
-        self._examined: dict[str, object] = {}  # the process of each node that needed no replacement
+        self._examined: dict[str, object] = {}  # by node name, the process that was last found to be healthy
         self._unreplaced: dict[str, FolderFinding] = {}  # the nodes whose replacement has failed
         self._filled_until: dict[str, float] = {}
         self._failures = Counter[str]()
@@ -75,14 +79,16 @@ class FolderMonitor:
         self._replaced_at: dict[str, float] = {}
         self._is_busy = False
         self._reshape_error = ""
-        self._taken: list[Folder] = []  # the folders that the present growth has taken
+        self._taken: list[Folder] = []  # the folders that the expansion in progress has added
         self._is_sparing = False
-        self._to_close: list[Folder] = []  # the failed folders whose nodes have ended
-        self._needed: list[Folder] = []  # the failed folders, if chunks could not be read without them
+        self._to_close: list[Folder] = []  # the failed folders whose nodes have stopped
+        self._needed: list[Folder] = []  # the failed folders that are still needed to read some chunks
 
     async def run(self) -> None:
-        """Watch until the host must restart from a work folder. Raises Unavailable (CannotServe) if a server has lost
-        too many nodes to serve."""
+        """Watch the folders, and return when the host must restart from a work folder.
+
+        Raises Unavailable (CannotServe) if a server has lost too many nodes to serve requests.
+        """
         supervisor, folders = self._supervisor, self._folders
         self._follow_drives()
         async with trio.open_nursery() as nursery:
@@ -139,15 +145,17 @@ class FolderMonitor:
                 file.write("" if file.read() else cause or STORED)
 
     def _must_move(self) -> bool:
-        """Whether the host needs a work folder: a process cannot restart if the drive with its socket is full or
-        read-only."""
+        """Return whether the host must switch to a work folder.
+
+        A process cannot restart if the drive that contains its socket is full or read-only.
+        """
         folders = self._folders
         if not folders.is_server or is_work_folder(folders.base) or not folders.own or folders.own[0].hangs:
             return False
         return not folders.can_run_in_place()
 
     def _follow_drives(self) -> None:
-        """Start the nodes of a drive that is back, and do not wait for nodes whose drive hangs."""
+        """Restart the nodes of a drive that works again, and stop waiting for the nodes of a drive that hangs."""
         for child in self._supervisor.children:
             if (folder := self._folders.folder_of(child.name)) is None:
                 continue
@@ -169,13 +177,15 @@ class FolderMonitor:
                 child.wanted.set()
 
     def _fatal_cause(self) -> str:
-        """Why this host cannot serve without an operator. It is empty if the host can serve, or if the nodes of other
-        hosts may stand in."""
+        """Return the reason why this host cannot serve requests without an operator's help.
+
+        The result is empty if the host can serve, or if the nodes of other hosts may take over.
+        """
         for kind in (ApiConfig,) if is_open_to_hosts(self._config) else (MemberConfig, ChunkdConfig, ApiConfig):
             children = [child for child in self._supervisor.children if isinstance(child.node, kind)]
             lost = [child for child in children if _has_given_up(child) or child.failed_starts >= EXITS_MAX]
             if kind is MemberConfig and self._folders.layout.is_changing and len(lost) < len(children):
-                continue  # these members may not vote yet, or have left
+                continue  # during a layout change, the lost members may not be voters
             if lost and len(children) - len(lost) <= (len(children) // 2 if kind is MemberConfig else 0):
                 causes = "; ".join(f"{child.name}: {child.log.last_reason() or child.failure}" for child in lost)
                 advice = f". If the metadata is lost, run {self._folders.recovery()}" * (kind is MemberConfig)
@@ -189,7 +199,9 @@ class FolderMonitor:
         found += self._unreplaced.values()
         for one in filter(self._is_being_filled, folders.folders):
             path, nodes = str(outer_folder(one.path)), self._names_in(one)
-            found.append(FolderFinding("degraded", f"the server is filling {path} anew", (), nodes, "", path, True))
+            found.append(
+                FolderFinding("degraded", f"the server is rebuilding the data on {path}", (), nodes, "", path, True)
+            )
         if not folders.needs_reshape:
             return found
         layout = folders.layout
@@ -198,13 +210,14 @@ class FolderMonitor:
         else:
             text = f"the server is growing to {plural(folders.drives + len(folders.new), 'drive')}"
         if self._reshape_error:
-            return [*found, FolderFinding("degraded", f"{text}, but cannot go on yet: {self._reshape_error}")]
+            return [*found, FolderFinding("degraded", f"{text}, but cannot continue yet: {self._reshape_error}")]
         new = {name for one in self._taken if not one.problem for name in self._names_in(one)}
-        nodes = (*layout.leaving, *sorted(new - self._supervisor.failed.keys()))  # new nodes are down for a moment
+        # Includes new nodes, which are briefly down.
+        nodes = (*layout.leaving, *sorted(new - self._supervisor.failed.keys()))
         return [*found, FolderFinding("degraded", text, nodes=nodes, progress=True)]
 
     def _is_being_filled(self, folder: Folder) -> bool:
-        """Whether a node in a working folder is being replaced, or is about to be."""
+        """Return whether a node in this working folder is being replaced, or is about to be."""
         names, now = self._names_in(folder), trio.current_time()
         children = [one for one in self._supervisor.children if one.name in names and one.is_replaceable]
         if any(one.name in self._unreplaced or one.name in self._folders.layout.leaving for one in children):
@@ -231,13 +244,14 @@ class FolderMonitor:
                     (run / f"{FINDINGS_FILE}.new").replace(run / FINDINGS_FILE)
             for one in (one for one in findings if one not in shown):
                 text, words = one.with_remedy, one.words
-                with suppress(OSError):  # the terminal was closed
+                with suppress(OSError):  # the terminal may have been closed
                     say(f"{text}: `{program()} {' '.join(words)} --dir {self._folders.home}`" if words else text)
 
     # ---- failed drives
 
     async def _spare_failed(self) -> None:
-        """Let go of the failed drives, or take them back."""
+        """Stop the nodes on failed drives so that the drives can be unmounted, or restart them if the cluster needs
+        them."""
         with suppress(TrilithError):
             facts = await self._read_status()
             failed = [one for one in self._folders.folders if one.failure]
@@ -276,7 +290,8 @@ class FolderMonitor:
         return self._folders.needs_reshape and trio.current_time() >= self._due.get(_RESHAPE, -math.inf)
 
     async def _work(self) -> None:
-        """Run one task at a time, because each may change the members."""
+        """Replace one failed node, or else reshape the server. Only one task runs at a time, because each may change
+        the members."""
         with suppress(TrilithError):
             suspects, facts = self._suspects(), await self._read_status()
             if facts["leader"] and not await self._mend(suspects, facts) and self._is_reshape_due and facts["ready"]:
@@ -290,13 +305,15 @@ class FolderMonitor:
         except (TrilithError, OSError) as error:
             self._failures[_RESHAPE] += 1
             self._due[_RESHAPE] = trio.current_time() + RESHAPE_RETRY.after(self._failures[_RESHAPE])
-            self._reshape_error = str(error) if self._failures[_RESHAPE] > 1 else ""  # an election may cause one
+            # Do not report the first failure, which an election may cause.
+            self._reshape_error = str(error) if self._failures[_RESHAPE] > 1 else ""
         else:
             self._failures[_RESHAPE], self._reshape_error, self._taken = 0, "", []
         self._supervisor.changed.set()
 
     def _suspects(self) -> list[Child]:
-        """The nodes on working drives that have given up, or whose process has not been examined since its start."""
+        """Return the nodes on working drives that have given up, or that have not been checked since their process
+        started."""
         return [
             child
             for child in self._supervisor.children
@@ -308,16 +325,17 @@ class FolderMonitor:
         ]
 
     async def _mend(self, suspects: list[Child], facts: dict[str, Any]) -> bool:
-        """Examine the suspects, and return whether one needed a replacement."""
+        """Check the `suspects` against the cluster status, and replace the first node that needs it. Returns whether
+        one did."""
         nodes = {node["name"]: node for kind in ("members", "chunkds") for node in facts[kind]}
         hosts = {"", *(nodes[one.name]["host"] for one in self._config.chunkd if one.name in nodes)}
         for child in suspects:
             node = nodes.get(child.name)
-            if node is None or node["host"] not in hosts:  # it was removed, or has moved to another host
+            if node is None or node["host"] not in hosts:  # the node was removed, or has moved to another host
                 self._due[child.name] = trio.current_time() + REPLACED_S
             elif _has_given_up(child) or self._is_unfinished(child, node):
                 await self._replace(child)
-                return True  # the replacement has made the status out of date
+                return True  # stop here, because the replacement has made the status stale
             elif node["up"]:
                 self._examined[child.name] = child.process
                 if self._unreplaced.pop(child.name, None):
@@ -325,8 +343,10 @@ class FolderMonitor:
         return False
 
     def _is_unfinished(self, child: Child, node: dict[str, Any]) -> bool:
-        """Whether a node needs a replacement although it runs: its last one was interrupted, or its old drive is
-        mounted again."""
+        """Return whether a running node still needs to be replaced.
+
+        That is the case if its last replacement was interrupted, or if its old drive is mounted again.
+        """
         folder = self._folders.folder_of(child.name)
         return node.get("state") == "new_disk" or bool(folder and child.name in folder.scan.replacing)
 
@@ -340,8 +360,9 @@ class FolderMonitor:
         except (TrilithError, OSError) as error:
             self._failures[name] += 1
             self._due[name] = trio.current_time() + RETRY.after(self._failures[name])
-            if not (isinstance(error, TrilithError) and error.code == "ReplacementUnderWay"):  # the owner's command
-                text = f"the server could not fill {path} anew yet ({name}: {error})"
+            # Not a failure: the owner is replacing the node manually.
+            if not (isinstance(error, TrilithError) and error.code == "ReplacementUnderWay"):
+                text = f"the server could not rebuild the data on {path} yet ({name}: {error})"
                 self._unreplaced[name] = FolderFinding("degraded", text, folder=str(path))
         else:
             self._examined[name] = child.process
@@ -349,7 +370,8 @@ class FolderMonitor:
             self._unreplaced.pop(name, None)
             self._due[name] = self._replaced_at.get(name, -math.inf) + REPLACED_S
             self._replaced_at[name] = trio.current_time()
-        self._filled_until[name] = trio.current_time() + TROUBLE_S  # until the API processes reach the new node
+        # Gives the API processes time to connect to the new node.
+        self._filled_until[name] = trio.current_time() + TROUBLE_S
         self._supervisor.changed.set()
 
 

@@ -1,12 +1,13 @@
-"""Decides in which of the given folders each member and each disk of a server is. Pure.
+"""Decides which of the given folders contains each member and each disk of a server. Does no I/O.
 
-* A node is in the folder that has its data, whatever the paths and the order of the folders.
-* If no folder has a node's data, the node goes to the folder that has its previous neighbours. If there is no such
-  folder, it gets its previous folder, or else a spare one. Otherwise the node is missing. Its previous path is not used
-  then, because the folders may be copies, and that path would lead to the original.
-* A folder that `trilith disk add` has taken need not be given, unless the given folders have moved.
-* An empty folder is a new drive only if it is mounted like the previous one. A mount point without its drive is not.
-  An additional folder is compared with the other folders instead.
+* A node is in the folder that contains its data, regardless of the paths and the order of the folders.
+* If no folder contains a node's data, the node goes to the folder that contains the nodes with which it previously
+  shared a folder. If there is no such folder, it gets its previous folder, or else a spare folder. Otherwise the node
+  is missing. Its previous path is not used then, because the folders may be copies, and that path would lead to the
+  original.
+* A folder that was added with `trilith disk add` need not be on the command line, unless the given folders have moved.
+* An empty folder counts as a new drive only if it is mounted like the previous drive, which rules out a mount point
+  without its drive. An additional folder is compared with the other folders instead.
 """
 
 from collections.abc import Mapping, Sequence
@@ -22,7 +23,8 @@ type Server = MemberConfig | ChunkdConfig
 
 
 class Mount(msgspec.Struct, frozen=True):
-    """How a folder is mounted (`cluster.volumes`)."""
+    """How a folder is mounted: its depth below the root of its file system, and whether it is a mount point
+    (`cluster.volumes`)."""
 
     depth: int
     is_point: bool
@@ -32,7 +34,7 @@ class Mount(msgspec.Struct, frozen=True):
 
 
 class NodePlace(msgspec.Struct, frozen=True):
-    """A node's data was last at the path `inner` in the given `folder`."""
+    """The last known location of a node's data: the relative path `inner` in `folder`."""
 
     folder: str
     inner: str
@@ -40,8 +42,11 @@ class NodePlace(msgspec.Struct, frozen=True):
 
 
 class Contents(NamedTuple):
-    """What a given folder has. `nodes` has each node's path in the folder. `mount` is None if the folder cannot be
-    read. `is_empty` means that it has no files of other programs, and `is_closed` that no node may use it."""
+    """The contents of one of a server's folders.
+
+    `nodes` maps each node to its path in the folder. `mount` is None if the folder cannot be read. `is_empty` means
+    that the folder has no files of other programs, and `is_closed` means that no node may use it.
+    """
 
     nodes: Mapping[str, str] = {}
     mount: Mount | None = None
@@ -50,8 +55,11 @@ class Contents(NamedTuple):
 
 
 class Placement(NamedTuple):
-    """`directories` has the new value for each node whose `directory` in the configuration must change. The server may
-    write to the `own` folders. The `spare` folders have no node."""
+    """The assignment of a server's nodes to its folders.
+
+    `directories` has the new value for each node whose `directory` in the configuration must change. The server may
+    write to the `own` folders. The `spare` folders contain no node.
+    """
 
     places: dict[str, NodePlace]
     directories: dict[str, str]
@@ -60,7 +68,8 @@ class Placement(NamedTuple):
 
 
 def place(nodes: Sequence[Server], recorded: Mapping[str, NodePlace], given: Mapping[str, Contents]) -> Placement:
-    """Find the place of each node in the `given` folders. `recorded` has the places of the last call."""
+    """Find the location of each node in the `given` folders. `recorded` has the locations that the last call
+    returned."""
     former = _former_places(nodes, recorded, given)
     places: dict[str, NodePlace] = {}
     for name in (node.name for node in nodes):
@@ -99,8 +108,11 @@ def place(nodes: Sequence[Server], recorded: Mapping[str, NodePlace], given: Map
 
 
 def is_new_drive(folder: Path, mounts: Mapping[Path, Mount | None], used: Sequence[Path]) -> bool:
-    """Whether a further, empty folder is on a drive. It must be mounted like all given folders beside it. If there are
-    none, it must be mounted like one of the `used` folders."""
+    """Return whether an additional, empty folder is on a mounted drive.
+
+    It must be mounted like all given folders with the same parent. If there are none, it must be mounted like one of
+    the `used` folders.
+    """
     if (mount := mounts[folder]) is None:
         return False
     parent = outer_folder(folder).parent
@@ -113,7 +125,10 @@ def is_new_drive(folder: Path, mounts: Mapping[Path, Mount | None], used: Sequen
 def _former_places(
     nodes: Sequence[Server], recorded: Mapping[str, NodePlace], given: Mapping[str, Contents]
 ) -> dict[str, NodePlace]:
-    """The places of the nodes that were in given folders. The configuration wins where it differs from the record."""
+    """Return the previous locations of the nodes that were in the server's folders.
+
+    Where the configuration differs from `recorded`, the configuration wins.
+    """
     disks = {node.name: Path(node.directory) for node in nodes if isinstance(node, ChunkdConfig)}
     folders = [*given, *(str(one.parent) for name, one in disks.items() if one.is_absolute() and one.name == name)]
     found = {}

@@ -1,8 +1,8 @@
-"""Reads and writes the small files of a host (`cluster.host_files`), and recognizes damage in them. All functions
-block.
+"""Reads and writes the configuration and key files of a host (`cluster.host_files`), and detects damage in them.
 
-Each folder of a server has them twice: as plain files, which people and commands change, and together with a checksum
-in `cluster.copy`, which is written last. So a plain file that differs from the copy was either changed or damaged.
+All functions that access files block. Each folder of a server stores these files twice: as plain files, which people
+and commands change, and together with a checksum in `cluster.copy`, which is written last. So a plain file that differs
+from `cluster.copy` was either changed or damaged.
 """
 
 import os
@@ -29,7 +29,8 @@ from cluster.text import decode_json, decode_text
 from cluster.work_folder import own_names
 
 type Files = dict[str, bytes]
-"""Contents by relative path. A symbolic link stays a link, because it may keep a key off the drives on purpose."""
+"""File contents by relative path. A symbolic link is stored as a link, because it may keep a key off the drives on
+purpose."""
 
 KEYS = CLUSTER_KEY, ROOT_KEY = Identity().cluster_key, Identity().credentials
 
@@ -39,8 +40,11 @@ _CHECKSUM_BYTES = 32
 
 
 class Copy(msgspec.Struct, frozen=True):
-    """The content of `cluster.copy`. `places` says where each node was last. `history` lists the earlier generations.
-    `witnesses` names the nodes whose folders have stored the generation `settled` (see `forks`)."""
+    """The content of the file `cluster.copy`: a versioned copy of a host's configuration and key files.
+
+    `places` has the last location of each node. `history` lists the earlier generations. `witnesses` lists the nodes
+    whose folders have stored the generation `settled` (see `forks`).
+    """
 
     generation: int = 0
     files: Files = {}
@@ -54,7 +58,7 @@ class Copy(msgspec.Struct, frozen=True):
 
 
 def read_copy(folder: Path) -> Copy | None:
-    """None if the file is missing or damaged."""
+    """Read the `cluster.copy` file of a folder. Returns None if it is missing or damaged."""
     with suppress(OSError, *UNDECODABLE):
         data = (folder / COPY_FILE).read_bytes()
         if blake3(body := data[_CHECKSUM_BYTES:]).digest() == data[:_CHECKSUM_BYTES]:
@@ -69,8 +73,11 @@ def write_copy(folder: Path, copy: Copy) -> None:
 
 
 def read_files(folder: Path, expected: Iterable[str] = ()) -> Files:
-    """The usual files, the `expected` ones, and those that the configuration names. A file with a bad sector counts as
-    empty. Raises OSError."""
+    """Read a host's standard configuration and key files, the `expected` files, and the files that the configuration
+    references.
+
+    A file with a bad sector is returned as empty. Raises OSError if the folder or a required file cannot be accessed.
+    """
     files = _read(folder, {*own_names(folder), *expected})
     if (config := config_in(files)) is not None:
         named = (*msgspec.structs.astuple(config.identity), config.metrics.token_file, *named_files(config))
@@ -87,7 +94,7 @@ def _read(folder: Path, names: set[str]) -> Files:
         except (FileNotFoundError, IsADirectoryError, NotADirectoryError):
             continue
         except PermissionError:
-            if _is_needed(name):  # the file with the token for metrics may belong to the scraper
+            if _is_needed(name):  # an optional file, such as the metrics token, may belong to another user
                 raise
         except OSError:
             files[name] = b""
@@ -95,7 +102,7 @@ def _read(folder: Path, names: set[str]) -> Files:
 
 
 def put_file(folder: Path, name: str, content: bytes | None) -> None:
-    """Write or remove a file, durably. Raises OSError."""
+    """Durably write a file, or delete it if `content` is None. Raises OSError on failure."""
     file = folder / name
     if file.parent != folder:
         file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -109,7 +116,7 @@ def put_file(folder: Path, name: str, content: bytes | None) -> None:
 
 
 def config_in(files: Files) -> Config | None:
-    """The configuration among the files, if it is valid. It has no `base`."""
+    """Parse the cluster.toml among `files`, and return it, or None if it is invalid. Its `base` is not set."""
     return _parse(files.get(FILE_NAME, b""))
 
 
@@ -121,11 +128,13 @@ def _parse(content: bytes) -> Config | None:
 
 
 def is_damaged(name: str, before: bytes | None, found: bytes | None, *, was_written: bool) -> bool:
-    """Whether a file differs from its copy by damage, and not because somebody has changed it. `was_written` says that
-    the file was modified later than the copy. Pure."""
+    """Return whether a file differs from its stored copy because of damage, rather than a deliberate change.
+
+    `was_written` is true if the file was modified later than `cluster.copy`. Does no I/O.
+    """
     if before is None or (found or b"").startswith(_LINK):
         return False
-    if found is None:  # commands delete the other files on purpose
+    if found is None:  # commands delete optional files on purpose
         return _is_needed(name)
     flips = [a ^ b for a, b in zip(before, found, strict=True) if a != b] if len(before) == len(found) else []
     is_flipped = len(flips) == 1 and flips[0].bit_count() == 1
@@ -136,16 +145,20 @@ def is_damaged(name: str, before: bytes | None, found: bytes | None, *, was_writ
         return is_flipped or is_cut or has_zeros
     old, new = _parse(before), _parse(found)
     if old is None or new is None:
-        return len(flips) == 1 or is_cut or has_zeros or not was_written  # anything else is a person's mistake
+        # Any other invalid content is an editing mistake.
+        return len(flips) == 1 or is_cut or has_zeros or not was_written
     if is_cut:
         return not (was_written and found.endswith(b"\n") and new.api and new.steward == old.steward)
     return is_flipped and not (was_written and _without_settings(old) == _without_settings(new))
 
 
 def is_superseded(name: str, files: Files, written: Container[str]) -> bool:
-    """Whether a missing file was deleted on purpose. That holds for a key that the configuration has moved off the
-    drives, and for the cluster's own authority after the operator has installed another certificate. `files` has the
-    files of its folder, and `written` names the changed ones."""
+    """Return whether a missing file was deleted on purpose.
+
+    That is the case for a key that the configuration has moved off the drives, and for the cluster's own CA after the
+    operator has installed another certificate. `files` has the files of the same folder, and `written` lists the
+    modified files.
+    """
     if name in (f"tls/{AUTHORITY}", f"tls/{AUTHORITY_KEY}"):
         return f"tls/{CERTIFICATE}" in written
     if name not in (*KEYS, "recipient.secret") or (config := config_in(files)) is None:
@@ -155,13 +168,13 @@ def is_superseded(name: str, files: Files, written: Container[str]) -> bool:
 
 
 def drops_all_keys(before: bytes, found: bytes) -> bool:
-    """Whether a changed `cluster.key` has none of the previous keys. Pure."""
+    """Return whether a changed `cluster.key` contains none of the previous keys. Does no I/O."""
     old, new = keys_in(before), keys_in(found)
     return bool(old and new) and old.isdisjoint(new)
 
 
 def keys_in(content: bytes) -> set[bytes]:
-    """The keys in a `cluster.key`; none if it is not valid. Pure."""
+    """Return the keys in the content of a `cluster.key` file, or an empty set if it is invalid. Does no I/O."""
     with suppress(ValueError):
         return set(ClusterKeys.decode(decode_text(content)).all)
     return set()
@@ -180,8 +193,10 @@ def _is_key(name: str, content: bytes) -> bool:
 
 
 def _without_settings(config: Config) -> Config:
-    """The configuration without its settings. A person may change one digit of a setting, which looks like a flipped
-    bit."""
+    """Return the configuration with its user-editable settings reset, for comparison.
+
+    A person may change one digit of a setting, which would look like a flipped bit.
+    """
     apis = tuple(replace(one, object_listen="", operator_listen="") for one in config.api)
     disks = tuple(replace(one, weight=0) for one in config.chunkd)
     blank = Config(format=0, cluster_id="")

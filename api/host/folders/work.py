@@ -1,4 +1,7 @@
-"""Creates and removes a work folder, and the links that lead to it (`cluster.work_folder`). All functions block."""
+"""Creates and removes a host's temporary work folder, and the links that point to it (`cluster.work_folder`).
+
+All functions block.
+"""
 
 import os
 import shutil
@@ -20,12 +23,15 @@ _ABANDONED_S = 600.0
 
 @contextmanager
 def work_folder(identities: Collection[str]) -> Iterator[Path]:
-    """A locked work folder for the folders with these identities. A killed supervisor's folder is used again,
-    because its pid files name the processes that may be left. Raises Refused: AlreadyRunning if a supervisor uses it,
-    and NoWorkFolder if no temporary folder has room."""
+    """Create and lock a work folder for the host folders with these identities, and remove it when the context exits.
+
+    The work folder of a killed supervisor is reused, because its pid files identify the processes that may still be
+    running. Raises Refused: AlreadyRunning if a supervisor is using the folder, and NoWorkFolder if no temporary
+    directory has free space.
+    """
     root = _root()
     left = next((link.resolve() for link in map(root.joinpath, identities) if link.exists()), None)
-    for other in root.iterdir():  # killed supervisors have left their keys there
+    for other in root.iterdir():  # delete abandoned work folders, because they contain keys
         with suppress(OSError):
             is_old = not other.is_symlink() and time.time() - other.stat().st_mtime > _ABANDONED_S
             if is_old and other != left and not is_supervised(other):
@@ -40,7 +46,7 @@ def work_folder(identities: Collection[str]) -> Iterator[Path]:
 
 
 def set_keys(work: Path, keys: Collection[str]) -> None:
-    """Make a link to the work folder for each key, and remove all its other links."""
+    """Create a symbolic link to the work folder under each name in `keys`, and remove all other links to it."""
     for link in work.parent.iterdir():
         with suppress(OSError):
             if link.name not in keys and link.readlink() == work:
@@ -70,4 +76,8 @@ def _root() -> Path:
             if is_private(root, os.geteuid()) and os.access(root, os.W_OK) and free_bytes(root) >= MIB:
                 return root.resolve()
     names = ", ".join(str(root.parent) for root in places)
-    raise Refused("NoWorkFolder", f"the sockets need 1 MiB that this user can write in one of {names}")
+    raise Refused(
+        "NoWorkFolder",
+        f"no directory is available for the server's sockets; one of {names} must be writable by this user and have 1 "
+        "MiB free",
+    )

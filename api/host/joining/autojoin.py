@@ -1,12 +1,14 @@
-"""Runs a host of `trilith autojoin`: one of several hosts that form a cluster automatically, for example in containers.
+"""Runs one host of `trilith autojoin`, with which several hosts form a cluster automatically, for example in
+containers.
 
-The hosts authenticate each other by a shared secret (`shared_secret`). A host first becomes part of the cluster
-(`newcomer`), and then lets others join (`admit_newcomers`). The supervisor runs as a child process, so it never has the
-CA's key, which this process uses for invitations.
+The hosts authenticate each other by a shared secret (`shared_secret`). A host that is not part of the cluster yet is a
+**newcomer**. It first joins (`newcomer`), and then lets others join (`admit_newcomers`). The supervisor runs as a child
+process, so it never has the CA's key, which this process uses for invitations.
 
-Every host of the cluster lets newcomers join, by these rules:
-* An invitation is open only while a host of the list says that it is a newcomer, and only for that host.
-* A newcomer that has nodes in the cluster has lost its folder. It takes its own place, as with `trilith host replace`.
+Every host of the cluster admits newcomers, by these rules:
+* An invitation is open only while a listed host reports that it is a newcomer, and only for that host.
+* A newcomer that already has nodes in the cluster has lost its folder. It replaces itself, as with
+  `trilith host replace`.
 * A host that was removed is not invited, although it still has the secret.
 """
 
@@ -57,49 +59,59 @@ from metaraft.protocol.client import MetaClient
 _POLL_S = 0.1
 
 _PAUSE_S_PER_HOST = 0.5
-"""Keeps a host of a large cluster at two connection attempts per second."""
+"""The pause between two polls of the other hosts, for each host in the list.
+
+It limits each host of a large cluster to two connection attempts per second.
+"""
 
 
 def run_listed_host(spec: HostSpec, hosts: str, secret_file: Path, settings: Path | None) -> int:
-    """Run one of the `hosts` until a signal, and return the supervisor's exit code. `settings` is the file of
-    `apply_settings`. Raises Refused if the folder has other data, or if the list or the settings are not valid."""
+    """Run this host as one of the listed `hosts` until a signal arrives, and return the supervisor's exit code.
+
+    `settings` is a file for `apply_settings`. Raises Refused if the folder contains other data, or if the host list or
+    the settings are not valid.
+    """
     pass_on_hosts(hosts)
     refuse_minio_data([spec.folder, *spec.disks])
     _refuse_cluster_of_one_machine(spec.folder, hosts)
     log.quiet()
     signal.signal(signal.SIGINT, signal.default_int_handler)  # a shell's background job starts with SIGINT ignored
-    signal.signal(signal.SIGUSR1, signal.SIG_IGN)  # so that threads can lock the folder
+    # ignore it here, because a thread that locks the folder cannot do so
+    signal.signal(signal.SIGUSR1, signal.SIG_IGN)
     for number in (signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, _interrupt)
-    with suppress(KeyboardInterrupt), unwrap_interrupt():  # a signal is the normal way to end this process
+    with suppress(KeyboardInterrupt), unwrap_interrupt():  # a signal is the normal way to stop this process
         return trio.run(_run_host, replace(spec, folders=(spec.folder.resolve(),)), hosts, secret_file, settings)
     return 0
 
 
 class WaitingPort:
-    """Shows why this host waits: to probes and clients on the object port, in the log, and through `on_reason`."""
+    """Reports why this host is waiting to join: to probes and clients on the object port, in the log, and to
+    `on_reason`."""
 
     def __init__(self) -> None:
         self._reason = "this host is starting"
         self.on_reason: Callable[[str], None] = lambda _reason: None
 
     def report(self, reason: str) -> None:
-        """Set the reason, and print it if it is new."""
+        """Set the reason why this host is waiting, and print it if it has changed."""
         if reason != self._reason:
             self.on_reason(reason)
             say(reason)
         self._reason = reason
 
     async def run(self, listen: str) -> None:
-        """Serve until cancelled."""
+        """Answer requests at `listen` with the reason why this host is waiting, until cancelled."""
         with suppress(Refused):  # the supervisor reports a port that cannot be opened
-            bound = bind(listen, shared=True)  # so the supervisor can reserve the port while closed connections linger
+            bound = bind(listen, shared=True)  # lets the supervisor bind the port while closed connections linger
             await serve_waiting(bound, lambda: self._reason, 1)
 
 
 def _refuse_cluster_of_one_machine(folder: Path, hosts: str) -> None:
-    """Raises Refused (ClusterExists) if the folder has a cluster that no other host can reach. This host would serve
-    other objects than the other hosts do."""
+    """Check that the folder does not contain a single-machine cluster. Raises Refused (ClusterExists) if it does.
+
+    No other host could reach that cluster, so this host would serve different objects than the other hosts.
+    """
     with suppress_refused("BadConfig"):  # the supervisor reports a configuration that is not valid
         if len(read_hosts(hosts)) > 1 and (folder / FILE_NAME).is_file() and not speaks_tcp(load(folder / FILE_NAME)):
             raise Refused(
@@ -110,12 +122,15 @@ def _refuse_cluster_of_one_machine(folder: Path, hosts: str) -> None:
 
 
 def _interrupt(*_: object) -> None:
-    """Handle a signal as Ctrl-C, which trio delivers safely while it runs."""
+    """Turn a signal into SIGINT (Ctrl-C), which trio delivers safely while it is running."""
     signal.raise_signal(signal.SIGINT)
 
 
 async def _run_host(spec: HostSpec, hosts: str, secret_file: Path, settings: Path | None) -> int:
-    """Returns the supervisor's exit code. On cancellation, terminates the supervisor and waits for it to exit."""
+    """Create or join the cluster, run the supervisor, and admit other hosts. Returns the supervisor's exit code.
+
+    On cancellation, terminates the supervisor and waits for it to exit.
+    """
     folder, port, joined = spec.folder, WaitingPort(), trio.Event()
     async with open_tasks() as nursery:
         async with open_tasks() as waiting, AsyncExitStack() as marked:
@@ -131,17 +146,18 @@ async def _run_host(spec: HostSpec, hosts: str, secret_file: Path, settings: Pat
         if settings is not None:
             apply_settings(folder, settings)
         is_joining = (folder / JOINING_FILE).exists()
-        # A host that has joined has the cluster's public URL. The file is applied only when all hosts have joined.
+        # Omit two options: a host that has joined already has the cluster's public URL, and the `--apply` file is
+        # applied only when all hosts have joined.
         line = replace(spec, disks=() if is_joining else spec.disks, public=None, apply_file=None).command()
         run = partial(trio.run_process, line, stdin=b"", check=False, deliver_cancel=_end)
         supervisor: trio.Process = await nursery.start(run)
-        if 1 not in (os.getpid(), os.getppid()):  # the end of a container would kill a `trilith down` that waits
-            with suppress(OSError):  # the drive is full
+        if 1 not in (os.getpid(), os.getppid()):  # not in a container, whose exit would kill a waiting `trilith down`
+            with suppress(OSError):  # the drive may be full
                 (folder / RUN_NAME).mkdir(mode=0o700, exist_ok=True)
                 write_pid(folder / RUN_NAME / AUTOJOIN_FILE, os.getpid())
 
         async def take_part() -> None:
-            while not _has_started(folder, supervisor):  # noqa: ASYNC110 - another process
+            while not _has_started(folder, supervisor):  # noqa: ASYNC110 - polls another process
                 await trio.sleep(_POLL_S)
             if is_joining:
                 await arrival.complete()
@@ -157,10 +173,14 @@ async def _run_host(spec: HostSpec, hosts: str, secret_file: Path, settings: Pat
 
 
 async def _own_name(hosts: str, port: WaitingPort) -> str:
-    """The name of this host in the list. Waits until one of the names is this host. Raises Refused (BadHosts)."""
+    """Return this host's name in the host list, waiting until one of the names resolves to this host.
+
+    Raises Refused (BadHosts) if the list is not valid.
+    """
 
     def find(names: list[str]) -> str:
-        """A match of the host name wins over a match of an address, because DNS may still have old addresses."""
+        """Return the name that matches this host. A matching host name wins, because DNS may still have old
+        addresses."""
         return next(chain(filter(is_named, names), filter(is_this_host, names)), "")
 
     while not (found := await run_step(find, names := read_hosts(hosts))):
@@ -174,7 +194,7 @@ def _has_started(folder: Path, supervisor: trio.Process) -> bool:
 
 
 async def _apply_when_complete(folder: Path, peers: Peers, file: str) -> None:
-    """Apply the file once all hosts have joined, because a coding may need their disks."""
+    """Apply the declarations file once all hosts have joined, because an erasure coding may need their disks."""
     config = live_config(folder)
     async with action.connected(config) as (meta, nodes):
         while True:
@@ -184,7 +204,7 @@ async def _apply_when_complete(folder: Path, peers: Peers, file: str) -> None:
                     with suppress_refused("NotApplied"):
                         await run_step(apply_at_start, file, live_config(folder), read_endpoints(folder))
                         return
-                    say(f"{file} is not applied; trying again in {RETRY_S_MAX:.0f} s")
+                    say(f"{file} could not be applied; trying again in {RETRY_S_MAX:.0f} s")
                     await trio.sleep(RETRY_S_MAX)
             await trio.sleep(RETRY_S)
 
@@ -194,7 +214,7 @@ async def _end(process: trio.Process) -> None:
 
 
 async def admit_newcomers(folder: Path, peers: Peers) -> None:
-    """Survey the other hosts, and invite the newcomers, until cancelled."""
+    """Poll the other listed hosts, and invite those that have not joined yet, until cancelled."""
     failures, has_followed = 0, False
     while True:
         failures += 1
@@ -211,7 +231,10 @@ async def admit_newcomers(folder: Path, peers: Peers) -> None:
 
 
 async def read_known_hosts(config: Config, meta: MetaClient, nodes: Nodes) -> tuple[set[str], set[str]]:
-    """The hosts that have nodes, and the hosts that were removed. Raises Unavailable."""
+    """Return the hosts that have nodes in the cluster, and the hosts that were removed.
+
+    Raises Unavailable if the metadata cannot be read.
+    """
     members = await read_members(meta, config)
     info = await nodes.space.read(since=trio.current_time())
     present = {*hosts_of_disks(info).values(), *(member.host for member in members)}
@@ -219,8 +242,10 @@ async def read_known_hosts(config: Config, meta: MetaClient, nodes: Nodes) -> tu
 
 
 async def _try_to_follow(folder: Path) -> bool:
-    """Update this host's files to the present members, and return whether that worked. Members may have moved while
-    this host was down or was inviting."""
+    """Update this host's files with the current members, and return whether that worked.
+
+    Members may have moved while this host was down or was inviting.
+    """
     config = live_config(folder)
     async with action.connected(config) as (meta, _):
         with suppress(TrilithError), only_invitation(config):  # no quorum yet, or a command is inviting
@@ -230,7 +255,10 @@ async def _try_to_follow(folder: Path) -> bool:
 
 
 async def _invite(folder: Path, peers: Peers, newcomers: Collection[str]) -> None:
-    """Keep an invitation open until no newcomer is left. Raises TrilithError and OSError, also in groups."""
+    """Keep an invitation open until all hosts that wait to join have joined.
+
+    May raise TrilithError and OSError, also inside exception groups.
+    """
     config, names, complete = live_config(folder), ", ".join(sorted(newcomers)), trio.Event()
     await run_step(require_authority, config)
     async with action.connected(config) as (meta, nodes):
@@ -240,7 +268,7 @@ async def _invite(folder: Path, peers: Peers, newcomers: Collection[str]) -> Non
             advice = "Start the other hosts. If most hosts have lost their folders, run `trilith recover` here"
             raise Unavailable(error.code, f"{names} cannot join while the metadata has no quorum. {advice}") from error
         if not (invited := {*newcomers} - removed):
-            advice = "`trilith host add --secret-file FILE` lets a removed host return"
+            advice = "to let a removed host join again, run `trilith host add --secret-file FILE`"
             raise Refused("LockedOut", f"no invitation for {names}; {advice}")
 
         async def respond(request: Request) -> Response:
@@ -250,7 +278,10 @@ async def _invite(folder: Path, peers: Peers, newcomers: Collection[str]) -> Non
             if isinstance(request, Join):
                 present, locked_out = await read_known_hosts(latest, meta, nodes)
                 if request.address not in (await peers.survey()).newcomers.keys() - locked_out:
-                    raise Refused("UnknownHost", f"{request.address} was removed, or {peers.own} does not list it")
+                    raise Refused(
+                        "UnknownHost",
+                        f"{request.address} cannot join: it was removed, or {peers.own} does not list it as a host",
+                    )
                 lost = request.address if request.address in present else None
             return await (await new_invitation(latest, meta, nodes, replace=lost)).respond(request)
 
@@ -258,6 +289,6 @@ async def _invite(folder: Path, peers: Peers, newcomers: Collection[str]) -> Non
             say(f"inviting {', '.join(sorted(invited))}")
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(peers.serve, respond, complete)
-                while (await peers.survey()).newcomers.keys() - removed:  # noqa: ASYNC110 - other hosts
+                while (await peers.survey()).newcomers.keys() - removed:  # noqa: ASYNC110 - polls other hosts
                     await trio.sleep(RETRY_S)
                 complete.set()

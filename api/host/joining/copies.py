@@ -1,7 +1,8 @@
-"""Gives a cluster of `trilith server` three copies when it grows to three hosts.
+"""Raises a `trilith server` cluster to three copies when it grows to three hosts.
 
-A server keeps as many copies as it has folders, so nobody has chosen a low number. In any other cluster the operator
-has chosen the number of copies, so it stays. A bucket that was given its number of copies keeps that number too.
+A server keeps as many copies as it has folders, so its low number of copies was not a deliberate choice. In any other
+cluster the operator has chosen the number, so it is kept. A bucket whose number of copies was set explicitly keeps that
+number too.
 """
 
 from copy import replace
@@ -24,12 +25,15 @@ BY_HAND = "run `trilith settings set copies=3`, and `trilith bucket set NAME --c
 
 
 def gains_copies(config: Config) -> bool:
-    """Whether the cluster gets more copies with its third host."""
+    """Return whether the cluster is raised to three copies when its third host joins."""
     return config.copies < COPIES and began_as_server(config)
 
 
 def raise_copies(config: Config) -> None:
-    """Change the default, and each bucket that has the previous default. Raises TrilithError."""
+    """Raise the default number of copies to three, and also each bucket that uses the previous default.
+
+    Raises TrilithError if the cluster cannot be changed.
+    """
 
     async def change_buckets(admin: Admin) -> None:
         for name in (await buckets_by_scheme(admin.meta)).get(Replicated(config.copies), ()):
@@ -41,12 +45,12 @@ def raise_copies(config: Config) -> None:
         sharing, restarts = Sharing(config), Restarts(config)
         sharing.publish({f"{SETTING}copies": str(COPIES).encode()})
         try:
-            sharing.finish(restarts)  # until then, a new bucket may get the previous default
+            sharing.finish(restarts)  # until this returns, a new bucket may get the previous default
         finally:
             administer(config, change_buckets, quiet=True)
     except TrilithError:
         say(f"the hosts have joined, but some buckets may lack three copies: {BY_HAND}")
         raise
-    if config.is_server:  # a later number is the operator's choice, so the status does not advise against it
+    if config.is_server:  # any later change is the operator's choice, so the status gives no advice
         change_layout(config, lambda layout: replace(layout, automatic=()))
-    say("the buckets keep three copies from now on; their existing objects get them in the background")
+    say("the buckets keep three copies from now on; existing objects are copied in the background")

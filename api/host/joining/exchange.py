@@ -1,8 +1,8 @@
-"""Carries requests of joining hosts to an invitation, over TLS.
+"""The TLS transport between a joining host and the invitation server of the inviting host.
 
-Each connection carries one request. The invitation sends a nonce, the host sends its request with a MAC, and the
-invitation sends the response. Each message is prefixed with its length. The number of connections, their duration, the
-size of messages and the number of attempts with a wrong secret are all limited.
+Each connection carries one request. The server sends a nonce, the joining host sends its request with a MAC, and the
+server sends the response. Each message is prefixed with its length. The number of connections, their duration, the size
+of messages and the number of attempts with a wrong secret are all limited.
 """
 
 import hashlib
@@ -36,17 +36,19 @@ from cluster.errors import UNDECODABLE, Refused, TrilithError, Unavailable, from
 from cluster.ports import listen_address
 
 REQUEST_S = 10.0
-"""How long the invitation waits for a host's request."""
+"""How long the invitation server waits for a joining host's request."""
 
 RESPONSE_S = 60.0
-"""How long the invitation may take to respond. It has to read the metadata first."""
+"""How long the invitation server may take to respond. It has to read the metadata first."""
 
 CONNECTIONS_MAX = 16
-"""The most connections that an invitation serves at a time. Additional connections are closed."""
+"""The maximum number of concurrent connections to an invitation server. Additional connections are closed."""
 
 WRONG_SECRETS_MAX = 100
-"""An invitation ends after this many requests with a wrong secret. Guessing cannot succeed, but so many attempts show
-that somebody is trying."""
+"""The number of requests with a wrong secret after which an invitation is cancelled.
+
+Guessing the secret cannot succeed, but this many attempts show that somebody is trying.
+"""
 
 _POLL_S = 0.05
 
@@ -56,7 +58,7 @@ type Stream = trio.SSLStream[trio.SocketStream]
 
 
 def make_context(certificate: bytes, key: bytes) -> ssl.SSLContext:
-    """The TLS context of an invitation with this certificate and key (PEM)."""
+    """Return the TLS server context of an invitation, for this certificate and key in PEM format."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.num_tickets = 0
@@ -69,12 +71,12 @@ def make_context(certificate: bytes, key: bytes) -> ssl.SSLContext:
 
 
 def fingerprint(certificate: bytes) -> bytes:
-    """The SHA-256 of a certificate (PEM), in the form that a token contains."""
+    """Return the SHA-256 fingerprint of a PEM certificate, in the form that a join token contains."""
     return hashlib.sha256(ssl.PEM_cert_to_DER_cert(certificate.decode())).digest()
 
 
 class InvitationServer:
-    """Serves the hosts that know the secret of `token`. `respond` gets each of their requests."""
+    """Serves joining hosts that have the secret of `token`, by passing each of their requests to `respond`."""
 
     def __init__(
         self, token: Token, context: ssl.SSLContext, respond: Callable[[Request], Awaitable[Response]]
@@ -87,7 +89,8 @@ class InvitationServer:
         self._attacked = trio.Event()
 
     async def listen(self, complete: trio.Event) -> None:
-        """As `run`, at the address in the token. Also raises OSError."""
+        """Listen at the address in the token, and serve with `run`. Also raises OSError if the port cannot be
+        opened."""
         host, port = self._token.host, self._token.port
         *_, place = await trio.to_thread.run_sync(listen_address, host, port, abandon_on_cancel=True)
         [listener] = await trio.open_tcp_listeners(port, host=place[0])
@@ -95,18 +98,22 @@ class InvitationServer:
             await self.run(listener, complete)
 
     async def run(self, listener: trio.SocketListener, complete: trio.Event) -> None:
-        """Serve until the invitation is `complete`, and the last responses are sent. Raises Refused
-        (TooManyAttempts)."""
+        """Serve requests until `complete` is set and the last responses are sent.
+
+        Raises Refused (TooManyAttempts) after too many requests with a wrong secret.
+        """
         async with trio.open_nursery() as nursery:
             nursery.start_soon(trio.serve_listeners, self._serve, [listener])
             nursery.start_soon(self._watch_attempts, nursery.cancel_scope)
             await complete.wait()
             with trio.move_on_after(REQUEST_S):
-                while self._connections:  # noqa: ASYNC110 - several tasks
+                while self._connections:  # noqa: ASYNC110 - polls a counter that several tasks change
                     await trio.sleep(_POLL_S)
             nursery.cancel_scope.cancel()
         if self._wrong >= WRONG_SECRETS_MAX:
-            raise Refused("TooManyAttempts", f"the invitation has ended: {self._wrong} requests had a wrong secret")
+            raise Refused(
+                "TooManyAttempts", f"the invitation was cancelled, because {self._wrong} requests had a wrong secret"
+            )
 
     async def _watch_attempts(self, scope: trio.CancelScope) -> None:
         await self._attacked.wait()
@@ -120,7 +127,7 @@ class InvitationServer:
         stream = trio.SSLStream(plain, self._context, server_side=True)
         try:
             await self._exchange(stream)
-        except BaseException as error:  # noqa: BLE001 - raises what must pass
+        except BaseException as error:  # noqa: BLE001 - `contain` re-raises the errors that must propagate
             contain(error, expected=(trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError))
         finally:
             self._connections -= 1
@@ -153,8 +160,7 @@ class InvitationServer:
 
 
 class Connection:
-    """A connection from a joining host to the invitation. `address` is the joining host's own address on this
-    connection."""
+    """A connection from a joining host to the invitation server. `address` is the joining host's local IP address."""
 
     def __init__(self, token: Token, stream: Stream, nonce: bytes) -> None:
         self._token = token
@@ -163,8 +169,11 @@ class Connection:
         self.address = str(stream.transport_stream.socket.getsockname()[0])
 
     async def request(self, request: Request) -> Response:
-        """Send the connection's only request. Raises the Refused or Unavailable that the invitation responds with, or
-        Unavailable (NoResponse)."""
+        """Send the connection's only request, and return the response.
+
+        Raises the Refused or Unavailable error with which the server responds, or Unavailable (NoResponse) if it does
+        not respond.
+        """
         try:
             with trio.fail_after(REQUEST_S + RESPONSE_S):
                 await _send(self._stream, seal(self._token, self._nonce, request))
@@ -172,7 +181,11 @@ class Connection:
         except (trio.BrokenResourceError, trio.TooSlowError) as error:
             raise Unavailable("NoResponse", "the inviting host did not respond; run this again") from error
         except UNDECODABLE as error:
-            raise Refused("BadResponse", f"the response cannot be read: {error}; install the same version") from error
+            raise Refused(
+                "BadResponse",
+                f"the inviting host's response cannot be read: {error}; install the same version of Trilith on both "
+                "hosts",
+            ) from error
         if isinstance(found, Failure):
             raise from_wire(found.error)
         return found
@@ -180,7 +193,11 @@ class Connection:
 
 @asynccontextmanager
 async def connected(token: Token) -> AsyncGenerator[Connection]:
-    """Connect to the invitation of a token. Raises Unavailable (NoInvitation), Refused (OtherInvitation)."""
+    """Connect to the invitation server that a token specifies.
+
+    Raises Unavailable (NoInvitation) if it cannot be reached, and Refused (OtherInvitation) if its certificate does not
+    match the token.
+    """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.check_hostname = False  # `_greeted` compares the certificate with the token
@@ -193,8 +210,9 @@ async def connected(token: Token) -> AsyncGenerator[Connection]:
         expired = "the invitation has expired" if time.time() > token.expires_s else f"{type(error).__name__}: {error}"
         raise Unavailable(
             "NoInvitation",
-            f"no invitation at {token.host} port {token.port} ({expired}). It ends when all hosts have joined, when it "
-            "expires, or with its command; `trilith host add` prints a new token. Otherwise check the firewall",
+            f"no invitation at {token.host} port {token.port} ({expired}). An invitation ends when all hosts have "
+            "joined, when it expires, or when its command exits; `trilith host add` prints a new token. "
+            "If it is still open, check the firewall",
         ) from error
     try:
         yield Connection(token, stream, nonce)
@@ -223,10 +241,10 @@ async def _send(stream: Stream, message: bytes) -> None:
 
 
 async def _receive(stream: Stream, bytes_max: int) -> bytes:
-    """Receive one message. Raises BrokenResourceError if the message is too long or the connection ends early."""
+    """Receive one message. Raises BrokenResourceError if the message is too long or the connection closes early."""
     (length,) = _LENGTH.unpack(await _receive_exactly(stream, _LENGTH.size))
     if length > bytes_max:
-        raise trio.BrokenResourceError(f"a message of {length} bytes; at most {bytes_max} are allowed")
+        raise trio.BrokenResourceError(f"the message has {length} bytes, but at most {bytes_max} are allowed")
     return await _receive_exactly(stream, length)
 
 
@@ -235,6 +253,6 @@ async def _receive_exactly(stream: Stream, length: int) -> bytes:
     while len(received) < length:
         piece = await stream.receive_some(length - len(received))
         if not piece:
-            raise trio.BrokenResourceError("the connection ended")
+            raise trio.BrokenResourceError("the connection was closed in the middle of a message")
         received += piece
     return bytes(received)

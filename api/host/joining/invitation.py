@@ -1,9 +1,9 @@
-"""Decides what each joining host gets: names, certificates, its configuration, and members that move to it.
+"""Decides what each joining host gets: node names, certificates, its configuration, and the members that move to it.
 
 Rules:
 * Members move to joining hosts until no host has more than one. Additional hosts get a new member each, until the
-  cluster has as many members as are wanted.
-* A node's name is never used again. The issued certificates stay in the folder `tls`, without their keys, and mark the
+  cluster has the requested number of members.
+* A node's name is never reused. The issued certificates stay in the folder `tls`, without their keys, and mark the
   names as taken.
 * A host that repeats its request with the same keys gets the same names. A request for that address with other keys is
   refused, because other users of that host may have seen the token on the command line.
@@ -67,17 +67,21 @@ from metaraft.protocol.client import MetaClient
 from metaraft.protocol.model import SpaceInfo
 
 _REACH_S = 10.0
-"""Timeout of a connection to a joining host (twice the timeout of a name server)."""
+"""The timeout for connecting to a joining host. It is twice the timeout of a name server."""
 
 _CONNECTIONS_PER_API = 8
-"""Connections that an API process may usually have to one chunk daemon: one for calls, some for transfers."""
+"""The number of connections that an API process typically has to one chunk daemon: one for calls, the rest for
+transfers."""
 
 _ZONE = re.compile(r"[!-~]{1,64}")
 
 
 class HostAssignment(msgspec.Struct, frozen=True):
-    """What was assigned to the host with these public `keys`. `number` is the suffix of the names of its nodes.
-    `returning` has the previous names of the disks that it brings back."""
+    """The node names and members that were assigned to the joining host with these public `keys`.
+
+    `number` is the suffix of its node names. `returning` lists the previous names of the registered disks that the host
+    brings back.
+    """
 
     keys: dict[str, str]
     number: int
@@ -89,15 +93,16 @@ class HostAssignment(msgspec.Struct, frozen=True):
 
 
 def names_of(number: int) -> tuple[str, str, str]:
-    """Names of the chunk daemon, the API and the steward of a host."""
+    """Return the names of the chunk daemon, the API process and the steward of the host with this number."""
     return f"chunk-{number}", f"api-{number}", f"steward-{number}"
 
 
 class Invitation:
-    """An open invitation for a number of `hosts`, or for one host that replaces the `lost` host. The cluster grows to
-    the number of `members`, if it has fewer. Without `force`, a replacement needs enough disks for all buckets.
+    """An open invitation for `hosts` new hosts, or for one host that replaces the `lost` host.
 
-    `report` is called with a line of text for each event. `complete` is set when all hosts have joined.
+    If the cluster has fewer than `members` members, it grows to that number. Unless `force` is set, a replacement must
+    bring enough disks for all buckets. `report` is called with a line of text for each event. `complete` is set when
+    all hosts have joined.
     """
 
     def __init__(
@@ -126,13 +131,18 @@ class Invitation:
         self.complete = trio.Event()
 
     def describe(self) -> str:
-        """Say how many hosts have joined, and which hosts have begun but not finished."""
+        """Return a text that says how many hosts have joined, and which hosts have started to join but not finished."""
         begun = sorted(self._places.keys() - self._joined)
-        unfinished = f"; {', '.join(begun)} can complete it by the same command" if begun else ""
+        unfinished = (
+            f"; {', '.join(begun)} can finish joining by repeating the same `trilith join` command" if begun else ""
+        )
         return f"{len(self._joined)} of {plural(self._hosts, 'host has', 'hosts have')} joined{unfinished}"
 
     async def respond(self, request: Request) -> Response:
-        """Raises Refused and Unavailable."""
+        """Handle one request of a joining host.
+
+        Raises Refused if the host may not join, and Unavailable if the metadata cannot be reached.
+        """
         if isinstance(request, GetNewcomer):
             return Noted()
         if isinstance(request, GetOrigin):
@@ -156,14 +166,15 @@ class Invitation:
         if place is not None and (place.keys, len(place.chunkds)) != (join.keys, join.disks):
             raise Refused(
                 "InvitationUsed",
-                f"{join.address} is joining from another folder or with other disks. Repeat that, or invite again",
+                f"{join.address} has already started to join from another folder or with other disks. "
+                "Repeat that command, or create a new invitation",
             )
         if place is None and len(self._places.keys() | self._joined) >= self._hosts:
             others = ", ".join(sorted(self._places.keys() | self._joined))
             hosts = plural(self._hosts, "host, which is", "hosts, which are")
             raise Refused(
                 "InvitationUsed",
-                f"the invitation was for {hosts} joining: {others}. Invite again",
+                f"the invitation was for {hosts} joining: {others}. Create a new invitation with `trilith host add`",
             )
         await require_reachable(join)
         members = await read_members(self._meta, self._config)
@@ -178,7 +189,7 @@ class Invitation:
             )
         if place is None:
             returning = self._returning(join, info)
-            if (lost := self.lost) is not None:  # revoke it first, because the new host may have the same address
+            if (lost := self.lost) is not None:  # revoke the lost host first, because the new host may have its address
                 await self._require_disks(lost, join, info)
                 await withdraw_host(self._config, self._meta, {*lost.addresses, *lost.members}, lost.chunkds)
             place = self._choose(join, members, [disk.node for disk in info.disks], returning)
@@ -201,13 +212,16 @@ class Invitation:
                 raise Refused("HostNeeded", f"with the disks of this host, {reason}. {advice}")
 
     def _returning(self, join: Join, info: SpaceInfo) -> dict[int, str]:
-        """The names of the registered disks that the host brings, by their position. Raises Refused (DiskInUse)."""
+        """Return the names of the registered disks that the joining host brings back, by their position in its request.
+
+        Raises Refused (DiskInUse) if one of them belongs to another host.
+        """
         names = {disk.disk_id.hex(): disk.node for disk in disks_in_use(info)}
         found = {position: names[one] for position, one in enumerate(join.disk_ids) if one in names}
         free = {*(disk.node for disk in awaited_disks(info, self._config)), *(self.lost.chunkds if self.lost else ())}
         for name in found.values():
             if name not in free or any(name in place.returning for place in self._places.values()):
-                advice = "if that host is lost, invite this one by `trilith host replace`"
+                advice = "if that host is lost, invite this host with `trilith host replace`"
                 raise Refused("DiskInUse", f"this host brings the disk {name}, which belongs to another host; {advice}")
         return found
 
@@ -219,7 +233,7 @@ class Invitation:
         taken |= {entry.key.name for entry in own_gate(self._config).current().entries}
         number = next(number for number in count(1) if taken.isdisjoint(names_of(number)))
         free = (name for later in count(number) if (name := names_of(later)[0]) not in taken)
-        kept = {} if self.lost else returning  # the names of a lost host are locked out
+        kept = {} if self.lost else returning  # a lost host's node names are revoked, so they cannot be reused
         names = tuple(kept.get(position) or next(free) for position in range(join.disks))
         place = partial(
             HostAssignment, join.keys, number, names, self._further_apis(join, number), frozenset(returning.values())
@@ -228,7 +242,8 @@ class Invitation:
             return place(self.lost.members)
         reserved = {name: host for host, place in self._places.items() for name in place.members}
         earlier = promised_members(own_gate(self._config).current(), members, join.address)
-        for moving in (earlier | reserved, reserved):  # the host of an earlier invitation may never finish
+        # If needed, ignore earlier invitations, whose hosts may never finish.
+        for moving in (earlier | reserved, reserved):
             if found := member_to_move(members, moving, f"meta-{number}"):
                 return place((found,))
         promised = {place.new_member for place in self._places.values() if place.new_member}
@@ -237,17 +252,23 @@ class Invitation:
         return place(())
 
     def _further_apis(self, join: Join, number: int) -> tuple[str, ...]:
-        """Names for the host's API processes after its first. It gets only as many as the chunk daemons have
-        connections for."""
+        """Return the names of a joining host's API processes, apart from the first.
+
+        Their number is limited by the connections that the chunk daemons accept.
+        """
         present = sum(entry.key.role == "api" for entry in own_gate(self._config).current().active)
         room = max(1, self._config.limits.rpc_connections_max // _CONNECTIONS_PER_API - present)
         if room < join.apis:
-            remedy = "raise limits.rpc_connections_max, and start it with `trilith up --apis`"
+            remedy = "raise limits.rpc_connections_max, and start that host with `trilith up --apis`"
             self._report(f"{join.address} gets {room} of {join.apis} API processes; for more, {remedy}")
         return tuple(islice(further_names(names_of(number)[1]), min(room, join.apis) - 1))
 
     def _make_grant(self, join: Join, place: HostAssignment, members: Collection[MemberPlace]) -> Grant:
-        """Blocking. Raises Refused (BadKeys, NoAuthority, NoKeys, NoClusterKey)."""
+        """Issue the certificates of a joining host, and return them with its configuration and the cluster's keys.
+
+        Blocks; call it in a thread. Raises Refused (BadKeys, NoAuthority, NoKeys, NoClusterKey) if a key is invalid or
+        missing.
+        """
         config = self._config
         folder = config.path(config.identity.tls)
         names = names_of(place.number)
@@ -277,8 +298,11 @@ class Invitation:
 
 
 async def certificate_for(config: Config, meta: MetaClient, hosts: list[str]) -> dict[str, bytes]:
-    """The files of the certificate for clients. If the cluster issues it, all hosts get one for these `hosts` too.
-    Raises TrilithError, OSError."""
+    """Return the files of the HTTPS certificate that the cluster presents to clients.
+
+    If the cluster's own CA issues that certificate, it is first reissued to cover `hosts` too, and shared with all
+    hosts. May raise TrilithError and OSError.
+    """
     folder, synced = config.path(config.identity.tls), await read_sync_state(config, meta)
     shared = synced.files if synced is not None and synced.files.versions else None
     if shared is not None:  # this host may not have the latest certificate yet
@@ -292,23 +316,29 @@ async def certificate_for(config: Config, meta: MetaClient, hosts: list[str]) ->
 
 
 def _check(join: Join) -> None:
-    """Raises Refused (BadRequest, BadAddress) for a request that `trilith join` never sends."""
+    """Validate a join request. Raises Refused (BadRequest, BadAddress) for a request that `trilith join` would never
+    send."""
     address(f"tcp:{join.address}:0")
     if not _ZONE.fullmatch(join.address) or not _ZONE.fullmatch(join.zone):
-        raise Refused("BadRequest", "the address and the name of a host have 1 to 64 letters, digits and signs")
+        raise Refused(
+            "BadRequest",
+            "the address and the name of a host must have 1 to 64 ASCII letters, digits or punctuation marks",
+        )
     if not 0 < join.disks <= HOST_DISKS_MAX or len(join.disk_ids) > join.disks:
-        raise Refused("BadRequest", f"a host joins with 1 to {HOST_DISKS_MAX} disks")
+        raise Refused("BadRequest", f"a host must join with 1 to {HOST_DISKS_MAX} disks")
     if not 0 < join.apis <= HOST_APIS_MAX:
-        raise Refused("BadRequest", f"a host joins with 1 to {HOST_APIS_MAX} API processes")
+        raise Refused("BadRequest", f"a host must join with 1 to {HOST_APIS_MAX} API processes")
     if len(join.ports) != (ports := PORTS + join.disks - 1) or not all(0 < port <= 65535 for port in join.ports):
         raise Refused("BadRequest", f"this host must offer {ports} ports, from 1 to 65535")
     if join.keys.keys() != {*ROLES}:
-        raise Refused("BadRequest", f"a host sends a key for each of {', '.join(ROLES)}")
+        raise Refused("BadRequest", f"a joining host must send a public key for each of the roles {', '.join(ROLES)}")
 
 
 async def require_reachable(join: Join) -> None:
-    """Connect to each port of a joining host. Raises Refused (NotReachable) if that fails, because members that moved
-    to this host would be unreachable."""
+    """Check that each port of a joining host accepts connections.
+
+    Raises Refused (NotReachable) otherwise, because members that moved to that host would be unreachable.
+    """
     for port in join.ports:
         try:
             with trio.fail_after(_REACH_S):
@@ -335,7 +365,8 @@ def config_for(
         where, port = parse_listen(text)
         if is_loopback(where) or not pattern.insecure_listen:  # a TLS certificate is valid for one host only
             return join_listen("127.0.0.1", port)
-        return join_listen(where if where in ("0.0.0.0", "::") else host, port)  # noqa: S104 - as on this host
+        # The same wildcard address that this host listens on.
+        return join_listen(where if where in ("0.0.0.0", "::") else host, port)  # noqa: S104
 
     _, api, steward = names_of(number)
     config = with_members(config, remembered(config))

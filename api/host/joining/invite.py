@@ -58,14 +58,14 @@ from metaraft.storage import stamp
 _LOCK_FILE = "invite.lock"
 
 HOSTS_MIN = 3
-"""The fewest hosts, each with a member, that survive the loss of one."""
+"""The minimum number of hosts, each with a member, with which a cluster survives the loss of one host."""
 
 
 type Announce = Callable[[str], None]
-"""Gets the command that the new hosts must run. That command has the secret token."""
+"""A callback that receives the command which the new hosts must run. The command contains the secret token."""
 
 END_S = 30.0
-"""How long the previous process may take to end."""
+"""How long the old process of a member that has moved to another host may take to exit."""
 
 _POLL_S = 0.1
 
@@ -81,11 +81,11 @@ def invite_hosts(
     members: int = 0,
     force: bool = False,
 ) -> str:
-    """Serve an invitation until a number of `hosts` have joined, or until one host has replaced the host `replace`.
+    """Serve an invitation until `hosts` new hosts have joined, or until one host has replaced the host `replace`.
 
-    The cluster grows to the number of `members`; 0 means three, where the feature level allows it. Returns a text that
-    says whether the cluster survives the loss of a host. Raises Unavailable (InvitationExpired) after `expires`
-    seconds. Raises Refused if this host cannot invite others (OneMachine, BadSecret, NoAuthority, InvitationOpen).
+    The cluster grows to `members` members; 0 means three, if the feature level allows it. Returns a text that says
+    whether the cluster survives the loss of a host. Raises Unavailable (InvitationExpired) after `expires` seconds.
+    Raises Refused (OneMachine, BadSecret, NoAuthority, InvitationOpen) if this host cannot invite others.
     """
 
     async def serve(meta: MetaClient, nodes: Nodes) -> str:
@@ -103,7 +103,10 @@ def invite_hosts(
             if advice := stale_url_advice(config, lost.addresses.difference(present), own_host(config)):
                 say(advice)
             say(rotation_advice())
-        return f"{describe_survival(places)}\n{status(config.base)} says when any one host may be lost"
+        return (
+            f"{describe_survival(places)}\n{status(config.base)} shows when the cluster can survive the loss of any "
+            "one host"
+        )
 
     if not (host := own_host(config)):
         raise one_machine()
@@ -120,7 +123,9 @@ def only_invitation(config: Config) -> Iterator[None]:
     held = lock_file(
         run / _LOCK_FILE,
         busy=Refused(
-            "InvitationOpen", "another `trilith host add` runs here; end it, and invite several hosts with --count"
+            "InvitationOpen",
+            "another `trilith host add` is running on this host; stop it, and use --count to invite several hosts at "
+            "a time",
         ),
     )
     try:
@@ -133,7 +138,7 @@ def only_invitation(config: Config) -> Iterator[None]:
 def _make_token(
     config: Config, host: str, hosts: int, expires: int, announce: Announce
 ) -> tuple[Token, ssl.SSLContext]:
-    """Make a new token, and announce the `trilith join` command that contains it."""
+    """Create a new token, and announce the `trilith join` command that contains it."""
     [port] = host_ports(host, 1, invites=True)
     certificate, key = self_signed("invitation")
     secret = secrets.token_bytes(SECRET_BYTES)
@@ -141,7 +146,7 @@ def _make_token(
     each = "the new host" if hosts == 1 else f"each of the {hosts} new hosts"
     say(f"Run this on {each}, within {human_seconds(expires)}:")
     is_drive = len(server_folders(config.base)) > 1 or Path(config.home).name == INNER_NAME
-    folder = "./data" if is_drive else config.home  # a new host keeps its metadata and keys off its data drives
+    folder = "./data" if is_drive else config.home  # a new host should keep its metadata and keys off its data drives
     announce(f"{program()} join {encode_token(token)} {shlex.quote(folder)}")
     return token, make_context(certificate, key)
 
@@ -162,7 +167,10 @@ async def new_invitation(
     wanted: int = 0,
     force: bool = False,
 ) -> Invitation:
-    """An invitation for the cluster as it is at present. Raises Refused, Unavailable."""
+    """Return an invitation that is based on the cluster's current members and disks.
+
+    Raises Refused if the request cannot be met, and Unavailable if the metadata cannot be reached.
+    """
     members = await follow(meta, config)
     wanted = await _wanted_members(meta, wanted, len(members))
     info = await nodes.space.read(since=trio.current_time())
@@ -175,8 +183,10 @@ async def new_invitation(
 
 
 def follow_members(config: Config, members: Collection[MemberPlace]) -> list[MemberConfig]:
-    """Write the members that were added, removed or moved to cluster.toml, and return the previous sections of those
-    that moved. Raises Refused (BadConfig)."""
+    """Update cluster.toml with the members that were added, removed or moved.
+
+    Returns the previous configuration of the members that moved. Raises Refused (BadConfig) if the file is not valid.
+    """
     moved, places = [], {member.name: member.address for member in members}
     for known in write_members(config.base, with_members(config, remembered(config))).member:
         place = places.get(known.name)
@@ -187,19 +197,27 @@ def follow_members(config: Config, members: Collection[MemberPlace]) -> list[Mem
 
 
 async def follow(meta: MetaClient, config: Config) -> list[MemberPlace]:
-    """Read the members, and bring this host's files in line with them."""
+    """Read the current members, update this host's files to match, and return the members."""
     members = await read_members(meta, config)
     follow_members(config, members)
     for name in await remove_leftovers(config, members):
-        say(f"{name} has moved to another host; its former folder here was deleted")
+        say(f"{name} has moved to another host; its old folder on this host was deleted")
     return members
 
 
 async def _wanted_members(meta: MetaClient, asked: int, present: int) -> int:
-    """The number of members to grow to. Raises Refused (ShapeFixed, LevelTooLow), Unavailable."""
+    """Return the number of members to which the cluster should grow. `asked` is the requested number, or 0 for the
+    default.
+
+    Raises Refused (ShapeFixed, LevelTooLow) if the requested number is not possible, and Unavailable without a leader.
+    """
     if 0 < asked < present:
-        raise Refused("ShapeFixed", f"the cluster has {plural(present, 'member')}; `trilith member remove` removes one")
-    # An even number shows that an earlier invitation was to add two members.
+        raise Refused(
+            "ShapeFixed",
+            f"the cluster has {plural(present, 'member')}, which is more than requested; "
+            "use `trilith member remove` to remove one",
+        )
+    # Round up to an odd number: an even count means that an earlier invitation added only one of two new members.
     wanted = asked or max(HOSTS_MIN, present | 1)
     if wanted > present:
         try:
@@ -212,11 +230,14 @@ async def _wanted_members(meta: MetaClient, asked: int, present: int) -> int:
 
 
 async def remove_leftovers(config: Config, members: Iterable[MemberPlace]) -> list[str]:
-    """End the processes, and delete the folders and keys. Returns the names of these members."""
+    """Stop the local processes of members that have moved to another host, and delete their folders and keys.
+
+    Returns the names of these members.
+    """
     removed = []
     for name, folder in _moved_away(config, members):
         ask_to_end(Path(config.base, RUN_NAME), name)
-        with trio.move_on_after(END_S):  # otherwise the next invitation tries again
+        with trio.move_on_after(END_S):  # on a timeout, the next invitation tries again
             while (lock := lock_journal(folder)) is None:  # noqa: ASYNC110 - another process has the lock
                 await trio.sleep(_POLL_S)
             with lock:
@@ -226,7 +247,7 @@ async def remove_leftovers(config: Config, members: Iterable[MemberPlace]) -> li
 
 
 def _moved_away(config: Config, members: Iterable[MemberPlace]) -> Iterator[tuple[str, Path]]:
-    """The name and the folder of each member whose incarnation here is retired, and whose successor votes elsewhere."""
+    """Yield the name and folder of each local member that is retired, and whose successor votes on another host."""
     here, folders = own_host(config), {node.name: config.path(node.directory) for node in config.member}
     for member in members:
         folder = folders.get(member.name)
@@ -235,12 +256,15 @@ def _moved_away(config: Config, members: Iterable[MemberPlace]) -> Iterator[tupl
 
 
 def _delete(config: Config, name: str, folder: Path) -> None:
-    """The operator may have put other things into the folder, even a disk, so this deletes only the member's own
-    files."""
+    """Delete the key and files of a member that has moved away.
+
+    Only the member's own files are deleted, because the operator may have put other things into the folder, even a
+    disk.
+    """
     (config.path(config.identity.tls) / f"{name}.key").unlink(missing_ok=True)
     for file in (LISTEN_FILE, crash_marker.FILE, crash_marker.BEFORE, stamp.FILE, newer_state.FILE):
         (folder / file).unlink(missing_ok=True)
-    for part in ("store", "journal"):  # the journal comes last, because the next attempt needs its incarnation
+    for part in ("store", "journal"):  # the journal goes last, because a retry reads the incarnation id from it
         shutil.rmtree(folder / part, ignore_errors=True)
-    with suppress(OSError):  # not empty, or a mount point
+    with suppress(OSError):  # keep the folder if it is not empty, or is a mount point
         folder.rmdir()

@@ -76,19 +76,22 @@ from cluster.work_folder import live_folder
 from metaraft.members.folders import incarnation_of
 
 RETRIED_S = 600.0
-"""How long a step is retried. Another host may join at the same time, and members move one by one."""
+"""How long a step of a join is retried. Another host may be joining at the same time, and members move one by one."""
 
 _WRITTEN = ("tls", "credentials.json", "cluster.key")
 _RETRY_S = 2.0
 _PASSING = frozenset({"CostsQuorum", "ReplacementUnderWay", "AlreadyRunning"})
-"""Refusals that are worth a retry: another member is catching up, or another command has not ended yet."""
+"""The refusal codes that are worth a retry: another member is catching up, or another command has not finished yet."""
 
 _ERROR = re.compile(r"^trilith: (\w+): (.*)", re.MULTILINE | re.DOTALL)
 
 
 class State(msgspec.Struct, frozen=True):
-    """An unfinished join. `keys` has a private and a public key (PEM) for each role. `disks` has the given folders, and
-    `disk_ids` has the id of each folder that returns with its chunks."""
+    """The saved state of an unfinished join.
+
+    `keys` has a private and a public key (PEM) for each role. `disks` lists the disk folders, and `disk_ids` has the
+    disk id of each folder that already contains chunks of the cluster.
+    """
 
     keys: dict[str, tuple[str, str]]
     address: str = ""
@@ -112,7 +115,10 @@ def write_host(
     apis: int | None = None,
     discard_newer: bool = False,
 ) -> None:
-    """Get a grant unless an interrupted join has one, and write the files of this host. `folder` is a resolved path."""
+    """Request this host's certificates and configuration from the inviting host, and write them to `folder`.
+
+    The request is skipped if an interrupted join has already stored the response. `folder` must be a resolved path.
+    """
     require_utf8_path(folder)
     refuse_unfinished_recovery(folder)
     state = _read_state(folder)
@@ -126,12 +132,15 @@ def write_host(
 
 
 def start_supervisor(folder: Path) -> None:
-    """Start this host in the background, and repeat a start that fails for a passing reason."""
+    """Start this host in the background, and retry if the start fails for a transient reason."""
     _retried(partial(_start_supervisor, folder))
 
 
 def complete_join(token: Token, folder: Path, apis: int | None = None) -> bool:
-    """Add the disks and members of this host, whose supervisor runs. Returns whether all processes run."""
+    """Add this host's disks and members to the cluster. Its supervisor must be running.
+
+    Returns whether all processes of this host are running.
+    """
     state = _read_state(folder)
     assert state is not None
     assert state.grant is not None
@@ -149,7 +158,7 @@ def complete_join(token: Token, folder: Path, apis: int | None = None) -> bool:
     follow_members(config, members)
     note_automatic(config, None if apis else default_apis())
     _retried(partial(_forget_state, folder))
-    with suppress(TrilithError):  # the invitation may have ended; this host has joined anyway
+    with suppress(TrilithError):  # the invitation may be closed, but this host has joined anyway
         trio.run(_report, token, state.address)
     failed = _failed_services(config)
     names = ", ".join(sorted(state.grant.certificates.keys() - failed))
@@ -158,12 +167,18 @@ def complete_join(token: Token, folder: Path, apis: int | None = None) -> bool:
         say("\n".join(failed.values()))
     elif endpoint := public_endpoint(config, state.address):
         say(f"clients reach this host at {endpoint}")
-    say(f"{describe_survival(members)}\n{status(str(folder))} says when any one host may be lost")
+    say(
+        f"{describe_survival(members)}\n{status(str(folder))} shows when the cluster can survive the loss of any one "
+        "host"
+    )
     return not failed
 
 
 def _failed_services(config: Config) -> dict[str, str]:
-    """Why API processes and stewards of this host have not started. The steps of a join wait for all other nodes."""
+    """Return the reason for each API process and steward of this host that has not started, by node name.
+
+    The steps of a join already wait for all other nodes.
+    """
     with suppress(Unavailable):  # the supervisor of an interrupted join may still be starting
         if (missing := read_endpoints(Path(config.base), needs_api=False).missing) is not None:
             services = {node.name for nodes in (config.api, config.steward) for node in nodes}
@@ -172,7 +187,8 @@ def _failed_services(config: Config) -> dict[str, str]:
 
 
 def _read_state(folder: Path) -> State | None:
-    """The state of an interrupted join. Raises Corrupt (BadState)."""
+    """Return the saved state of an interrupted join, or None. Raises Corrupt (BadState) if the file cannot be
+    decoded."""
     file = folder / JOINING_FILE
     try:
         return msgspec.json.decode(file.read_bytes(), type=State)
@@ -183,15 +199,21 @@ def _read_state(folder: Path) -> State | None:
 
 
 def _forget_state(folder: Path) -> None:
-    """Delete the state once the drive has all other changes. Raises Unavailable (NotStored)."""
+    """Delete the saved join state, after all other changes are stored on the drive.
+
+    Raises Unavailable (NotStored) if the drive does not store them.
+    """
     wait_until_stored(live := live_folder(folder))
     (live / JOINING_FILE).unlink(missing_ok=True)
     wait_until_stored(live)
 
 
 def _prepare(token: Token, folder: Path, state: State | None, disks: tuple[str, ...], *, discard_newer: bool) -> State:
-    """Check the folder and the disks, and store a state with keys. Raises Refused if the folder or a disk has
-    data that does not belong to the inviting cluster (FolderNotEmpty, DiskNotEmpty, ClusterExists)."""
+    """Check the folder and the disks, generate this host's keys, and save the join state.
+
+    Raises Refused (FolderNotEmpty, DiskNotEmpty, ClusterExists) if the folder or a disk has data that does not belong
+    to the inviting cluster.
+    """
     disks = tuple(dict.fromkeys((*(state.disk_ids if state else ()), *disks)))
     used = [disk for disk in disks if has_format(disk)]
     new = [disk for disk in disks if disk not in used]
@@ -199,7 +221,10 @@ def _prepare(token: Token, folder: Path, state: State | None, disks: tuple[str, 
         require_empty(Path(disk))
     old = check_returning(token, folder, used, discard_newer=discard_newer)
     if old is None and (found := [name for name in _WRITTEN if (folder / name).exists()]):
-        raise Refused("FolderNotEmpty", f"{folder} has {', '.join(found)} of something else; name another folder")
+        raise Refused(
+            "FolderNotEmpty",
+            f"{folder} already contains {', '.join(found)} from another installation; choose another folder",
+        )
     is_volume = folder.exists() and folder.stat().st_uid == 0 != os.getuid()
     if not is_volume:  # the volume of a container belongs to root, so only the files in it can be private
         ensure_private_folder(folder)
@@ -217,7 +242,8 @@ def _prepare(token: Token, folder: Path, state: State | None, disks: tuple[str, 
 
 
 def is_admitted(folder: Path) -> bool:
-    """Whether an interrupted join has stored its grant, so that it can continue without the invitation."""
+    """Return whether an interrupted join has stored the inviting host's grant, so that it can continue without the
+    invitation."""
     return (state := _read_state(folder)) is not None and state.grant is not None
 
 
@@ -228,8 +254,10 @@ def _store(folder: Path, state: State) -> State:
 
 
 def _ask(token: Token, folder: Path, state: State, listen: str | None, zone: str | None, apis: int) -> State:
-    """Request a grant from the inviting host, and store it. Raises Unavailable if the invitation does not respond,
-    and Refused if it rejects this host."""
+    """Request the certificates and configuration (the grant) from the inviting host, and save them in the join state.
+
+    Raises Unavailable if the invitation does not respond, and Refused if it rejects this host.
+    """
     public = {role: key for role, (_, key) in state.keys.items()}
     disk_ids = tuple(state.disk_ids.get(disk, "") for disk in state.disks)
 
@@ -243,9 +271,12 @@ def _ask(token: Token, folder: Path, state: State, listen: str | None, zone: str
             with listening(address, ports):  # the inviting host checks that it reaches these ports
                 grant = await connection.request(Join(address, zone or address, ports, public, disks, disk_ids, apis))
         if not isinstance(grant, Grant):
-            raise Refused("BadResponse", "the inviting host sent something else; install the same version on both")
+            raise Refused(
+                "BadResponse",
+                "the inviting host sent an unexpected response; install the same version of Trilith on both hosts",
+            )
         old = filter(None, map(grant.restored.find, disk_ids) if grant.restored else ())
-        usual = next((disk.zone for disk in old), address)  # new disks join the zone of those that return
+        usual = next((disk.zone for disk in old), address)  # new disks use the same zone as the host's returning disks
         return State(state.keys, address, zone or usual, ports, grant, state.disks, state.disk_ids)
 
     return _store(folder, trio.run(ask))
@@ -253,7 +284,8 @@ def _ask(token: Token, folder: Path, state: State, listen: str | None, zone: str
 
 @contextmanager
 def listening(address: str, ports: Iterable[int]) -> Iterator[None]:
-    """Accept connections at these ports of this host, and do nothing with them."""
+    """Listen on these ports for the duration of the context, so that the inviting host can test that it reaches
+    them."""
     with ExitStack() as opened:
         for port in ports:
             family, _, _, place = listen_address(address, port)
@@ -267,7 +299,8 @@ async def _report(token: Token, address: str) -> None:
 
 
 def _write_files(folder: Path, state: State, grant: Grant) -> None:
-    """Write the files that are missing. Existing ones stay, because the operator may have changed them."""
+    """Write this host's configuration, keys and certificates. Existing files are kept, because the operator may have
+    changed them."""
     tls = folder / "tls"
     ensure_private_folder(tls)
     for name in (*PUBLIC_FILES, REGISTRY_FILE):
@@ -318,7 +351,7 @@ def _start_supervisor(folder: Path) -> None:
 
 
 def _remove(folder: Path, chunkd: str) -> None:
-    """Remove the disk of a lost host, unless the disk has the last replica of a chunk."""
+    """Remove a disk of the lost host from the cluster, unless the disk has the last replica of a chunk."""
     say(f"removing {chunkd} of the lost host")
     try:
         _retried(lambda: change_disk(live_config(folder), chunkd, DiskRemoval()))
@@ -363,7 +396,7 @@ def _retried(step: Callable[[], object]) -> None:
 
 
 def check_returning(token: Token, folder: Path, disks: list[str], *, discard_newer: bool) -> Remains | None:
-    """The old files and disks that this host brings back, if any. Changes nothing.
+    """Return the files and disks of an earlier cluster that this host brings with it, or None. Changes nothing.
 
     Raises Refused if they belong to another cluster (ClusterExists, DiskNotEmpty), if their cluster still works
     (HasQuorum), or if they have changes that the recovery lacks (NewerState). Raises Unavailable if the invitation does
@@ -378,7 +411,9 @@ def check_returning(token: Token, folder: Path, disks: list[str], *, discard_new
     except TrilithError as error:
         if has_cluster:
             raise Refused(
-                "ClusterExists", f"{exists}. It can join only a recovery of it, and {error.message}"
+                "ClusterExists",
+                f"{exists}. This host can only join a cluster that was recovered from that one, "
+                f"which could not be checked: {error.message}",
             ) from error
         raise
     restored, own = origin.restored, found.config.cluster_id if found.config else ""
@@ -390,21 +425,23 @@ def check_returning(token: Token, folder: Path, disks: list[str], *, discard_new
         if disk.cluster_id not in (origin.cluster_id, *related):
             require_empty(path)
     if found.config and _runs(folder) and len((voters := find_voters(found, found.config)).running) >= voters.needed:
-        advice = f"Run `{program()} down {shlex.quote(str(folder))}`, and then this again"
-        raise Refused("HasQuorum", f"this host is part of the working cluster {own}, which may take writes. {advice}")
+        advice = f"Run `{program()} down {shlex.quote(str(folder))}`, and then run this command again"
+        raise Refused(
+            "HasQuorum", f"this host is part of the working cluster {own}, which may still accept writes. {advice}"
+        )
     found.sources = find_sources(found)
     if restored is not None and not discard_newer:
         key = () if (folder / "cluster.key").exists() else ("--cluster-key-file", "FILE")
         advice = (
-            "To drop those changes, add --discard-newer. To keep them, and drop all writes since the recovery: run "
-            f"`trilith down` on the recovered hosts, and {recover(str(folder), disks, options=key)} here"
+            "To discard those changes, add --discard-newer. To keep them, and discard all writes since the recovery "
+            f"instead, run `trilith down` on the recovered hosts, and {recover(str(folder), disks, options=key)} here"
         )
         refuse_newer(found, origin.cluster_id, restored.snapshot, advice)
     return found
 
 
 def leave_old_cluster(found: Remains) -> None:
-    """Stop this host's old processes, and set their files aside. Can be repeated."""
+    """Stop this host's old processes, and move their files aside. Safe to repeat."""
     for reason in found.unreadable:
         say(f"left out: {reason}")
     if _runs(found.folder):
@@ -424,5 +461,8 @@ async def _ask_origin(token: Token) -> ClusterOrigin:
     async with connected(token) as connection:
         origin = await connection.request(GetOrigin())
     if not isinstance(origin, ClusterOrigin):
-        raise Refused("BadResponse", "the inviting host sent something else; install the same version on both")
+        raise Refused(
+            "BadResponse",
+            "the inviting host sent an unexpected response; install the same version of Trilith on both hosts",
+        )
     return origin

@@ -1,7 +1,8 @@
-"""Makes a host of `trilith autojoin` part of the cluster: it creates the cluster, or joins at any host that invites.
+"""Makes a host of `trilith autojoin` part of the cluster: it creates the cluster, or joins through any host that
+invites it.
 
-Newcomers join one at a time, because two inviting hosts could give away the same names and the same member. A newcomer
-first announces that it is joining, and then checks that no other newcomer has announced the same.
+New hosts join one at a time, because two inviting hosts could hand out the same names and the same member. A new host
+first announces that it is joining, and then checks that no other new host has announced the same.
 """
 
 from collections.abc import Callable, Iterator
@@ -31,7 +32,7 @@ _BACKOFF = Backoff(RETRY_S, RETRY_S_MAX)
 
 
 class Arrival:
-    """Brings one newcomer into the cluster. `report` is called with the reason whenever the host waits."""
+    """Brings one new host into the cluster. `report` is called with the reason whenever the host has to wait."""
 
     def __init__(self, spec: HostSpec, peers: Peers, report: Callable[[str], None]) -> None:
         self._spec = spec
@@ -43,7 +44,7 @@ class Arrival:
         self._inviter = peers.names()[0]
 
     async def announce(self, complete: trio.Event) -> None:
-        """Respond to the surveys of the other hosts until `complete`."""
+        """Tell the other hosts, when they poll, that this host wants to join. Runs until `complete` is set."""
         while not complete.is_set():
             with printing_errors():  # the name of this host may not resolve yet
                 await self._peers.serve(self._respond, complete)
@@ -51,7 +52,10 @@ class Arrival:
             await trio.sleep(RETRY_S)
 
     async def obtain_files(self) -> None:
-        """Wait until the folder has a configuration and keys. Raises Refused if the cluster cannot be created."""
+        """Create the cluster or get admitted to it, so that the folder has a configuration and keys.
+
+        Raises Refused if the cluster cannot be created.
+        """
         for attempt in count(1):
             if not is_admitted(self._folder):
                 if not (inviting := await self._wait_for_turn()):
@@ -69,7 +73,7 @@ class Arrival:
             await self._pause(attempt)
 
     async def complete(self) -> None:
-        """Add this host's disks and members to the cluster. The supervisor must run."""
+        """Add this host's disks and members to the cluster. The supervisor must be running."""
         for attempt in count(1):
             self._is_joining = True
             with printing_errors():
@@ -79,17 +83,21 @@ class Arrival:
             await self._pause(attempt)
 
     def _founding_spec(self) -> HostSpec:
-        """The listen addresses count only for one start, so the new cluster does not store them."""
+        """Return the spec from which this host creates the cluster.
+
+        It omits the listen addresses, which apply to one start only and must not be stored in the new cluster.
+        """
         address, listen = (self._peers.own, None) if means_address(self._peers.own) else (None, self._peers.own)
         return replace(self._spec, address=address, listen=listen, admin_listen=None, insecure_listen=False)
 
     async def _pause(self, attempt: int) -> None:
-        """Wait after a failure, and let other newcomers join meanwhile."""
+        """Back off after a failure, and let other new hosts join in the meantime."""
         self._is_joining = False
         await trio.sleep(_BACKOFF.after(attempt))
 
     async def _wait_for_turn(self) -> list[str]:
-        """Wait for this host's turn, and return the inviting hosts. An empty list means that it creates the cluster."""
+        """Wait for this host's turn, and return the hosts that invite it. An empty list means that this host creates
+        the cluster."""
         while True:
             with printing_errors():
                 answers = await self._peers.survey()
@@ -100,7 +108,8 @@ class Arrival:
                         return []
                     self._report(reason)
                 elif joining:
-                    self._is_joining &= self._peers.own < joining[0]  # if two hosts announce, the first name wins
+                    # If two hosts try to join, the lower name goes first.
+                    self._is_joining &= self._peers.own < joining[0]
                     self._report(f"waiting until {joining[0]} has joined")
                 elif self._is_joining:
                     return answers.inviting
@@ -120,7 +129,8 @@ class Arrival:
 
 
 def is_empty(folder: Path, disks: tuple[str, ...]) -> bool:
-    """Whether a host has nothing of a cluster. What an interrupted creation has left never belonged to a cluster."""
+    """Return whether a host has no data of any cluster. The leftovers of an interrupted cluster creation do not
+    count."""
     if (folder / FILE_NAME).exists() or is_admitted(folder) or any(folder.glob(f"{ASIDE}-*")):
         return False
     has_data = any(map(has_format, disks)) or any(disks_below(folder)) or any(folder.glob("*/journal"))
@@ -128,13 +138,13 @@ def is_empty(folder: Path, disks: tuple[str, ...]) -> bool:
 
 
 async def run_step[*Arguments, T](step: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
-    """Run a blocking step. A cancellation abandons the step, so it must be safe to interrupt."""
+    """Run a blocking step in a thread. A cancellation abandons the thread, so the step must be safe to interrupt."""
     return await trio.to_thread.run_sync(step, *arguments, abandon_on_cancel=True)
 
 
 @contextmanager
 def printing_errors() -> Iterator[None]:
-    """Print the errors of a step that is tried again."""
+    """Print and suppress the errors of a step that will be retried."""
     try:
         yield
     except* (TrilithError, OSError) as errors:

@@ -1,13 +1,13 @@
-"""Opens a running cluster on one machine to other hosts and to their clients. No process is restarted.
+"""Opens a running single-machine cluster to other hosts and to remote clients, without restarting any process.
 
-Steps, each of which can be repeated:
+Steps, each of which is safe to repeat:
 
 1. Create the CA, and a certificate for each node.
 2. Give each member and chunk daemon a `dial` address in `cluster.toml`. The running nodes then listen there too
    (`cluster.rpc.listening`).
-3. Once they do, write these addresses into the metadata, where other hosts find them.
+3. Once the nodes listen there, write these addresses into the metadata, where other hosts find them.
 
-The steward makes the disks one zone later (`api.steward.host_zones`).
+The steward later merges the disks of this host into one zone (`api.steward.host_zones`).
 """
 
 import socket
@@ -49,12 +49,16 @@ _POLL_S = 0.1
 
 
 def open_to_hosts(config: Config, host: str | None) -> Config:
-    """Make this host's nodes reachable at the address `host`, or complete an interrupted attempt. Returns the new
-    configuration. Raises Refused (OneMachine, BadAddress, NoFreePorts, LevelTooLow, BadConfig), Unavailable."""
+    """Make this host's nodes reachable at the address `host`, or complete an interrupted attempt.
+
+    Returns the new configuration. Raises Refused (OneMachine, BadAddress, NoFreePorts, LevelTooLow, BadConfig) if the
+    cluster cannot be opened at that address, and Unavailable if a node does not respond.
+    """
     present = own_host(config)
     if present and host not in (None, present):
         raise Refused(
-            "BadAddress", f"other hosts reach this one at {present}, not at {host}; `trilith up --address` changes that"
+            "BadAddress",
+            f"other hosts reach this one at {present}, not at {host}; use `trilith up --address` to change the address",
         )
     if not present:
         if is_open_to_hosts(config):
@@ -79,11 +83,11 @@ def open_to_hosts(config: Config, host: str | None) -> Config:
 
 
 def one_machine() -> Refused:
-    """The refusal to invite hosts to a cluster that has no address for them."""
+    """Return the error for inviting hosts to a single-machine cluster, which has no address that they could reach."""
     return Refused(
         "OneMachine",
-        "this cluster runs on one machine; `trilith host add --address ADDRESS` opens it, with the address at which "
-        "other hosts reach this one",
+        "this cluster runs on one machine; to open it to other hosts, run `trilith host add --address ADDRESS`, "
+        "with the address at which they reach this host",
     )
 
 
@@ -95,9 +99,11 @@ def _add_addresses(config: Config, host: str) -> Config:
     say(f"opening the cluster to other hosts, at {host}")
     if config.copies < COPIES:
         then = (
-            "They get three with the third host" if gains_copies(config) else f"After the hosts have joined, {BY_HAND}"
+            "They get three copies when the third host joins"
+            if gains_copies(config)
+            else f"After the hosts have joined, {BY_HAND}"
         )
-        say(f"its buckets keep copies = {config.copies}, and three are needed to lose a host. {then}")
+        say(f"the buckets keep copies = {config.copies}, but three are needed to survive the loss of a host. {then}")
     folder = config.path(config.identity.tls)
     make_ca(folder, config.cluster_id)
     for node in config.nodes:
@@ -106,7 +112,10 @@ def _add_addresses(config: Config, host: str) -> Config:
 
 
 def _wait_listening(config: Config, node: MemberConfig | ChunkdConfig) -> None:
-    """Wait until a node listens at its `dial`, unless it is stopped. Raises Unavailable (NotReachable)."""
+    """Wait until a node listens at its `dial` address, unless the node is stopped.
+
+    Raises Unavailable (NotReachable) on a timeout.
+    """
     place, until = address(node.dial, config.base), time.monotonic() + LISTEN_S
     while isinstance(place, TcpAddress):
         try:
@@ -139,21 +148,29 @@ async def _publish_disks(admin: Admin) -> None:
 
 
 def other_hosts(config: Config) -> set[str]:
-    """The addresses of the other hosts that have a disk. Raises Unavailable."""
+    """Return the addresses of the other hosts that have a disk. Raises Unavailable if the metadata cannot be read."""
     disks = disks_in_use(administer(config, Admin.space, quiet=True))
     return {*map(host_of_disk, disks)} - {"", own_host(config)}
 
 
 def check_public_access(config: Config, access: PublicAccess) -> None:
-    """Raises Refused (BadConfig, BadKeys, BadName) if this host cannot serve clients in that way."""
+    """Check that this host can serve remote clients with the URL and certificate in `access`.
+
+    Raises Refused (BadConfig, BadKeys, BadName) otherwise.
+    """
     if access.loopback:
-        raise Refused("BadConfig", f"other machines cannot reach {access.url}; give --public-url a name of the hosts")
+        raise Refused(
+            "BadConfig", f"other machines cannot reach {access.url}; use the name or address of a host in --public-url"
+        )
     check_access(config.path(config.identity.tls), access)
     warning = plain_port_warning(config)
     for api in local_nodes_only(config).api:
         listen, port = parse_listen(api.object_listen)
         if not is_loopback(listen):
-            raise Refused("BadConfig", "object_listen opens the object port already; leave out --public-url")
+            raise Refused(
+                "BadConfig",
+                "the `object_listen` setting already opens the object port to other machines; leave out --public-url",
+            )
         if not (config.s3.public_listen or warning) and listens_on_all_addresses(port):
             advice = "start this host with a plain `trilith up`, or leave out --public-url"
             if api.tls_cert:
@@ -166,13 +183,15 @@ def check_public_access(config: Config, access: PublicAccess) -> None:
 
 
 def open_to_clients(config: Config, access: PublicAccess) -> Config:
-    """Serve clients on other machines, here and on the hosts that join. Returns the new configuration.
+    """Start serving clients on other machines, on this host and on the hosts that join. Returns the new configuration.
 
-    `check_public_access` comes first. Raises Refused (OtherHosts), Unavailable.
+    Call `check_public_access` first. Raises Refused (OtherHosts) if the cluster already has several hosts, and
+    Unavailable if the metadata cannot be reached.
     """
     host, warning = own_host(config), plain_port_warning(config)
     if other_hosts(config):
-        if config.s3.public_listen and config.s3.public_url == access.url:  # a repeated command
+        # The command was repeated, so there is nothing to do.
+        if config.s3.public_listen and config.s3.public_url == access.url:
             return config
         raise Refused(
             "OtherHosts", "the cluster has several hosts: leave out --public-url, and see `trilith certificate --help`"

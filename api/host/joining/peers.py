@@ -1,11 +1,11 @@
-"""The list of hosts of `trilith autojoin`, what these hosts say about themselves, and which of them creates a cluster.
+"""The host list of `trilith autojoin`: polls the listed hosts, and decides which of them creates the cluster.
 
 Rules:
-* A host that is not part of a cluster is a newcomer, and says so at the invitation port. A host of a cluster opens that
-  port only to invite newcomers.
-* A silent host may have a cluster. A cluster is created only if all hosts have said that they are empty, and list the
-  same hosts.
-* All hosts choose the same founder from these answers, also if their lists differ in order.
+* A host that is not part of a cluster is a newcomer, and reports that at the invitation port. A host of a cluster opens
+  that port only to invite newcomers.
+* A host that does not respond may have a cluster. So a cluster is created only if all hosts have reported that they are
+  empty, and all list the same hosts.
+* From these responses, all hosts choose the same host to create the cluster, even if their lists differ in order.
 """
 
 from collections.abc import Awaitable, Callable, Mapping
@@ -21,15 +21,16 @@ from cluster.errors import TrilithError
 from cluster.local.listed_hosts import read_hosts
 
 RETRY_S = 2.0
-"""Pause between two surveys of the other hosts."""
+"""The pause between two polls of the other hosts."""
 
 RETRY_S_MAX = 30.0
-"""Longest pause after a failure."""
+"""The maximum backoff after a failed attempt to join or to invite."""
 
 
 @dataclass(frozen=True)
 class Answers:
-    """What the other hosts have said. `silent` has the reason for each host that has said nothing."""
+    """The responses of the other hosts to one poll. `silent` has the reason for each host that gave no valid
+    response."""
 
     newcomers: dict[str, Newcomer] = field(default_factory=dict)
     inviting: list[str] = field(default_factory=list)
@@ -38,8 +39,12 @@ class Answers:
 
 @dataclass(frozen=True)
 class Peers:
-    """The value of `--hosts`, this host's name in it, and the secret. Files are read at each use, so they may change.
-    All methods raise Refused (BadHosts, BadSecret)."""
+    """The hosts of `trilith autojoin`: the value of `--hosts`, this host's name in it, and the file with the shared
+    secret.
+
+    The files are read at each use, so they may change. All methods raise Refused (BadHosts, BadSecret) if a file is not
+    valid.
+    """
 
     hosts: str
     own: str
@@ -49,11 +54,12 @@ class Peers:
         return read_hosts(self.hosts)
 
     def token(self, name: str) -> Token:
-        """The token for the invitation port of a host."""
+        """Return the token for the invitation port of the host `name`, derived from the shared secret."""
         return shared_token(read_secret(self.secret_file), name)[0]
 
     async def survey(self) -> Answers:
-        """Send `GetNewcomer` to all other hosts at once."""
+        """Ask all other hosts concurrently whether they are part of a cluster (`GetNewcomer`), and return their
+        responses."""
         answers, tokens = Answers(), [self.token(name) for name in self.names() if name != self.own]
         async with trio.open_nursery() as nursery:
             for token in tokens:
@@ -61,18 +67,21 @@ class Peers:
         return answers
 
     async def serve(self, respond: Callable[[Request], Awaitable[Response]], complete: trio.Event) -> None:
-        """Serve this host's invitation port until `complete`. Raises OSError, Refused (TooManyAttempts)."""
+        """Serve this host's invitation port until `complete` is set.
+
+        Raises OSError if the port cannot be opened, and Refused (TooManyAttempts) after too many wrong secrets.
+        """
         token, certificate, key = shared_token(read_secret(self.secret_file), self.own)
         await InvitationServer(token, make_context(certificate, key), respond).listen(complete)
 
 
 def why_not_founder(own: Newcomer, others: Mapping[str, Newcomer], silent: Mapping[str, str]) -> str | None:
-    """What this host waits for, or None if it is to create the cluster. Pure."""
+    """Return the reason why this host must wait, or None if this host should create the cluster. Does no I/O."""
     everyone = {**others, own.name: own}
     if unknown := [f"{name} ({silent.get(name, 'no response')})" for name in own.hosts if name not in everyone]:
         return (
-            f"waiting for {', '.join(unknown)}. A new cluster needs all hosts. An existing cluster lets this host "
-            "join, or the logs of its hosts say why not"
+            f"waiting for {', '.join(unknown)}. A new cluster is created only when all hosts respond. "
+            "If a cluster already exists, it invites this host, or the logs of its hosts say why not"
         )
     if used := sorted(name for name, one in everyone.items() if not one.is_empty):
         return f"waiting for the cluster that has data on {', '.join(used)}; if it is lost, run `trilith recover` there"
@@ -87,14 +96,16 @@ async def _ask(token: Token, answers: Answers) -> None:
         async with connected(token) as connection:
             found = await connection.request(GetNewcomer())
     except TrilithError as error:
-        if error.code == "BadRequest":  # the invitation of a release that does not know this request
+        if error.code == "BadRequest":  # an invitation of an older release, which rejects this request
             answers.inviting.append(token.host)
         else:
-            answers.silent[token.host] = "it has another secret" if error.code == "OtherInvitation" else "no response"
+            answers.silent[token.host] = (
+                "it uses a different secret" if error.code == "OtherInvitation" else "no response"
+            )
         return
     if not isinstance(found, Newcomer):
         answers.inviting.append(token.host)
     elif found.name == token.host:
         answers.newcomers[token.host] = found
-    else:  # the name service has an old address
-        answers.silent[token.host] = f"its name leads to {found.name}"
+    else:  # DNS returned a stale address that now belongs to another host
+        answers.silent[token.host] = f"its name resolves to the host {found.name}"

@@ -1,8 +1,8 @@
-"""The messages between a joining host and the cluster. Pure.
+"""The messages between a joining host and the cluster. Does no I/O.
 
 Rules:
-* The token has the address of the invitation, the hash of its certificate, and a secret. The host sends nothing until
-  it has checked the certificate against the hash, so no other server receives a MAC made with the secret.
+* The token contains the address of the invitation, the hash of its certificate, and a secret. The host sends nothing
+  until it has checked the certificate against the hash, so no other server receives a MAC made with the secret.
 * The secret is never sent. It is the key of a MAC over the certificate's hash, the invitation's nonce and the whole
   request. So a request cannot be changed or replayed.
 * The private keys of nodes are never sent. The host sends public keys and receives certificates.
@@ -18,7 +18,7 @@ from cluster.errors import UNDECODABLE, Refused, WireError
 from cluster.local.restored import Restored
 
 PREFIX = "trilith1."
-"""Begins each token, and names the version of this protocol."""
+"""The prefix of every join token, which identifies the version of this protocol."""
 
 SECRET_BYTES = 16
 NONCE_BYTES = 32
@@ -29,16 +29,22 @@ REQUEST_BYTES_MAX = 16 * 1024
 RESPONSE_BYTES_MAX = 1024 * 1024
 
 PORTS = 3
-"""How many ports a host offers: one for its first disk, and two for members. With three members on one host, the loss
-of that host would cost a cluster of five members its majority. Each additional disk adds a port."""
+"""The number of ports that a joining host offers: one for its first disk, and two for members.
+
+A host gets at most two members, because losing three would cost a cluster of five members its majority. Each additional
+disk adds a port.
+"""
 
 ROLES = ("metaraft", "chunkd", "api", "api.steward")
-"""Roles of the nodes of a host; one key is certified for each."""
+"""The roles of a host's nodes. A joining host has one key pair for each role."""
 
 
 class Token(msgspec.Struct, frozen=True, array_like=True):
-    """The content of a token. `certificate` is the SHA-256 of the invitation's certificate (DER). `expires_s` is a Unix
-    time, and is used only in messages."""
+    """The content of a join token.
+
+    `certificate` is the SHA-256 of the invitation's certificate (DER). `expires_s` is a Unix time, and is used only in
+    messages.
+    """
 
     host: str
     port: int
@@ -51,12 +57,12 @@ class Token(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Join(msgspec.Struct, frozen=True, tag="join"):
-    """A host's request to join.
+    """A host's request to join the cluster.
 
-    `address` is where the other nodes reach the host. `ports` has free ports for this many `disks`, on which the host
-    listens during the request. `keys` has a public key (PEM) for each of `ROLES`. `disk_ids` has the id of each
-    disk that returns with its chunks, and an empty text for each new one. `apis` is the number of API processes
-    that the host wants.
+    `address` is where the other nodes reach the host. `disks` is the number of its disks, and `ports` lists the free
+    ports for its nodes, on which the host listens during the request. `keys` has a public key (PEM) for each of
+    `ROLES`. `disk_ids` has the id of each disk that already contains chunks of the cluster, and an empty string for
+    each new disk. `apis` is the number of API processes that the host requests.
     """
 
     address: str
@@ -75,11 +81,15 @@ class Joined(msgspec.Struct, frozen=True, tag="joined"):
 
 
 class GetOrigin(msgspec.Struct, frozen=True, tag="get_origin"):
-    """Precedes `Join` if the host has disks or files of a cluster."""
+    """A request for the cluster's id and origin. A host sends it before `Join` if it has disks or files of a
+    cluster."""
 
 
 class GetNewcomer(msgspec.Struct, frozen=True, tag="get_newcomer"):
-    """A host that is not part of a cluster responds with `Newcomer`, and an invitation with `Noted`."""
+    """A request that asks a host whether it is waiting to join a cluster.
+
+    A host that is not part of a cluster responds with `Newcomer`, and an inviting host responds with `Noted`.
+    """
 
 
 type Request = Join | Joined | GetOrigin | GetNewcomer
@@ -95,23 +105,24 @@ class Newcomer(msgspec.Struct, frozen=True, tag="newcomer"):
 
 
 class ClusterOrigin(msgspec.Struct, frozen=True, tag="origin"):
-    """The id of the cluster, and what it was `restored` from."""
+    """The id of the inviting cluster and, if it was restored or recovered, the state from which it was created."""
 
     cluster_id: str
     restored: Restored | None
 
 
 class Grant(msgspec.Struct, frozen=True, tag="grant"):
-    """Everything that a host needs to join.
+    """The inviting host's response to `Join`, with everything that the new host needs.
 
     `config` is the host's cluster.toml, without its chunk daemon. `certificates` maps the names of nodes to
-    certificates (PEM). `members` names the members that move to the host, and `new_member` one that is added there.
-    `removed` names the chunk daemons that the host replaces. `tls_files` has additional files of the folder `tls`.
-    `first_layout` is the content of `FIRST_LAYOUT_FILE`; release 0.3 and earlier do not send it.
+    certificates (PEM). `members` lists the members that move to the host, and `new_member` is a member that is added
+    there. `removed` lists the chunk daemons that the host replaces. `tls_files` has additional files of the folder
+    `tls`. `first_layout` is the content of `FIRST_LAYOUT_FILE`; release 0.3 and earlier do not send it.
     """
 
     config: str
     authority: str
+    """The certificate of the cluster's CA (PEM)."""
     certificates: dict[str, str]
     credentials: str
     cluster_key: str
@@ -129,11 +140,11 @@ class Grant(msgspec.Struct, frozen=True, tag="grant"):
 
 
 class Noted(msgspec.Struct, frozen=True, tag="noted"):
-    """A response without content."""
+    """An empty response that acknowledges a request."""
 
 
 class Failure(msgspec.Struct, frozen=True, tag="failure"):
-    """The request was refused, or failed."""
+    """The response to a request that was refused or has failed."""
 
     error: WireError
 
@@ -142,18 +153,20 @@ type Response = Grant | ClusterOrigin | Newcomer | Noted | Failure
 
 
 def encode_token(token: Token) -> str:
-    """The token as text without characters that a shell interprets."""
+    """Encode a join token as text that contains no characters which a shell would interpret."""
     content = msgspec.msgpack.encode(token)
     return PREFIX + base64.urlsafe_b64encode(content + _checksum(content)).decode().rstrip("=")
 
 
 def decode_token(text: str) -> Token:
-    """Decode a token. Raises Refused (BadToken), with a message that quotes no part of the token."""
+    """Decode a join token. Raises Refused (BadToken) if it is invalid; the message quotes no part of the token."""
     incomplete = Refused("BadToken", "the token is incomplete or mistyped: copy the whole line of `trilith host add`")
     if not text.startswith("trilith") or not text.isascii():
         raise incomplete
     if not text.startswith(PREFIX):
-        raise Refused("BadToken", "the token is of another version of Trilith: install the same one on both hosts")
+        raise Refused(
+            "BadToken", "the token is from another version of Trilith: install the same version on both hosts"
+        )
     encoded = text.removeprefix(PREFIX)
     try:
         raw = base64.b64decode(encoded + "=" * (-len(encoded) % 4), altchars=b"-_", validate=True)
@@ -166,7 +179,7 @@ def decode_token(text: str) -> Token:
 
 
 def _checksum(content: bytes) -> bytes:
-    """Detects typing errors."""
+    """Return the short checksum that detects typing errors in a token."""
     return hashlib.sha256(content).digest()[:_CHECKSUM_BYTES]
 
 
@@ -177,7 +190,10 @@ def seal(token: Token, nonce: bytes, request: Request) -> bytes:
 
 
 def open_request(token: Token, nonce: bytes, message: bytes) -> Request:
-    """Verify the MAC of a message, and decode its request. Raises Refused (BadToken, BadRequest)."""
+    """Verify the MAC of a message, and decode its request.
+
+    Raises Refused: BadToken if the MAC is wrong, and BadRequest if the request cannot be decoded.
+    """
     mac, body = message[:MAC_BYTES], message[MAC_BYTES:]
     if not hmac.compare_digest(mac, _mac(token, nonce, body)):
         raise Refused("BadToken", "the token does not belong to this invitation")

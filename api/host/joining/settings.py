@@ -1,8 +1,8 @@
 """Copies the settings that all hosts share from a file into a host's `cluster.toml`, for `trilith autojoin --settings`.
 
-The file owns each section that it has. The folder keeps a copy of it, so that a section which was removed from the file
-returns to its defaults. The keys that open a host to HTTPS come from `--public-url` and `trilith certificate`, so the
-file owns those only if it names them.
+Each section in the file replaces that section of `cluster.toml`. The folder keeps a copy of the file, so that a section
+which was removed from the file returns to its defaults. The keys that enable HTTPS come from `--public-url` and
+`trilith certificate`, so the file overrides them only if it contains them.
 """
 
 from pathlib import Path
@@ -19,10 +19,11 @@ _HTTPS_KEYS = ("public_url", "public_listen", "public_operator")
 
 
 def apply_settings(folder: Path, file: Path) -> None:
-    """Apply the file. If nothing changes, nothing is written, so the host also starts on a full or read-only drive.
+    """Apply a settings file to the cluster.toml in `folder`.
 
-    Raises Refused (BadConfig) and changes nothing if the file is not valid. Raises Unavailable (ConfigInUse,
-    NotStored).
+    If nothing changes, nothing is written, so the host also starts on a full or read-only drive. Raises Refused
+    (BadConfig), and changes nothing, if the file is not valid. Raises Unavailable (ConfigInUse, NotStored) if the
+    change cannot be written.
     """
     text, applied = file.read_bytes(), folder / APPLIED_FILE
     wanted = read_sections(text, file)
@@ -44,6 +45,8 @@ def apply_settings(folder: Path, file: Path) -> None:
             edit_config(str(folder), change, source=file)
             write_file(applied, text, 0o600)
         except OSError as error:
-            advice = "Make room on that drive, or return to the former settings, with which this host starts"
+            advice = (
+                "Free some space on that drive, or go back to the previous settings, with which this host can start"
+            )
             message = f"the settings in {file} cannot be stored in {folder}: {error.strerror}. {advice}"
             raise Unavailable("NotStored", message) from error

@@ -30,7 +30,10 @@ _BEGIN, _END = datetime(2020, 1, 1, tzinfo=UTC), datetime(9999, 12, 31, tzinfo=U
 
 
 def read_secret(file: Path) -> bytes:
-    """The secret in a file, without white space around it. Raises Refused (BadSecret)."""
+    """Read the shared secret from a file, and strip the white space around it.
+
+    Raises Refused (BadSecret) if the file is unreadable or the secret is too short.
+    """
     try:
         secret = read_text(file).strip()
     except OSError as error:
@@ -44,7 +47,8 @@ def read_secret(file: Path) -> bytes:
 
 
 def shared_token(secret: bytes, host: str) -> tuple[Token, bytes, bytes]:
-    """The token for an invitation at a host, and its certificate and key (PEM)."""
+    """Derive from the shared secret the token for an invitation at `host`, and its certificate and private key
+    (PEM)."""
     proof, certificate, key = _derive(secret)
     return Token(host, INVITATION_PORT, fingerprint(certificate), proof, int(_END.timestamp())), certificate, key
 

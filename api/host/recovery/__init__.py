@@ -1,1 +1,1 @@
-"""Makes a working cluster from what is left of a lost one, and takes back the disks of hosts that return."""
+"""Rebuilds a working cluster from the surviving files of a lost cluster, and adopts the disks of hosts that return."""

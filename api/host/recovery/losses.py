@@ -1,4 +1,7 @@
-"""Salvages damaged metadata on this host, and words what is lost and what was closed. Blocking."""
+"""Salvages damaged metadata on this host, and describes what was lost and which access was blocked as a precaution.
+
+All functions block.
+"""
 
 import shlex
 import time
@@ -28,20 +31,22 @@ from metaraft.recovery.sources import MetadataSource
 LOSSES_FILE = "losses.txt"
 
 _SHOWN_MAX = 10
-"""Lines of each kind in the report. The file has all."""
+"""The maximum number of lines of each kind in the printed report. The losses file has all lines."""
 
 
 @dataclass
 class Losses:
-    """The number of findings of each kind, and the first `lines`."""
+    """What a salvage has lost or blocked: the number of findings of each kind, and the first report `lines`."""
 
     counts: Counter[str] = field(default_factory=Counter)
     lines: list[str] = field(default_factory=list)
 
 
 def newest_state(found: Remains, sources: Sequence[MetadataSource], setup: bytes, root: str, file: Path) -> Losses:
-    """Write a backup file of the newest state, and `LOSSES_FILE` beside it if that state has lost rows. `root` is the
-    name of the root user, if it is known. Raises as `salvage`."""
+    """Rebuild the newest metadata state into a backup file, and write `LOSSES_FILE` beside it if rows were lost.
+
+    `root` is the name of the root user, if it is known. The errors of `salvage` propagate.
+    """
     losses, whole, listing = Losses(), None, file.with_name(LOSSES_FILE)
     with suppress(Corrupt):
         manifest = rebuild(sources, setup, file)
@@ -68,7 +73,7 @@ def newest_state(found: Remains, sources: Sequence[MetadataSource], setup: bytes
 def _surroundings(found: Remains, config: Config | None, root: str) -> Surroundings:
     def all_replicas() -> Iterator[tuple[bytes, bytes]]:
         for folder, disk in found.disks.items():
-            with suppress(OSError):  # the census counts the rest as missing
+            with suppress(OSError):  # the object count treats the unread chunks as missing
                 usable = (one for one in replicas(folder) if one.state in ("live", "trashed"))
                 yield from ((bytes.fromhex(disk.disk_id), one.name[1]) for one in usable)
 
@@ -94,7 +99,7 @@ def _closed(one: Closed, folder: Path, root: str) -> str:
     if one.kind == "copy":
         version = version_id(one.revision, null=False, stored_id="")
         command = _command(folder, "cp", f"s3://{one.name}", f"s3://{one.former}", "--version-id", version)
-        return f"set aside: {one.name}, because {one.reason}. If it is right: {command}"
+        return f"set aside: {one.name}, because {one.reason}. If it is the right object, copy it back: {command}"
     policy = f". Its policy was: {one.former.translate({9: ' ', 10: ' ', 13: ' '})}" if one.former else ""
     return f"closed: {one.kind} {one.name}, because {one.reason}. To open: {_opening(one, folder, root)}{policy}"
 
@@ -116,10 +121,10 @@ def _opening(one: Closed, folder: Path, root: str) -> str:
             words = ["policy", "add", one.name, "FILE", "--force"]
         case "policy":
             options = f"--policy-arn {policies}/{one.name} --policy-document file://FILE --set-as-default"
-            return f"`aws iam create-policy-version {options}`, as the root of its account"
+            return f"`aws iam create-policy-version {options}`, as the root user of its account"
         case "user" | "group" | "role":
             options = f"--{one.kind}-name {one.name} --policy-arn {policies}/{CLOSING_POLICY}"
-            return f"`aws iam detach-{one.kind}-policy {options}`, as the root of its account"
+            return f"`aws iam detach-{one.kind}-policy {options}`, as the root user of its account"
         case _:
             return "sign in again"
     return _command(folder, *words)

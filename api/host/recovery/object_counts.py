@@ -1,8 +1,8 @@
-"""Counts the objects of a backup file that some disks can and cannot serve, while no daemon runs. Blocking.
+"""Counts the objects in a metadata backup file that a set of disks can and cannot serve, while no daemon is running.
 
-Rows and disks are compared one prefix of the chunk ids at a time. Only directories and the indexes of packs are read,
-and a pack itself if it has no index. The ids from packs and the missing chunks go into temporary files, so memory does
-not grow with their number.
+All functions block. Rows and disks are compared one prefix of the chunk ids at a time. Only directories and the indexes
+of packs are read, and a pack itself if it has no index. The ids from packs and the missing chunks go into temporary
+files, so memory does not grow with their number.
 """
 
 from collections import Counter, defaultdict
@@ -35,7 +35,7 @@ _IDS_AT_ONCE = 100_000
 
 
 class _Where(IntEnum):
-    """Where a chunk can be read, the best place first."""
+    """Where a chunk can be read from, the best source first."""
 
     HERE = 0
     BACKUP = 1
@@ -44,7 +44,10 @@ class _Where(IntEnum):
 
 
 class Unreadable(msgspec.Struct, frozen=True):
-    """A version or upload that the disks cannot serve. Its content is in `backup`, `other_disks` or `nowhere`."""
+    """An object version or upload that the given disks cannot serve.
+
+    `content` says where its data is: "backup", "other_disks" or "nowhere".
+    """
 
     bucket: str
     key: str
@@ -54,8 +57,12 @@ class Unreadable(msgspec.Struct, frozen=True):
 
 
 class Census(msgspec.Struct):
-    """`objects` counts all versions and uploads. `unreadable` counts them by the place of their content and by bucket,
-    and `named` has the first of them. `unknown_files` counts the chunks on the disks that have no row."""
+    """How many objects the given disks can and cannot serve.
+
+    `objects` counts all versions and uploads. `unreadable` counts the unreadable ones by the location of their content
+    and by bucket, and `named` lists the first of them. `unknown_files` counts the chunks on the disks that the metadata
+    does not list.
+    """
 
     objects: int
     unreadable: dict[str, Counter[str]] = {}
@@ -68,7 +75,11 @@ class Census(msgspec.Struct):
 
 
 def take_census(file: Path, disks: Mapping[str, Path], in_backup: Iterable[bytes], work: Path) -> Census:
-    """`disks` has folders by disk id, and `in_backup` the chunk ids of a full backup. `work` is a new folder."""
+    """Count the objects in the metadata `file` that the disks can and cannot serve.
+
+    `disks` maps disk ids to folders, `in_backup` yields the chunk ids of a full backup, and `work` is a temporary
+    folder to create.
+    """
     work.mkdir()
     with (
         open_snapshot(file) as txn,
@@ -108,17 +119,19 @@ def _count_objects(rows: Reader) -> int:
 
 
 def _note_missing(rows: Reader, disks: Mapping[str, Path], env: lmdb.Environment, work: Path) -> int:
-    """Store the place of each file that the disks lack, under the key of its row. Returns how many files have no
-    row."""
+    """Record in `env`, for each chunk that the given disks lack, whether another disk may have it.
+
+    Returns the number of chunks on the disks that have no metadata row.
+    """
     others = {one.disk_id for one in disks_of(rows) if one.state != "removed" and one.disk_id.hex() not in disks}
     layouts, schemes = [*map(layout.Layout, disks.values())], chunk_schemes(rows, DEFAULT_SPACE)
     by_prefix, unknown = _IdsByPrefix(work, chain.from_iterable(map(_packed_or_trashed, layouts))), 0
     for first_byte in range(256):
         rowless = by_prefix.read("live", first_byte)
         for one in layouts:
-            with suppress(OSError):  # what cannot be listed counts as missing
+            with suppress(OSError):  # chunks that cannot be listed count as missing
                 rowless.update(layout.chunk_ids(Disk(), one, DEFAULT_SPACE, first_byte))
-        here = rowless | by_prefix.read("trashed", first_byte)  # an adoption brings the trash back
+        here = rowless | by_prefix.read("trashed", first_byte)  # adopting a disk also restores the chunks in its trash
         with env.begin(write=True) as missing:
             for scheme in schemes:
                 for key, row in rows_below(rows, chunk_key(DEFAULT_SPACE, scheme, bytes([first_byte]))):
@@ -131,7 +144,7 @@ def _note_missing(rows: Reader, disks: Mapping[str, Path], env: lmdb.Environment
 
 
 def _packed_or_trashed(folder: layout.Layout) -> Iterator[tuple[State, Name]]:
-    """The replicas of a disk that are not in the folders of a space. What cannot be read counts as missing."""
+    """Yield the replicas that a disk stores in packs or in its trash. Replicas that cannot be read count as missing."""
     for name in filter(None, (layout.parse_flat(file.name) for file in folder.trash.glob("*/*"))):
         yield "trashed", name
     with suppress(OSError):
@@ -165,7 +178,7 @@ def _where(rows: Reader, missing: "lmdb.Transaction[bytes]", scheme: Scheme, chu
     in_key, files, needed = scheme_bytes(scheme), [chunk_id], 1
     if isinstance(scheme, Coded):
         stripe = rows.get(stripe_key(DEFAULT_SPACE, in_key, chunk_id))
-        assert stripe is not None, "a referenced stripe has a row"
+        assert stripe is not None, "a referenced stripe must have a metadata row"
         files, needed = [*decode_stripe(stripe).fragments], scheme.k
     places = sorted(int.from_bytes(missing.get(chunk_key(DEFAULT_SPACE, in_key, one)) or b"") for one in files)
     return (

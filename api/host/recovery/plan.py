@@ -1,4 +1,7 @@
-"""Decides what a recovery uses, and which processes the new cluster has. Blocking, and changes nothing."""
+"""Decides which metadata a recovery uses, and which processes the new cluster has.
+
+The functions block, and change nothing.
+"""
 
 import os
 import shlex
@@ -34,17 +37,19 @@ _TIME = "%Y-%m-%d %H:%M:%S UTC"
 
 
 def choose_sources(found: Remains, wanted: str | None) -> list[MetadataSource]:
-    """The sources with the `wanted` cluster id or path, or else those of the newest cluster. Clusters that were
-    restored from each other share disk ids, and the later one has the higher revisions.
+    """Return the metadata sources with the `wanted` cluster id or path, or else the sources of the newest cluster.
 
-    Raises Refused (NothingFound, OtherCluster, TwoHistories), Corrupt (NoMetadata).
+    Clusters that were restored from each other share disk ids, and the later cluster has the higher revisions. Raises
+    Refused (NothingFound, OtherCluster, TwoHistories) if there is no source or the sources conflict, and Corrupt
+    (NoMetadata) if none is usable.
     """
     usable = [one for one in found.sources if one.start is not None]
     if not found.sources:
         raise Refused(
             "NothingFound",
             f"{', '.join(map(str, (found.folder, *found.disks)))}: there is no member and no mirror of the metadata. "
-            "Give each disk of this host by --disk, folders with members by --member-dir, and a backup by --backup",
+            "Specify each disk of this host with --disk, folders that contain members with --member-dir, "
+            "and a backup with --backup",
         )
     if damaged := _only_damaged(found, wanted):
         return damaged
@@ -58,7 +63,9 @@ def choose_sources(found: Remains, wanted: str | None) -> list[MetadataSource]:
     if newest is None:
         known = ", ".join(sorted({one.cluster_id for one in usable}))
         raise Refused(
-            "OtherCluster", f"no source has the cluster id or the path {wanted}; there is metadata of {known}"
+            "OtherCluster",
+            f"no copy of the metadata has the cluster id or the path {wanted}; "
+            f"the metadata that was found belongs to {known}",
         )
     chosen = [one for one in found.sources if one.cluster_id == newest.cluster_id]
     disk_ids = {disk_id for one in chosen for disk_id in one.disk_ids}
@@ -78,15 +85,17 @@ def choose_sources(found: Remains, wanted: str | None) -> list[MetadataSource]:
 
 
 def _of_one_history(sources: list[MetadataSource]) -> list[MetadataSource]:
-    """Leave out the sources that most others contradict. Terms and times decide nothing, because a fork may have the
-    higher term and the later time."""
+    """Return the sources that share the majority's history, and mark the other sources as forks.
+
+    Raft terms and timestamps are ignored, because a fork may have the higher term and the later time.
+    """
     forks, is_decided = outvoted(sources, MetadataSource.differs)
     if not is_decided:
         ends = "; ".join(f"{one.path} ends at {time.strftime(_TIME, time.gmtime(one.time_ms / 1000))}" for one in forks)
         raise Refused(
             "TwoHistories",
-            f"the sources have different histories, because a copy of the cluster has run on its own, and no side has "
-            f"the majority: {ends}. Choose one by --from and its path",
+            "the copies of the metadata have different histories, because a copy of the cluster has run on its own, "
+            f"and no side has the majority: {ends}. Choose one with --from and its path",
         )
     for one in forks:
         one.is_fork = True
@@ -94,9 +103,11 @@ def _of_one_history(sources: list[MetadataSource]) -> list[MetadataSource]:
 
 
 def _extends_lost_changes(other: MetadataSource, wanted: MetadataSource) -> bool:
-    """Whether both mirrors have changes that their members have lost, and `other` has more of the same changes. A
-    follower's mirror may end a moment before the leader's. Members that were set back use the same terms and indexes
-    again, so the entries themselves are compared."""
+    """Return whether both mirrors have changes that their members have lost, and `other` has more of the same changes.
+
+    A follower's mirror may end a moment before the leader's. Members that were rolled back reuse the same terms and
+    indexes, so the log entries themselves are compared.
+    """
     both = other, wanted
     if other.end <= wanted.end or not all(one.mirror and (read_notes(one.path) or Notes()).is_ahead for one in both):
         return False
@@ -105,7 +116,10 @@ def _extends_lost_changes(other: MetadataSource, wanted: MetadataSource) -> bool
 
 
 def _only_damaged(found: Remains, wanted: str | None) -> list[MetadataSource]:
-    """The sources of one cluster, if none of their databases opens: the wanted cluster, or else the disks' owner."""
+    """Return the sources of one cluster if none of their databases can be opened, and otherwise an empty list.
+
+    That cluster is the `wanted` cluster, or else the cluster that owns the disks.
+    """
     owners = [one.cluster_id for one in (*found.disks.values(), found.config, *found.sources) if one and one.cluster_id]
     for one in found.sources:
         if owners and not one.cluster_id and one.path in found.members:
@@ -121,7 +135,7 @@ def _only_damaged(found: Remains, wanted: str | None) -> list[MetadataSource]:
 
 
 def server_folders(found: Remains) -> tuple[str, ...]:
-    """The arguments of `trilith server`, for a cluster that has that layout."""
+    """Return the folder arguments of `trilith server`, for a cluster that has a server's layout."""
     volumes = (one.parent if one.name.startswith("chunk-") else one for one in found.disks)
     return tuple(
         map(str, dict.fromkeys((found.folder, *(one for one in volumes if not one.is_relative_to(found.folder)))))
@@ -129,21 +143,23 @@ def server_folders(found: Remains) -> tuple[str, ...]:
 
 
 def choose_setup(found: Remains, cluster_id: str) -> tuple[bytes, Setup | None]:
-    """The newest setup of this host, or else of any host, packed and unpacked."""
+    """Return the newest saved configuration of this host, or else of any host, both packed and unpacked."""
     setups = [*found.setups(cluster_id)]
     own = (pair for pair in setups if not pair[1].host or is_this_host(pair[1].host))
     return next(own, setups[0] if setups else (b"", None))
 
 
 def refuse_quorum(voters: Voters, found: Remains, host: str, *, force: bool) -> None:
-    """Raises Refused (HasQuorum) if the old cluster works, or would work after a start. `host` is this host's old
-    address. `force` is for members that look intact and do not start."""
+    """Check that a recovery is needed. Raises Refused (HasQuorum) if the old cluster works, or would work once started.
+
+    `host` is this host's old address. `force` allows the recovery if the members look intact but do not start.
+    """
     folder = shlex.quote(str(found.folder))
     anew = ""
     if restored := find_restored(found.folder):
         anew = f". To start over from the old cluster, stop this one and add --from {restored.snapshot.cluster_id}"
     if len(voters.running) >= voters.needed:
-        advice = f"`{program()} status {folder}` shows what to mend"
+        advice = f"`{program()} status {folder}` shows what to fix"
         if found.config is None:
             disks = shlex.join(word for disk in found.disks for word in ("--disk", str(disk)))
             others = f"Run `trilith host replace {host}` on another host, and add `{disks}` to the line that it prints"
@@ -151,29 +167,29 @@ def refuse_quorum(voters: Voters, found: Remains, host: str, *, force: bool) -> 
         names = ", ".join(sorted(voters.running))
         raise Refused(
             "HasQuorum",
-            f"the cluster needs no recovery, because a majority of its members runs ({names}). {advice}{anew}",
+            f"the cluster needs no recovery, because a majority of its members is running ({names}). {advice}{anew}",
         )
     if len(usable := voters.running | voters.intact) >= voters.needed and not force:
         volumes = server_folders(found) if found.config and found.config.is_server else ()
         start = f"server {shlex.join(volumes)}" if volumes else f"up {folder} --detach"
         raise Refused(
             "HasQuorum",
-            f"a majority of the members looks intact ({', '.join(sorted(usable))}), so nothing has to be lost: "
-            f"start this host with `{program()} {start}`. If they do not start, add --force{anew}",
+            f"a majority of the members looks intact ({', '.join(sorted(usable))}), so a recovery is probably not "
+            f"needed: start this host with `{program()} {start}`. If the members do not start, add --force{anew}",
         )
 
 
 def old_shape(setup: Setup | None, voters: Voters | None, level: int, address: str | None) -> Shape:
-    """Processes and ports like those that this host had. `address` replaces its previous address.
+    """Return a layout of processes and ports like the one that this host had. `address` replaces its previous address.
 
-    If other hosts had members, the new cluster starts with one, and gets the others as hosts join.
+    If other hosts had members, the new cluster starts with one member, and gets the others as hosts join.
     """
     if setup is None or voters is None:
         return Shape(chunkds=0, apis=default_apis(), address=address or "", transport="tcp" if address else "unix")
     old = setup.config
     host = address or (setup.host if setup.host and is_this_host(setup.host) else "")
     if setup.host and not host and len({*voters.hosts.values()}) > 1:
-        with suppress(ValueError):  # it is not clear
+        with suppress(ValueError):  # raised if no likely address was found
             host = str(ip_address(likely_address(setup.host)))
     apis = [one for one in old.api if one.name in setup.nodes] or [ApiConfig(name="")]
     members = len(voters.hosts) | 1
@@ -182,7 +198,8 @@ def old_shape(setup: Setup | None, voters: Voters | None, level: int, address: s
 
     def listen(text: str) -> tuple[str, int]:
         where, port = parse_listen(text)
-        if not is_loopback(where) and not apis[0].insecure_listen:  # opened again once it has its certificate
+        # Use loopback until the port has a certificate again.
+        if not is_loopback(where) and not apis[0].insecure_listen:
             return Shape.listen, port
         return (where if is_this_host(where) else host or Shape.listen), port
 
@@ -202,14 +219,14 @@ def old_shape(setup: Setup | None, voters: Voters | None, level: int, address: s
 
 
 def member_dirs(found: Remains, given: Iterable[str]) -> tuple[str, ...]:
-    """Where the new members go: into the given folders, or else on the drives that have old members."""
+    """Return the folders for the new members: the given folders, or else the drives that contain old members."""
     mounts = [one for one in found.folder.glob("meta-*") if os.path.ismount(one)]
     parents = [one.parent for one in found.members if one.parent != found.folder and not os.path.ismount(one)]
     return tuple(given) or tuple(str(one) for one in dict.fromkeys((*mounts, *parents)) if os.access(one, os.W_OK))
 
 
 def key_file(found: Remains, given: Path | None, name: Literal["cluster_key", "credentials"]) -> Path | None:
-    """The given file, or else the one that the cluster's folder has."""
+    """Return the `given` key file, or else the matching file in the old cluster folder, or None."""
     own = found.folder / getattr(found.config.identity if found.config else Identity(), name)
-    aside = found.folder.glob(f"{ASIDE}-*/{own.name}")  # by an interrupted `trilith join`
+    aside = found.folder.glob(f"{ASIDE}-*/{own.name}")  # an interrupted `trilith join` may have moved the file there
     return given or (own if own.exists() else max(aside, key=os.path.getmtime, default=None))

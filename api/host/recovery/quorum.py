@@ -1,7 +1,7 @@
-"""Finds the members of the old cluster that still run. Blocking.
+"""Finds the members of the old cluster that are still running. All functions block.
 
-This needs no keys, which a lost system drive has taken with it: a TLS server shows its certificate before it checks
-that of the client, and the issuer names the cluster.
+This needs no keys, which may have been lost with the system drive: a TLS server presents its certificate before it
+checks the client's, and the certificate's issuer identifies the cluster.
 """
 
 import socket
@@ -25,9 +25,11 @@ _CONNECT_S = 5.0
 
 @dataclass(frozen=True)
 class Voters:
-    """The names of the members that vote, with their `hosts`. `needed` of them are a majority. Those that are `intact`
-    are on this host, and `trilith up` can start them. Another cluster answers at the addresses of the `foreign`
-    ones."""
+    """The state of the old cluster's voting members.
+
+    `hosts` maps their names to their hosts, and `needed` of them are a majority. The `intact` members are on this host,
+    and `trilith up` can start them. At the addresses of the `foreign` members, another cluster responds.
+    """
 
     hosts: dict[str, str]
     needed: int
@@ -37,7 +39,7 @@ class Voters:
 
 
 def find_voters(found: Remains, config: Config) -> Voters:
-    """The voters of the cluster that had this configuration."""
+    """Return the voting members of the cluster that had this configuration, and check which of them are running."""
     sources = [one for one in found.sources if one.cluster_id == config.cluster_id]
     known = (initial_membership(config), remembered(config), *(one.members for one in sources))
     members = max(known, key=lambda one: one.index)
@@ -55,14 +57,15 @@ def find_voters(found: Remains, config: Config) -> Voters:
 
 
 def _is_own(cluster_id: str, place: Address) -> bool | None:
-    """Whether the node at an address belongs to the cluster; None if no node answers."""
+    """Return whether the node at an address belongs to the cluster, or None if no node responds."""
     if isinstance(place, UnixAddress):
         return is_taken(place) or None
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE  # nothing is sent
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE  # safe, because no data is sent
     try:
         with socket.create_connection((place.host, place.port), _CONNECT_S) as plain, context.wrap_socket(plain) as tls:
             issuer = x509.load_der_x509_certificate(tls.getpeercert(binary_form=True) or b"").issuer.rfc4514_string()
     except (OSError, ValueError):
         return None
-    return cluster_id in issuer or AUTHORITY_NAME not in issuer  # the operator may have brought a CA
+    # A CA supplied by the operator does not name the cluster, so assume a match.
+    return cluster_id in issuer or AUTHORITY_NAME not in issuer

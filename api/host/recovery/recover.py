@@ -1,4 +1,4 @@
-"""Makes a working cluster from whatever is left of a lost one, for `trilith recover` (docs/recovery.md)."""
+"""Rebuilds a working cluster from the surviving files of a lost cluster, for `trilith recover` (docs/recovery.md)."""
 
 import dataclasses
 import os
@@ -80,13 +80,13 @@ class RecoveryOptions:
 
     @property
     def goes_back(self) -> bool:
-        """Whether the backup file is chosen in place of the newest metadata."""
+        """Whether the user chose to roll back to the backup file, instead of using the newest metadata."""
         return self.backup is not None and self.owner == os.path.realpath(self.backup)
 
 
 @dataclass(frozen=True)
 class Server:
-    """The arguments and the root user of `trilith server`."""
+    """The folder arguments and the root user name of a `trilith server` that is being recovered."""
 
     folders: tuple[str, ...]
     root_name: str
@@ -94,9 +94,12 @@ class Server:
 
 @dataclass(frozen=True)
 class Findings:
-    """`state` is the rebuilt metadata, and `disks` has the folders to adopt by their ids. `secrets` is None if no
-    cluster key opens the secrets in the `setup`. `has_root` says whether the root key is known. `goes_back` is as
-    in `RecoveryOptions`."""
+    """What a recovery has found, before it changes anything.
+
+    `state` is the rebuilt metadata, and `disks` maps disk ids to the folders to adopt. `secrets` is None if no cluster
+    key decrypts the secrets in `setup`. `has_root` says whether the root key is known. `goes_back` says whether the
+    user chose to roll back to a backup file.
+    """
 
     found: Remains
     state: Verified
@@ -123,7 +126,7 @@ class Findings:
 
     @property
     def has_all_objects(self) -> bool:
-        """Whether all objects and keys are here, and no damaged source may have had a later state."""
+        """Whether all objects and keys can be recovered, and no damaged source may have had a later state."""
         is_damaged = any(one.damage for one in self.found.sources)
         has_keys = all(one.opens for one in self.state.named_keys)
         return has_keys and not (self.census.unreadable or is_damaged)
@@ -136,7 +139,11 @@ class Findings:
 
 
 class Review(NamedTuple):
-    """`show` gets what a recovery has found. `confirm` follows before any change, and raises Refused to prevent it."""
+    """The callbacks with which the user reviews a recovery.
+
+    `show` receives what the recovery has found. `confirm` is called before any change, and raises Refused to cancel the
+    recovery.
+    """
 
     show: Callable[[Findings], None]
     confirm: Callable[[], None]
@@ -144,11 +151,11 @@ class Review(NamedTuple):
 
 @contextmanager
 def recovered(given: Path, options: RecoveryOptions, review: Review) -> Iterator[steps.Recovery]:
-    """Create the cluster in the folder `given`, or continue an interrupted recovery. With `options.plan`, change
-    nothing.
+    """Create the recovered cluster in the folder `given`, or continue an interrupted recovery.
 
-    The caller starts the cluster in this context, which locks out other recoveries. Raises Refused: HasQuorum if the
-    old cluster works, NothingFound or NoDisk if too little is left, and RecoveryUnderWay during another recovery.
+    With `options.plan`, nothing is changed. The caller starts the cluster inside this context, which locks out other
+    recoveries. Raises Refused: HasQuorum if the old cluster works, NothingFound or NoDisk if too little is left, and
+    RecoveryUnderWay during another recovery.
     """
     folder = given.resolve()
     for path in (str(folder), *options.disks, *options.member_dir):
@@ -165,7 +172,7 @@ def recovered(given: Path, options: RecoveryOptions, review: Review) -> Iterator
 
 
 def _as_owner(folder: Path, options: RecoveryOptions) -> RecoveryOptions:
-    """Act as the owner of the folder, and return the options with files that the owner can read."""
+    """Switch to the user who owns the folder, and return the options with files that this user can read."""
     is_file = options.backup is not None and not is_destination(options.backup)
     act_as_owner(folder, starts=True)
     refuse_files_of_root(folder)
@@ -186,10 +193,13 @@ def _as_owner(folder: Path, options: RecoveryOptions) -> RecoveryOptions:
 
 @contextmanager
 def _work_folder(folder: Path) -> Iterator[None]:
-    """Lock out other recoveries. The work folder stays only if it has a plan. Raises Refused (RecoveryUnderWay)."""
+    """Create and lock the recovery's work folder. On exit, it is deleted unless it contains a plan.
+
+    Raises Refused (RecoveryUnderWay) if another recovery holds the lock.
+    """
     work, existed = folder / RECOVERING, folder.exists()
     work.mkdir(mode=0o700, parents=True, exist_ok=True)
-    lock = lock_folder(work, busy=Refused("RecoveryUnderWay", f"another `trilith recover` runs in {folder}"))
+    lock = lock_folder(work, busy=Refused("RecoveryUnderWay", f"another `trilith recover` is running in {folder}"))
     try:
         yield
     finally:
@@ -202,10 +212,15 @@ def _work_folder(folder: Path) -> Iterator[None]:
 
 def _continue(folder: Path, plan: steps.Recovery, options: RecoveryOptions) -> None:
     if (own := Path(plan.aside).parent).exists() and not own.samefile(folder):
-        advice = f"{hints.recover(str(own))} completes that. If the copy replaces the original, move it there"
+        advice = (
+            f"{hints.recover(str(own))} completes that recovery. If the copy is meant to replace the original, "
+            "move it to the original path"
+        )
         raise Refused("CopiedFolder", f"{folder} is a copy of {own}, whose recovery was interrupted; {advice}")
     if options.plan or not {*map(os.path.realpath, options.disks)} <= {*plan.disks, *plan.unused_disks}:
-        advice = f"{hints.recover(str(folder))} completes it, and `trilith disk add` adds further disks then"
+        advice = (
+            f"{hints.recover(str(folder))} completes it; afterwards, you can add more disks with `trilith disk add`"
+        )
         raise Refused("RecoveryUnderWay", f"a recovery in {folder} was interrupted; {advice}")
     say("continuing the interrupted recovery")
     with locked(folder / RUN_NAME):
@@ -213,7 +228,10 @@ def _continue(folder: Path, plan: steps.Recovery, options: RecoveryOptions) -> N
 
 
 def _made_before(folder: Path, options: RecoveryOptions) -> steps.Recovery | None:
-    """The plan of a finished recovery whose cluster has not started yet. None also if that cluster is lost again."""
+    """Return the plan of a finished recovery whose cluster has not been started yet.
+
+    Returns None if there is no such plan, or if that cluster has been lost again.
+    """
     plan = steps.stored_plan(folder, MADE_FILE)
     if plan is None or options.plan or options.force or options.owner not in (None, plan.facts.snapshot.cluster_id):
         return None
@@ -224,17 +242,22 @@ def _made_before(folder: Path, options: RecoveryOptions) -> steps.Recovery | Non
 
 
 def _begin(folder: Path, options: RecoveryOptions, review: Review) -> steps.Recovery:
-    """Show what comes back. Unless only the plan is wanted, ask, and create the cluster."""
+    """Start a new recovery: show what can be recovered, ask for confirmation, and create the cluster.
+
+    With `options.plan`, return after showing the findings.
+    """
     steps.clear_work(folder)
     found = find_disks(folder, map(Path, options.disks))
     if not found.disks and found.config is None and options.backup and is_destination(options.backup):
         command = f"{hints.program()} backup restore {shlex.join((canonical(options.backup), str(folder)))}"
         raise Refused(
-            "NoDisk", f"give the old disks by --disk. If none is left, run `{command}`, with new disks by --disk"
+            "NoDisk",
+            f"no disk was found; specify the old disks with --disk. If none is left, run `{command}`, "
+            "with new disks given by --disk",
         )
     if options.goes_back and supervisor_pid(folder) is not None:
-        raise Refused("HasQuorum", f"the cluster in {folder} runs; to go back to the backup, stop it first")
-    if found.config is not None:  # refuse a cluster that works before its database is read
+        raise Refused("HasQuorum", f"the cluster in {folder} is running; to go back to the backup, stop it first")
+    if found.config is not None:  # check for a working cluster first, before its database is read
         refuse_quorum(find_voters(found, found.config), found, "", force=True)
     key, root = (
         key_file(found, options.cluster_key_file, "cluster_key"),
@@ -281,14 +304,14 @@ def _examine(found: Remains, options: RecoveryOptions, given_key: Path | None, r
         voters = _verified_voters(found, sources, setup) if setup else None
         if setup and voters:
             refuse_quorum(voters, found, setup.host, force=options.force or options.owner is not None)
-        say("rebuilding the state")
+        say("rebuilding the metadata")
         secrets = setup.secrets(key) if setup else None
         root_name = stored_root_name(root, secrets)
         losses = newest_state(found, sources, packed, root_name, file := work / steps.METADATA_FILE)
         state = verify_backup(file, key)
         removed = {disk.disk_id for disk in state.disks if disk.state == "removed"}
         disks = {one.disk_id: path for path, one in found.disks.items() if one.disk_id not in removed}
-        say("comparing it with the disks")
+        say("comparing the metadata with the disks")
         census = take_census(file, disks, chunk_ids, work / "census")
     shape = _with_ports(old_shape(setup, voters, state.snapshot.level, options.address), options)
     volumes = server_folders(found) if setup and setup.is_server else ()
@@ -306,7 +329,10 @@ def _examine(found: Remains, options: RecoveryOptions, given_key: Path | None, r
 
 
 def _verified_voters(found: Remains, sources: Iterable[MetadataSource], setup: Setup) -> Voters:
-    """A member counts as intact only after all its rows were read."""
+    """Return the state of the voting members, after verifying the members on which the old cluster's quorum depends.
+
+    A member counts as intact only after all its rows have been read.
+    """
     voters = find_voters(found, setup.config)
     if not len(voters.running) < voters.needed <= len(voters.running | voters.intact):
         return voters
@@ -318,7 +344,10 @@ def _verified_voters(found: Remains, sources: Iterable[MetadataSource], setup: S
 
 
 def _new_root_key(findings: Findings) -> Path | None:
-    """`trilith server` takes a new password, but no new name. So a lost root key is replaced under its name."""
+    """Create a new root key for a server whose root key is lost, and return its file, or None if none is needed.
+
+    The key keeps the old root user name, because `trilith server` accepts a new password but not a new name.
+    """
     if findings.has_root or findings.server is None:
         return None
     file = findings.found.folder / RECOVERING / "root.json"
@@ -335,8 +364,10 @@ def _with_ports(shape: Shape, options: RecoveryOptions) -> Shape:
 def _opened_backup(
     text: str | None, work: Path, key: Path | None
 ) -> Iterator[tuple[list[Path], Iterable[bytes], Path | None]]:
-    """The file with the metadata of a backup, the ids of its chunks, and a file with the cluster keys. A full backup
-    knows the previous keys that it needs."""
+    """Open a backup, and yield its metadata files, the ids of its chunks, and a file with the cluster keys.
+
+    A full backup also supplies the previous cluster keys that it needs.
+    """
     if text is None:
         yield [], (), key
     elif is_destination(text):
@@ -351,8 +382,11 @@ def _opened_backup(
 
 
 def _stop_old(findings: Findings) -> None:
-    """End this host's old processes. Raises Refused (HasQuorum) or Unavailable (ChangedElsewhere) if other hosts have
-    returned while the operator was reading."""
+    """Stop this host's old processes.
+
+    Raises Refused (HasQuorum) or Unavailable (ChangedElsewhere) if other hosts have returned while the operator was
+    reviewing the plan.
+    """
     found, setup = findings.found, findings.setup
     if setup is not None:
         refuse_quorum(find_voters(found, setup.config), found, setup.host, force=True)
@@ -360,52 +394,66 @@ def _stop_old(findings: Findings) -> None:
         say(stop_cluster(found.folder))
     for one in found.sources:
         if one.kind == "member" and examine(MetadataSource("member", one.path)).changes_after(one.end).number:
-            raise Unavailable("ChangedElsewhere", f"{one.path} has got further changes meanwhile; run this again")
+            raise Unavailable(
+                "ChangedElsewhere", f"{one.path} has received more changes in the meantime; run this again"
+            )
 
 
 def next_steps(findings: Findings) -> Iterator[str]:
-    """Lines that say what to do after the start, each followed by its commands."""
+    """Yield the instructions that the operator should follow after the recovered cluster starts, each with its
+    commands."""
     folder, missing = shlex.quote(str(findings.found.folder)), findings.missing_disks
 
     def command(words: str) -> str:
         return f"    {program()} {words} --dir {folder}"
 
     if findings.losses.counts:
-        yield "  Read what is lost, and open what was closed, before lifecycle rules expire hidden versions:"
+        yield (
+            "  Review what was lost, and reopen the access that was closed, before lifecycle rules expire hidden "
+            "versions:"
+        )
         yield f"    cat {shlex.quote(str(free_aside(findings.found.folder) / LOSSES_FILE))}"
     if others := findings.other_hosts:
         options = "" if findings.shape.address else " --address ADDRESS"
         options += " --members 5" if findings.voters and len(findings.voters.hosts) > Shape.members else ""
-        yield "  Let the other hosts, or new ones, join. Add their old disks to the printed line by --disk:"
+        yield "  Invite the other hosts, or new ones. Add their old disks to the printed join command with --disk:"
         if findings.state.snapshot.level < RESIZE_LEVEL:
             yield command(f"level --raise {RESIZE_LEVEL}")
         yield command(f"host add --count {len(others)}{options}")
     if missing:
-        yield "  Add each missing disk that turns up on this host, and each new drive:"
+        yield "  Add each missing disk that you find on this host, and each new drive:"
         yield command("disk add FOLDER")
     if "backup" in findings.census.unreadable:
-        yield "  Fill in the content that only the backup has:"
+        yield "  Restore the data that only the backup has:"
         yield command(f"backup check --repair --from {shlex.quote(findings.backup or '')}")
     if missing:
-        yield "  Remove the disks that are lost for good:"
+        yield "  Remove the disks that are permanently lost:"
         yield from (command(f"disk remove {disk.node}") for disk in missing)
     url, former = (findings.setup.config.s3.public_url, findings.setup.host) if findings.setup else ("", "")
     if urlsplit(url).hostname in {*others, former} - {findings.shape.address}:
-        yield f"  The public URL {url} is not that of this host. If no host returns with that address, change it:"
+        yield f"  The public URL {url} does not point to this host. If no host returns with that address, change it:"
         yield command("settings set s3.public_url=URL")
-    yield "  Replication, notifications, expiry, backups and the freeing of space are paused. When the data is right:"
+    yield (
+        "  Replication, notifications, expiry, backups and the freeing of space are paused. "
+        "Resume them once you have checked the data:"
+    )
     yield command("resume")
     if server := findings.server:
-        yield f"  Stop it, and start your server with its usual options and variables (root is {server.root_name}):"
+        yield (
+            "  Stop the cluster, and start your server with its usual options and variables (root is "
+            f"{server.root_name}):"
+        )
         yield f"    {program()} down {folder}"
         yield f"    {program()} server {shlex.join(server.folders)}"
         if findings.missing_disks:
-            yield "  Give it each new drive too, after `trilith disk add`."
+            yield "  Also add each new drive to that command line, after `trilith disk add`."
 
 
 def stored_root_name(credentials: Path | None, secrets: Secrets | None) -> str:
-    """The id of root's account, which is the first name of the root user. Another id would own nothing. Empty if the
-    root key is lost."""
+    """Return the id of the root account, which is the root user's original name, or "" if the root key is lost.
+
+    The id must be kept, because an account with another id would own nothing.
+    """
     if credentials is not None:
         return read_credentials(credentials).account_id
     content = secrets.files.get(Identity().credentials) if secrets else None
@@ -413,7 +461,11 @@ def stored_root_name(credentials: Path | None, secrets: Secrets | None) -> str:
 
 
 def root_name_in(file: Path) -> str:
-    """The account in a backup file that has buckets or users, and is no user's. Empty if there is none."""
+    """Guess the root account from a metadata backup file: the account that owns buckets or users, and is not a user's
+    id.
+
+    Returns "" if there is no such account.
+    """
     with open_snapshot(file) as txn:
         rows = LmdbReader(txn)
         owners = Counter(decode_bucket(row).owner for _, row in rows_below(rows, prefix(Kind.BUCKET)))

@@ -1,4 +1,7 @@
-"""Checks what a host or a disk brings back to a recovered cluster, before anything is changed. Blocking."""
+"""Checks the data that a host or a disk brings back to a recovered cluster, before anything is changed.
+
+All functions block.
+"""
 
 from collections.abc import Sequence
 
@@ -15,23 +18,30 @@ from metaraft.storage.database import ORIGIN_INDEX
 
 
 def is_old_disk(disk: FolderFormat, restored: Restored | None) -> bool:
-    """Whether a disk belonged to the cluster that was restored. Another recovery of it may have adopted the disk."""
+    """Return whether a disk belonged to the old cluster, even if another recovery of that cluster has adopted the disk
+    since."""
     return restored is not None and bool(disk.cluster_id == restored.snapshot.cluster_id or restored.find(disk.disk_id))
 
 
 def refuse_newer(found: Remains, cluster_id: str, restored: Snapshot, advice: str) -> None:
-    """Raises Refused (NewerState) if the sources have changes that the cluster with this id was restored without."""
+    """Check that the surviving metadata has no changes that the recovered cluster `cluster_id` lacks.
+
+    Raises Refused (NewerState) otherwise.
+    """
     for owner, sources in grouped(found.sources, lambda one: one.cluster_id).items():
         newest = max(sources, key=lambda one: one.end)
         if owner == restored.cluster_id:
             changes = _changes(sources, LogPosition(restored.term, restored.index), restored.revision)
-            times = f"up to {iso_time(newest.time_ms)}, and the recovery up to {iso_time(restored.state_time_ms)}"
+            times = (
+                f"up to {iso_time(newest.time_ms)}, but the recovered cluster only up to "
+                f"{iso_time(restored.state_time_ms)}"
+            )
             way_out = f"It is complete {times}. {advice}"
         elif owner != cluster_id and any(one.revision > restored.revision for one in sources):
             changes = _changes(sources, LogPosition(0, ORIGIN_INDEX), restored.revision)
             way_out = (
-                "They were made in another recovery, and two recoveries cannot be merged. Start that cluster, copy "
-                "what you need from it, and stop it. Then add --discard-newer"
+                "These changes were made in another recovery, and two recoveries cannot be merged. "
+                "Start that cluster, copy what you need from it, and stop it. Then add --discard-newer"
             )
         else:
             continue
@@ -41,10 +51,10 @@ def refuse_newer(found: Remains, cluster_id: str, restored: Snapshot, advice: st
 
 
 def _changes(sources: Sequence[MetadataSource], after: LogPosition, revision: int) -> str:
-    """Words for the changes that follow a position; empty if there are none."""
+    """Return a short description of the changes in the sources after a log position, or "" if there are none."""
     counted = [(one.changes_after(after), one.end) for one in sources if one.end > after]
     known = max((end for changes, end in counted if changes.is_complete), default=after)
     if any(one.start and one.start > known and one.revision > revision for one in sources):
-        return "changes"  # only a database has them
+        return "changes"  # they cannot be counted, because they are in a database but in no log
     number, names, _ = max((changes for changes, _ in counted), default=Changes(0, [], is_complete=True))
     return f"{plural(number, 'change')} ({', '.join(names)}{', ...' * (number > len(names))})" if number else ""

@@ -1,9 +1,9 @@
-"""Carries out a recovery. Blocking. The old cluster's processes on this host must have ended.
+"""Carries out a confirmed recovery. All functions block, and the old cluster's processes on this host must have exited.
 
-The folder `recovering` has all that the steps need: the rebuilt metadata, the key files and the plan. Before the plan
-is stored, nothing else has changed. From then on each step can be repeated:
+The folder `recovering` contains everything that the steps need: the rebuilt metadata, the key files and the plan.
+Nothing else is changed before the plan is stored. From then on, each step is safe to repeat:
 
-1. Set the old files aside.
+1. Move the old files aside.
 2. Create the new cluster from the metadata, as a restore does.
 3. Adopt the disks.
 """
@@ -45,9 +45,12 @@ _USUAL = Identity()
 
 
 class Recovery(msgspec.Struct, frozen=True):
-    """A confirmed plan. `members` are the folders of old members, and `aside` gets the other old files. `advice` says
-    what the operator does next. The cluster `is_whole` if it has all its disks and can read all objects. It
-    `has_all_objects` if only disks are missing."""
+    """The confirmed plan of a recovery.
+
+    `members` lists the folders of the old members, and `aside` is the folder that receives the other old files.
+    `advice` has the operator's next steps. `is_whole` is true if the cluster has all its disks and can read all
+    objects. `has_all_objects` is true if nothing but disks is missing.
+    """
 
     facts: Restored
     shape: Shape
@@ -62,8 +65,11 @@ class Recovery(msgspec.Struct, frozen=True):
 
 
 def stored_plan(folder: Path, name: str = PLAN_FILE) -> Recovery | None:
-    """The plan of an interrupted recovery. With `MADE_FILE`, that of one which lacks only the start. Raises Corrupt
-    (BadState)."""
+    """Return the stored plan of an interrupted recovery, or None.
+
+    With `name=MADE_FILE`, return the plan of a recovery that is complete except for starting the cluster. Raises
+    Corrupt (BadState) if the file cannot be decoded.
+    """
     file = folder / RECOVERING / name
     try:
         return msgspec.json.decode(file.read_bytes(), type=Recovery)
@@ -74,7 +80,7 @@ def stored_plan(folder: Path, name: str = PLAN_FILE) -> Recovery | None:
 
 
 def begin(folder: Path, plan: Recovery, cluster_key: Path | None, credentials: Path | None) -> None:
-    """Store the key files and the plan beside the metadata."""
+    """Store the key files and the plan beside the rebuilt metadata, so that an interrupted recovery can continue."""
     work = folder / RECOVERING
     if cluster_key is not None:
         identity.import_cluster_key(cluster_key, work / _USUAL.cluster_key)
@@ -85,7 +91,10 @@ def begin(folder: Path, plan: Recovery, cluster_key: Path | None, credentials: P
 
 
 def carry_out(folder: Path, plan: Recovery) -> Config:
-    """Take the remaining steps. Raises as `create` and `adopt_disk`."""
+    """Run the remaining steps of a recovery, and return the new configuration.
+
+    The errors of `create` and `adopt_disk` propagate.
+    """
     work = folder / RECOVERING
     if not plan.is_set_aside:
         (folder / JOINING_FILE).unlink(missing_ok=True)
@@ -93,7 +102,8 @@ def carry_out(folder: Path, plan: Recovery) -> Config:
         _store(folder, replace(plan, is_set_aside=True))
     setup = unpack_setup(read_setup(work / METADATA_FILE))
     if not (folder / FILE_NAME).exists():
-        shutil.rmtree(folder / _USUAL.tls, ignore_errors=True)  # the CA of an interrupted attempt has another id
+        # The CA of an interrupted attempt is for another cluster id.
+        shutil.rmtree(folder / _USUAL.tls, ignore_errors=True)
         key, root = (
             work / name if (work / name).exists() else None for name in (_USUAL.cluster_key, _USUAL.credentials)
         )
@@ -101,7 +111,7 @@ def carry_out(folder: Path, plan: Recovery) -> Config:
     if setup is not None:
         _use_own_certificate(folder, setup)
     for disk in plan.disks:
-        with suppress_refused("NoDisk"):  # it has failed meanwhile, and the status shows it as missing
+        with suppress_refused("NoDisk"):  # skip a disk that has failed since; the status shows it as missing
             adopt_disk(load(folder / FILE_NAME), Path(disk))
     if (work / LOSSES_FILE).exists():
         Path(plan.aside).mkdir(mode=0o700, exist_ok=True)
@@ -114,15 +124,17 @@ def carry_out(folder: Path, plan: Recovery) -> Config:
 
 
 def clear_work(folder: Path, but: str = "") -> None:
-    """Empty the work folder."""
+    """Delete everything in the recovery's work folder, except for the file named `but`."""
     for path in (folder / RECOVERING).iterdir():
         if path.name != but:
             (shutil.rmtree if path.is_dir() else Path.unlink)(path)
 
 
 def adopt_disk(config: Config, folder: Path, name: str | None = None) -> tuple[ChunkdConfig, Adopted]:
-    """Give a disk to a restored cluster that does not run, and write the section of its daemon. Can be repeated. Raises
-    as `place_disk` and `adopt`."""
+    """Add an old disk to a stopped, restored cluster, and write its daemon's section to cluster.toml. Safe to repeat.
+
+    The errors of `place_disk` and `adopt` propagate.
+    """
     base = Path(config.base)
     disk = read_restored(base).disk(read_format(folder).disk_id, config)
     node = place_disk(config, disk, folder, name, socket_folder(base, config.cluster_id))
@@ -138,7 +150,8 @@ def _store(folder: Path, plan: Recovery) -> None:
 
 
 def _use_own_certificate(folder: Path, setup: Setup) -> None:
-    """Serve HTTPS as before, if the API processes had `tls_cert` and the files are here."""
+    """Enable HTTPS again with the old certificate, if the old API processes had `tls_cert` and its files still
+    exist."""
     old = next((one for one in setup.config.api if one.name in setup.nodes and one.tls_cert), None)
     if old is None or not all((folder / name).exists() for name in (old.tls_cert, old.tls_key)):
         return

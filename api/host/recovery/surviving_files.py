@@ -1,4 +1,4 @@
-"""Finds what is left of a cluster on this host, and sets its files aside. Blocking."""
+"""Finds the surviving files of a cluster on this host, and moves them aside. All functions block."""
 
 import os
 from collections.abc import Iterable, Iterator, Sequence
@@ -28,15 +28,19 @@ from metaraft.recovery.sources import MetadataSource, examine
 from metaraft.rows.lmdb import DATA_FILE
 
 _SET_ASIDE = (
-    *(f"{RUN_NAME}/*{STOP_SUFFIX}*", f"{RUN_NAME}/*{END_SUFFIX}"),  # the new nodes have the same names
+    # Old stop requests would apply to new nodes with the same names.
+    *(f"{RUN_NAME}/*{STOP_SUFFIX}*", f"{RUN_NAME}/*{END_SUFFIX}"),
     *("tls", "*.replacing", COPY_FILE, *(one.name for one in HOST_FILES if one.is_set_aside)),
 )
 
 
 @dataclass
 class Remains:
-    """`config` is that in `folder`, if it can be read. `unreadable` says why configured disks are missing in
-    `disks`."""
+    """The surviving files of a cluster on this host.
+
+    `config` is the configuration in `folder`, if it can be read. `unreadable` has the reason for each configured disk
+    that is missing from `disks`.
+    """
 
     folder: Path
     config: Config | None
@@ -46,22 +50,27 @@ class Remains:
 
     @property
     def members(self) -> list[Path]:
-        """The folders of the members that were not set aside before."""
+        """The folders of the old members, except those that an earlier recovery or replacement has retired."""
         return [one.path for one in self.sources if one.kind == "member" and "retired-" not in one.path.name]
 
     def setups(self, cluster_id: str) -> Iterator[tuple[bytes, Setup]]:
-        """The setups of a cluster's hosts, packed and unpacked, the newest first."""
+        """Yield the saved configurations of a cluster's hosts, both packed and unpacked, the newest first."""
         newest_first = sorted(self.sources, key=lambda one: (not one.is_fork, one.end), reverse=True)
         packed = [*([pack_setup(self.config)] if self.config else []), *(one.setup() for one in newest_first)]
         found = [(one, setup) for one in packed if (setup := unpack_setup(one))]
-        # A drive that has missed the end of a takeover must not cause a second copy.
+        # Sort configurations with an unfinished takeover last: a drive that missed the end of the takeover must not
+        # cause a second import.
         yield from sorted(
             found, key=lambda pair: (pair[1].config.cluster_id != cluster_id, pair[1].config.is_taking_over)
         )
 
 
 def find_disks(folder: Path, given: Iterable[Path]) -> Remains:
-    """The given disks, and those of a cluster's folder. Raises Refused (NoDisk, BadFormat, SameDisk, CopiedFolder)."""
+    """Find the given disks and the disks of a cluster folder, and read their formats.
+
+    Raises Refused (NoDisk, BadFormat, SameDisk, CopiedFolder) if a given folder is not a valid disk, or if a disk or
+    the cluster folder is a copy.
+    """
     found = Remains(folder, None, {disk.resolve(): read_format(disk) for disk in given})
     with suppress(Refused):
         found.config = _without_former_paths(load(folder / FILE_NAME))
@@ -84,7 +93,11 @@ def find_disks(folder: Path, given: Iterable[Path]) -> Remains:
 
 
 def _without_former_paths(config: Config) -> Config:
-    """The paths in the copy of a server's folder lead to the original, which a recovery must not touch."""
+    """If a server's folder was moved or copied, return its configuration with the node paths made relative to the
+    folder.
+
+    The old paths lead to the original folder, which a recovery must not touch.
+    """
     if not has_moved(config):
         return config
     members = tuple(replace(node, directory=node.name) for node in config.member)
@@ -94,7 +107,10 @@ def _without_former_paths(config: Config) -> Config:
 def find_sources(
     found: Remains, member_dirs: Sequence[Path] = (), backups: Iterable[Path] = ()
 ) -> list[MetadataSource]:
-    """The members in the cluster's folder, on its disks and in `member_dirs`; the mirrors; and these backups."""
+    """Find and examine all copies of the metadata: members, mirrors, and the given `backups`.
+
+    Members are searched for in the cluster folder, on its disks and in `member_dirs`.
+    """
     config = found.config
     configured = [] if config is None else [config.path(node.directory) for node in config.member]
     members, mirrors = [*configured, *member_dirs], []
@@ -115,26 +131,31 @@ def _is_member(folder: Path) -> bool:
 
 
 def free_aside(folder: Path) -> Path:
-    """A new name for the folder of the old files."""
+    """Return an unused path for the folder to which the old files are moved."""
     return next(path for number in count(1) if not (path := folder / f"{ASIDE}-{number}").exists())
 
 
 def require_unused(members: Iterable[Path], disks: Iterable[Path]) -> None:
-    """Raises Refused (DiskInUse) if a process uses one of the folders."""
+    """Check that no process is using these member or disk folders. Raises Refused (DiskInUse) otherwise."""
     for member in members:
-        with suppress(OSError):  # a failed drive
+        with suppress(OSError):  # skip a member on a failed drive
             if (lock := lock_journal(member)) is None:
-                raise Refused("DiskInUse", f"a member runs in {member}; stop its cluster with `trilith down`")
+                raise Refused("DiskInUse", f"a member is running in {member}; stop its cluster with `trilith down`")
             lock.close()
     for disk in disks:
         os.close(
-            lock_folder(disk, busy=Refused("DiskInUse", f"a daemon uses {disk}; stop its cluster with `trilith down`"))
+            lock_folder(
+                disk, busy=Refused("DiskInUse", f"a chunk daemon is using {disk}; stop its cluster with `trilith down`")
+            )
         )
 
 
 def set_files_aside(folder: Path, aside: Path, members: Iterable[Path]) -> None:
-    """Make room for a new cluster in `folder`, and delete nothing. Members are renamed on their own drives. Can be
-    repeated."""
+    """Move the old cluster's files from `folder` to `aside`, so that a new cluster can be created there. Safe to
+    repeat.
+
+    Nothing is deleted. The folders of members are renamed on their own drives.
+    """
     for member in {*members, *(one for one in folder.glob("meta-*") if one.is_dir() and not one.suffix)}:
         if os.access(member.parent, os.W_OK):
             set_aside(member)
@@ -142,7 +163,7 @@ def set_files_aside(folder: Path, aside: Path, members: Iterable[Path]) -> None:
 
 
 def move_aside(folder: Path, aside: Path, paths: Iterable[Path]) -> None:
-    """Move files of a folder durably, in their order."""
+    """Durably move files from `folder` into the folder `aside`, in the given order."""
     for path in paths:
         aside.mkdir(mode=0o700, exist_ok=True)
         path.rename(aside / path.name)
@@ -151,8 +172,11 @@ def move_aside(folder: Path, aside: Path, paths: Iterable[Path]) -> None:
 
 
 def old_settings(folder: Path, cluster_id: str) -> list[Path]:
-    """The small files in a folder of a server of this cluster, if the folder has lost its disk. `cluster.toml` is last,
-    so that it marks the folder until all others are set aside."""
+    """Return the configuration and key files in a server folder of this cluster that has lost its disk, or an empty
+    list.
+
+    `cluster.toml` comes last, so that it identifies the folder until all other files have been moved aside.
+    """
     with suppress(Refused):
         config = load(folder / FILE_NAME)
         is_emptied = not any(folder.glob("chunk-*/*")) and not is_supervised(live_folder(folder))

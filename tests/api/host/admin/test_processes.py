@@ -59,7 +59,7 @@ async def test_a_node_is_stopped_started_and_restarted(tmp_path: Path) -> None:
 
 def test_only_nodes_of_a_running_supervisor_are_stopped(tmp_path: Path) -> None:
     (tmp_path / FILE_NAME).write_text(dump(config(tmp_path)))
-    assert "these are: meta-1, chunk-1, api-1, steward-1" in node(tmp_path, "stop", "meta-2").stderr
+    assert "its nodes are: meta-1, chunk-1, api-1, steward-1" in node(tmp_path, "stop", "meta-2").stderr
     for command in ("stop", "start", "restart"):
         done = node(tmp_path, command, "meta-1")
         assert (done.exit_code, "trilith up" in done.stderr) == (5, True)

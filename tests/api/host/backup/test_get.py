@@ -229,7 +229,9 @@ async def test_a_version_keeps_its_own_lock_or_the_loss_is_reported(tmp_path, mo
             await get(site, "vault/free", "--into", "strict")
         assert (await get(site, "vault", "--into", "strict"))["notes"] == []
         assert await blocking(history, s3, "strict") == await blocking(history, s3, "vault")
-        assert "gone from 1 of the versions" in (await get(site, "vault", "--into", "default"))["notes"][0]
+        assert (
+            "so 1 of the versions were restored without" in (await get(site, "vault", "--into", "default"))["notes"][0]
+        )
 
 
 @pytest.mark.exhaustive

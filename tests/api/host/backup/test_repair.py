@@ -241,7 +241,7 @@ async def test_a_key_that_cannot_see_whether_its_bucket_is_locked_is_reported(ma
         async with running_site(f"{access.endpoint}/vault") as site:
             await site.put("a")
             problem = (await scheduled_run(site)).not_removed
-            assert not problem if may_read else "without s3:GetObjectRetention" in problem
+            assert not problem if may_read else "lacks the permission s3:GetObjectRetention" in problem
 
 
 @pytest.mark.clients

@@ -188,7 +188,7 @@ def test_the_folder_of_a_fork_is_named_and_neither_used_nor_changed(tmp_path, ro
     for _ in range(2):
         with opened(*live) as folders:
             [problem] = [one.text for one in folders.findings() if one.severity == "degraded"]
-            assert f"{live[1]} has another history" in problem
+            assert f"{live[1]} has diverged from the other folders" in problem
             assert load(folders.base / FILE_NAME).chunkd[1].directory == "missing/chunk-2"
     assert (read_files(live[0])["cluster.key"], read_files(live[1])) == (before[0]["cluster.key"], before[1])
     shutil.rmtree(live[1])

@@ -154,7 +154,7 @@ async def test_an_invitation_is_for_so_many_hosts(config: Config, monkeypatch: p
         assert (one.chunkd, two.chunkd) == ("chunk-2", "chunk-3")
         assert await world.refusal(third) == "InvitationUsed"
         assert await world.refusal(msgspec.structs.replace(first, keys=third.keys)) == "InvitationUsed"
-        assert world.invitation.describe().startswith(f"0 of 2 hosts have joined; {HOST}, {SECOND} can complete it")
+        assert world.invitation.describe().startswith(f"0 of 2 hosts have joined; {HOST}, {SECOND} can finish joining")
         for request in (first, first, second):
             assert not world.invitation.complete.is_set()
             assert await world.invitation.respond(Joined(request.address)) == Noted()

@@ -49,7 +49,7 @@ def test_only_a_changed_file_needs_room_on_the_drive(tmp_path):
     with pytest.raises(Unavailable, match=r"shared.toml cannot be stored .* No space") as raised:
         applied(tmp_path, "copies = 3")
     assert raised.value.__cause__.filename == str(tmp_path / FILE_NAME)
-    assert "return to the former settings" in raised.value.message
+    assert "go back to the previous settings" in raised.value.message
     assert applied(tmp_path, "copies = 2") == before
 
 
