@@ -1,6 +1,7 @@
-"""The pytest plugin: a test with the fixture `trilith_store` gets an empty store, and its keys in the environment.
+"""The pytest plugin. A test that uses the fixture `trilith_store` gets an empty store, with its URL and keys in the
+environment.
 
-pytest imports this module in every run, so nothing of Trilith is imported or started until a test needs a fixture.
+pytest imports this module in every run, so no part of Trilith is imported or started until a test needs a fixture.
 """
 
 import json
@@ -20,12 +21,12 @@ _OF_OTHER_ACCOUNTS = ("AWS_PROFILE", "AWS_DEFAULT_PROFILE", "AWS_SESSION_TOKEN",
 
 
 class Server:
-    """The server of one pytest process. Its URLs and keys stay the same for the whole session."""
+    """The Trilith server of one pytest process. Its URLs and keys stay the same for the entire session."""
 
     endpoint: str
     """The URL of the S3, IAM, STS and REST APIs."""
     operator_endpoint: str
-    """The URL of status, metrics and the web console."""
+    """The URL of the operator port, which serves the status, the metrics and the web console."""
     access_key: str
     secret_key: str
 
@@ -34,7 +35,7 @@ class Server:
         self._wait_until_ready()
 
     def reset(self) -> None:
-        """Replace the store by an empty one. Raises RuntimeError if that store does not start."""
+        """Replace the store with an empty store. Raises RuntimeError if the new store does not start."""
         assert self._process.stdin is not None
         self._log.truncate(0)
         with suppress(BrokenPipeError):
@@ -51,12 +52,15 @@ class Server:
 
 @contextmanager
 def _running(*, like_minio: bool) -> Iterator[Server]:
-    """The server ends when its standard input closes, and so also with a killed pytest."""
+    """Start the server in a subprocess, and stop it when the context exits.
+
+    The server exits when its standard input closes, so it also exits if pytest is killed.
+    """
     if sys.platform != "linux":
         raise RuntimeError("Trilith needs Linux: on this system, run the container image `trilith` instead")
     with (
         tempfile.TemporaryFile("a+b") as log,
-        subprocess.Popen(  # noqa: S603 - ourselves
+        subprocess.Popen(  # noqa: S603 - runs Trilith's own code
             [sys.executable, "-P", "-c", _SERVE, "minio" if like_minio else "aws"],
             bufsize=0,
             stdin=subprocess.PIPE,
@@ -68,23 +72,29 @@ def _running(*, like_minio: bool) -> Iterator[Server]:
         try:
             yield Server(process, log)
         finally:
-            process.communicate(b"end")  # a process that a test has forked may keep the pipe open
+            # Sends text instead of only closing the pipe, which a test's forked process may keep open.
+            process.communicate(b"end")
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addini("trilith_like_minio", "Trilith follows MinIO where it differs from AWS", type="bool", default=True)
+    parser.addini(
+        "trilith_like_minio",
+        "make Trilith behave like MinIO where MinIO differs from Amazon S3",
+        type="bool",
+        default=True,
+    )
 
 
 @pytest.fixture(scope="session")
 def trilith_server(pytestconfig: pytest.Config) -> Iterator[Server]:
-    """The running server of Trilith, for clients that last longer than one test."""
+    """A running Trilith server for the entire session. Use it for clients that outlive a single test."""
     with _running(like_minio=pytestconfig.getini("trilith_like_minio")) as server:
         yield server
 
 
 @pytest.fixture
 def trilith_store(trilith_server: Server, monkeypatch: pytest.MonkeyPatch) -> Server:
-    """An empty S3 store. The variables of the AWS SDKs lead to it during the test."""
+    """An empty S3 store. During the test, the environment variables of the AWS SDKs point to this store."""
     trilith_server.reset()
     for name in _OF_OTHER_ACCOUNTS:
         monkeypatch.delenv(name, raising=False)

@@ -14,7 +14,8 @@ __all__ = ["LocalCluster", "__version__", "main"]
 __version__ = "0.5.0"
 
 _HERE = Path(__file__).absolute().parent
-_PACKAGES = str(_HERE / "trilith" / "lib" if (_HERE / "trilith" / "lib").is_dir() else _HERE)  # else a source tree
+# Falls back to the source tree.
+_PACKAGES = str(_HERE / "trilith" / "lib" if (_HERE / "trilith" / "lib").is_dir() else _HERE)
 _ROLES = ("api", "api.steward", "chunkd", "metaraft")
 
 _LOCAL_SETTINGS = """
@@ -29,22 +30,23 @@ free_percent_min = 0.0
 
 
 class LocalCluster:
-    """A real store in a temporary directory, on free ports of the loopback interface, with the empty bucket `default`.
+    """A real Trilith cluster in a temporary directory, on free loopback ports, with an empty bucket named `default`.
 
-    It has one metadata member and one disk. Entering the context starts it, or raises RuntimeError with the reason.
-    Leaving the context stops it and deletes its data; so does the end of the calling process, even by `kill -9`.
+    It has one metadata member and one disk. Entering the context starts the cluster, or raises RuntimeError with the
+    reason. Leaving the context stops the cluster and deletes its data. That also happens when the calling process
+    exits, even through `kill -9`.
     """
 
     endpoint: str
     """The URL of the S3 and REST APIs."""
     operator_endpoint: str
-    """The URL of status, metrics and the web console."""
+    """The URL of the operator port, which serves the status, the metrics and the web console."""
     access_key: str
     secret_key: str
     directory: Path
     """The cluster's directory, for `trilith COMMAND --dir`."""
 
-    _WAIT_S = 150.0  # for the start and the end; after 120 s the supervisor prints what it is waiting for
+    _WAIT_S = 150.0  # timeout for startup and shutdown; after 120 s the supervisor prints what it is waiting for
 
     def __enter__(self) -> Self:
         import subprocess
@@ -54,7 +56,7 @@ class LocalCluster:
             raise RuntimeError("LocalCluster needs Linux: on this system, run the container image `trilith` instead")
         self.directory = Path(tempfile.mkdtemp(prefix="trilith-"))
         with tempfile.TemporaryFile() as output:
-            self._process = subprocess.Popen(  # noqa: S603 - ourselves
+            self._process = subprocess.Popen(  # noqa: S603 - runs Trilith's own code
                 [sys.executable, "-P", "-c", "import sys, trilith; trilith._serve(sys.argv[1])", self.directory],
                 stdin=subprocess.PIPE,
                 stdout=output,
@@ -98,7 +100,8 @@ class LocalCluster:
 
 
 def _serve(directory: str) -> None:
-    """Run the supervisor of a `LocalCluster` until SIGTERM, or until its caller ends, which closes standard input."""
+    """Run the supervisor of a `LocalCluster` until SIGTERM, or until the calling process exits and so closes standard
+    input."""
     import shutil
     import signal
     import threading
@@ -107,7 +110,8 @@ def _serve(directory: str) -> None:
         os.read(0, 1)
         os.kill(os.getpid(), signal.SIGTERM)
 
-    signal.signal(signal.SIGTERM, signal.default_int_handler)  # until the supervisor handles it: leave by `finally`
+    # Makes SIGTERM run the `finally` block until the supervisor installs its own handler.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
         command = _command()
         shape = ["--members=1", "--chunkds=1", "--apis=1", "--port=0", "--admin-port=0"]
@@ -124,7 +128,7 @@ def _serve_tests() -> None:
     """Run the server of the pytest plugin."""
     import gc
 
-    gc.disable()  # imports leave little garbage
+    gc.disable()  # speeds up the imports, which create little garbage
     _put_on_path()
     from api.testing.lazy_dataclasses import compile_methods_lazily
 
@@ -140,7 +144,7 @@ def main() -> None:
 
 
 def _put_on_path() -> None:
-    """Put our packages first on the path of this process, and of the processes that it starts."""
+    """Put Trilith's packages first on the import path of this process and of its child processes."""
     sys.path.insert(0, _PACKAGES)
     os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, (_PACKAGES, os.environ.get("PYTHONPATH"))))
 
@@ -153,20 +157,24 @@ def _command() -> Callable[..., object]:
 
 
 def _find_role() -> None:
-    """Put our packages on the path if this process is `python -P -m ROLE`. `trilith.pth` calls this at Python's start.
-    The programs that a role starts, such as the verification of a mirror, inherit the path.
+    """Add Trilith's packages to the import path if this process is `python -P -m ROLE`.
 
-    Another program may have the name of a role. So the command must have a role's options, or there must be no other
-    module of that name. Without -P that is unknown, because the current directory is not on the path yet.
+    `trilith.pth` calls this when Python starts. The child processes of a role, such as the verification of a mirror,
+    inherit the path.
+
+    An unrelated program may have the same name as a role. So the command line must contain a role's options, or no
+    other module with that name may exist. Without -P the latter cannot be checked, because the current directory is not
+    on the path yet.
     """
     from importlib.util import find_spec
 
-    module = sys.orig_argv[-len(sys.argv)]  # at this time sys.argv is "-m" and the module's arguments
+    module = sys.orig_argv[-len(sys.argv)]  # at this point, sys.argv is "-m" followed by the module's arguments
     options = {word.partition("=")[0] for word in sys.argv}
     if module in _ROLES and (
         {"--config", "--node"} <= options or (sys.flags.safe_path and find_spec(module.partition(".")[0]) is None)
     ):
-        sys.path.insert(sys.path.index(os.path.dirname(__file__)), _PACKAGES)  # after PYTHONPATH, which may name others
+        # After PYTHONPATH, which may point to another copy of the packages.
+        sys.path.insert(sys.path.index(os.path.dirname(__file__)), _PACKAGES)
         os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, (os.environ.get("PYTHONPATH"), _PACKAGES)))
 
 

@@ -12,7 +12,8 @@ import trio
 from cluster import UnusedModule, import_lazily, import_with
 from cluster.memory import memory_budget
 
-# Quart and Hypercorn import 7 MiB for HTTP/2, websockets, templates, sessions, files, tests and commands, all unused.
+# Quart and Hypercorn import 7 MiB of modules that Trilith does not use, for HTTP/2, websockets, templates, sessions,
+# files, tests and commands.
 _LAZY = ("pdb", "priority", "h2", "h2.connection", "h2.events", "h2.exceptions")
 _UNUSED = (
     "jinja2",
@@ -52,19 +53,25 @@ from cluster.outside_proxy import set_proxy
 from cluster.process import allow_open_files, start_role
 
 FILES_KEPT = 256
-"""File descriptors for everything but clients and transfers: members, the log, certificates, Python."""
+"""The number of file descriptors reserved for uses other than clients and chunk transfers: connections to members, the
+log, certificates and Python itself."""
 
 
 def main() -> RoleExit:
-    """Run the API process named on the command line; returns the exit code."""
+    """Run the API process that the command line specifies, and return its exit code."""
     parser = argparse.ArgumentParser(prog="python -P -m api", description="One API process of a Trilith cluster.")
-    parser.add_argument("--object-listen", help="HOST:PORT instead of the configured one; the port may be shared")
-    parser.add_argument("--operator-listen", help="HOST:PORT instead of the configured one")
-    parser.add_argument("--insecure-listen", action="store_true", help="allow plain HTTP beyond loopback")
+    parser.add_argument(
+        "--object-listen",
+        help="listen on this HOST:PORT instead of the configured object port; other processes may share the port",
+    )
+    parser.add_argument("--operator-listen", help="listen on this HOST:PORT instead of the configured operator port")
+    parser.add_argument(
+        "--insecure-listen", action="store_true", help="allow plain HTTP on addresses other than loopback"
+    )
     parser.add_argument("--extra", nargs=3, type=int, help=argparse.SUPPRESS)
     arguments = start_role("api", parser)
     if arguments.extra:
-        from api.extra_process import run_extra  # the first process would keep it in memory
+        from api.extra_process import run_extra  # imported late to save memory in the main API process
 
         return trio.run(run_extra, *arguments.extra)
     log = get_logger("api")
@@ -73,7 +80,7 @@ def main() -> RoleExit:
         set_proxy(config.outbound)
         node = config.role(arguments.node)
         if not isinstance(node, ApiConfig):
-            raise Refused("BadConfig", f"{node.name} is no API process; see [[api]] in {arguments.config}")
+            raise Refused("BadConfig", f"{node.name} is not an API process; see [[api]] in {arguments.config}")
         node = msgspec.structs.replace(
             node,
             object_listen=arguments.object_listen or node.object_listen,
@@ -86,7 +93,7 @@ def main() -> RoleExit:
         credentials = read_credentials(config.path(config.identity.credentials))
         cluster_key = read_cluster_key(config.path(config.identity.cluster_key))
         if node.tls_cert:
-            tls_context(node.tls_cert, node.tls_key)  # unusable keys are refused before anything starts
+            tls_context(node.tls_cert, node.tls_key)  # rejects an invalid certificate or key before anything starts
         ports = open_ports(config, node, shared=arguments.object_listen is not None)
     except (Refused, Unavailable) as error:
         log.error("refused_to_start", code=error.code, reason=error.message)
@@ -108,7 +115,7 @@ def fit_connections(config: Config, files: int) -> Config:
     requests.
     """
     own = FILES_KEPT + config.limits.chunk_connections_max * len(config.chunkd)
-    most = max(1, (files - own) // 2)  # on each of two ports
+    most = max(1, (files - own) // 2)  # the limit applies to each of the two ports
     if most >= memory_budget.connections_max(config.limits):
         return config
     get_logger("api").warning("fewer_connections", connections_max=most, open_files_max=files)

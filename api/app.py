@@ -1,7 +1,7 @@
-"""Composes one API process in three steps: the data path, the object port over it, and the operator port over both.
+"""Builds one API process in three layers: the data path, then the object port, then the operator port.
 
 The operator port is a Quart application. The object port bypasses Quart except for health checks, because Quart buffers
-request bodies without a limit and its response timeout cuts long downloads.
+request bodies without a limit and its response timeout aborts long downloads.
 """
 
 from collections.abc import Awaitable, Callable, Iterator
@@ -122,7 +122,8 @@ _METHODS = (("allow", "DELETE, GET, HEAD, OPTIONS, POST, PUT"),)
 
 @dataclass(frozen=True)
 class DataPath:
-    """The clients of the metadata and of the disks, and the operations over them."""
+    """The clients for the metadata members and the disks, and the object and bucket operations that use these
+    clients."""
 
     meta: MetaClient
     nodes: Nodes
@@ -138,13 +139,13 @@ class DataPath:
     ldap: LdapUsers
 
     async def read_revision(self) -> None:
-        """Read the newest revision, which uploads store their chunks under."""
+        """Read the latest metadata revision, which uploads attach to the chunks that they store."""
         await self.nodes.space.read(since=trio.current_time())
 
 
 @dataclass(frozen=True)
 class ObjectApp(DataPath):
-    """The data path with the object port, and the parts that the operator port shares with it."""
+    """The data path plus the object port, including the components that the operator port also uses."""
 
     object: PortApp
     connections: Connections
@@ -166,7 +167,7 @@ class ObjectApp(DataPath):
     new_port: Callable[..., ObjectPort]
 
     async def limit_requests(self) -> None:
-        """Adapt the limit of requests until cancelled."""
+        """Keep adjusting the limit on concurrent requests to the current load, until cancelled."""
         port, meta = self.object.port, self.meta
         await self.request_limit.run(self.read_revision, lambda: port.in_flight, lambda: meta.patience_s)
 
@@ -183,7 +184,7 @@ class Apps(ObjectApp):
 
 
 def compose(config: Config, name: str, me: NodeIdentity, root: Credentials, cluster_key: bytes) -> Apps:
-    """All parts of one API process, connected but not running."""
+    """Build and connect all components of one API process, without starting them."""
     parts = _with_object_port(_data_path(config, me, root, cluster_key), config, name, root, cluster_key)
     return _with_operator_port(parts, config, name, me)
 
@@ -354,7 +355,8 @@ def _with_operator_port(parts: ObjectApp, config: Config, name: str, me: NodeIde
         users_blueprint(Users(meta, keyring, parts.authorizer, parts.sealer), meta, config.limits),
     ]
 
-    # The console reaches a second instance of the operator API, which has three more subjects. Its first use builds it.
+    # The console uses a second instance of the operator API, which also serves events, traffic and settings. The
+    # instance is built on first use.
     more = [history_blueprint(events, name), traffic_blueprint(traffic, name), settings_blueprint(config)]
     authenticator, administrators = Authenticator(keyring), parts.access.authorizer.administrators
     subjects = SUBJECTS | {b"events": (), b"traffic": (), b"settings": ()}
@@ -404,7 +406,7 @@ def _deadline_s(config: Config) -> float:
 
 
 def _with_server(handler: Handler) -> Handler:
-    """The handler, which also answers `OPTIONS *`, the request to the server as a whole (RFC 9110 9.3.7)."""
+    """Wrap a handler so that it also answers `OPTIONS *`, which addresses the server itself (RFC 9110 9.3.7)."""
 
     async def options() -> Response:
         return Response(200, _METHODS, length=0)

@@ -1,4 +1,5 @@
-"""What the object port does for browsers, around the router: it protects the console, and answers as MinIO does."""
+"""Wraps the router of the object port for browsers. It isolates stored pages from the console's origin, and imitates
+MinIO's responses if `like_minio` is set."""
 
 import re
 from collections.abc import Awaitable, Mapping
@@ -25,14 +26,19 @@ from metaraft.protocol.bucket_snapshots import SUFFIX
 _TO_CONSOLE = frozenset({b"/", b"/index.html", b"/minio", b"/minio/", b"/minio/login"})
 
 _OF_SERVICE = frozenset({"x-id", "max-buckets", "continuation-token", "bucket-region", "Action"})
-"""Parameters of a request for `/` that do not show it to be meant for a bucket."""
+"""The query parameters that a service-level request for `/`, such as ListBuckets, may have. Any other parameter
+indicates a request for a bucket."""
 
 _PUBLIC_HOST = re.compile(r"[\w.-]+\.[a-z][\w-]*(:80|:443)?")
-"""A proxy's upstream has an address, a name without a dot, or another port."""
+"""Matches a Host header that is a public DNS name. The Host header of a proxy's upstream does not match, because it has
+an IP address, a name without a dot, or a non-standard port."""
 
 
 class Browsers:
-    """`handle` takes the place of the router's. `ports` has the numbers of this process's ports."""
+    """Adds browser-specific behavior to a router. Call `handle` instead of `Router.handle`.
+
+    `ports` contains the port numbers that this process listens on.
+    """
 
     def __init__(self, router: Router, section: S3Config, ports: Mapping[PortName, int], buckets: Buckets) -> None:
         self._buckets = buckets
@@ -49,8 +55,11 @@ class Browsers:
         return response.with_headers(sandbox_for(response.headers)) if is_page else response
 
     def _may_share_origin(self, request: Request) -> bool:
-        """Whether a browser may have this response at the console's origin. A proxy can add or drop the port in the
-        Host header, or replace the header by its upstream. So only a host that is known to be another is safe."""
+        """Return whether a browser might load the response to this request from the console's origin.
+
+        A proxy can add or drop the port in the Host header, or replace the header with the name of its upstream. So a
+        host is only safe if it is known to differ from the console's host.
+        """
         host, console = request.headers.get("host", "").lower(), self._console
         if (name := host_name(host)) == host_name(console.netloc):
             return True
@@ -59,21 +68,29 @@ class Browsers:
         return not (is_public_url or has_own_name or self._router.is_of_bucket(request.headers))
 
     def is_s3(self, scope: HTTPScope) -> bool:
-        """As `Router.is_s3`, for the path of a health check. MinIO serves these checks at any name of this machine."""
+        """Return whether a request for the path of a health check belongs to the S3 API instead.
+
+        Unlike `Router.is_s3`, this allows for MinIO, which serves health checks under every `NAME.localhost`.
+        """
         if self._section.like_minio and scope["raw_path"].startswith(b"/minio/"):
             kept = [one for one in scope["headers"] if one[0] != b"host" or not self._local_name(one[1].decode())]
             scope = {**scope, "headers": kept}
         return self._router.is_s3(scope)
 
     def _local_name(self, host: str) -> str:
-        """The NAME of `NAME.localhost`, unless a setting says what the host stands for."""
+        """Return NAME for the host `NAME.localhost`. Return an empty string for other hosts, and for a host that is
+        configured as an S3 domain or a website."""
         name = bucket_of_host(host, self._section.domains)
         is_local = host_name(host) == f"{name}.localhost" and "localhost" not in self._section.domains
         return name if name and is_local and not self._router.names_website({"host": host}) else ""
 
     async def _at_local_name(self, request: Request) -> Response:
-        """Proxies give MinIO names such as `minio.localhost`, with the bucket in the path. SDKs put a bucket in front
-        of `localhost`. So the name is that of a bucket if the bucket exists, or if the request has no other."""
+        """Handle a request for `NAME.localhost`, where NAME may be a bucket or only a name for the server.
+
+        Proxies give MinIO names such as `minio.localhost`, and put the bucket in the path. SDKs put the bucket in front
+        of `localhost`. So NAME is treated as a bucket if that bucket exists, or if the request needs a bucket and has
+        none in its path.
+        """
         name, is_bucket = self._local_name(host := request.headers["host"]), False
         if request.path == b"/":
             parameters = {item.partition(b"=")[0].decode("latin-1") for item in request.query.split(b"&") if item}
@@ -109,7 +126,8 @@ class Browsers:
         return response
 
     def _console_for(self, request: Request) -> str:
-        """The URL of the console, if a person has opened this port to find the console."""
+        """Return the console's URL if a browser seems to have opened the object port in search of the console.
+        Otherwise return an empty string."""
         headers, host = request.headers, request.headers.get("host", "")
         is_person = (
             request.path in _TO_CONSOLE and "Mozilla" in headers.get("user-agent", "") and "origin" not in headers
@@ -124,15 +142,19 @@ class Browsers:
 
 
 def _has_foreign_credentials(request: Request) -> bool:
-    """Whether the Authorization header is meant for a proxy or an application, which adds it to every request."""
-    if request.path.startswith(b"/minio/"):  # a scrape has a JWT too
+    """Return whether the Authorization header is meant for a proxy or an application instead of Trilith.
+
+    Such software adds the header to every request.
+    """
+    if request.path.startswith(b"/minio/"):  # a metrics scraper also sends a JWT, which is meant for Trilith
         return False
     scheme, _, value = request.headers["authorization"].lower().partition(" ")
-    return (scheme == "bearer" and ":" not in value) or is_signed("", request.query)  # our own have ACCESS:SECRET
+    # Trilith's bearer tokens have the form ACCESS:SECRET.
+    return (scheme == "bearer" and ":" not in value) or is_signed("", request.query)
 
 
 def _readable(query: bytes) -> bytes:
-    """The query without the repeated and undecodable parameters that trackers and cache busters add to links."""
+    """Return the query without the repeated and undecodable parameters that trackers and cache busters add to links."""
     kept: dict[str, bytes] = {}
     for item in query.split(b"&"):
         with suppress(Refused):

@@ -1,5 +1,7 @@
-"""Runs an extra process (`api.operator.extras`): serves the connections that the first process passes, and reports to
-it."""
+"""Runs an extra API process, which the main API process starts under load (see `api.operator.extras`).
+
+The extra process serves the connections that the main process passes to it, and sends its metrics to the main process.
+"""
 
 import math
 import os
@@ -39,16 +41,17 @@ from cluster.rpc.streams import Connection
 from cluster.tasks import move_on_after_running
 
 _START_S = 30.0
-"""A process that has not reached the metadata by then ends."""
+"""The startup timeout. An extra process exits if it has not reached the metadata members within this time."""
 
 _DISKS_S = 3.0
-"""How long a start waits for chunk daemons that do not respond."""
+"""How long startup waits for chunk daemons that do not respond."""
 
 _log = get_logger("api")
 
 
 async def run_extra(number: int, channel_fd: int, link_fd: int) -> RoleExit:
-    """Serve until the first process closes the channel of connections, then complete open requests."""
+    """Serve until the main API process closes the socket over which it passes connections, then finish the open
+    requests."""
     structlog.contextvars.bind_contextvars(extra=number)
     with closing(Connection(socket.socket(fileno=link_fd))) as link:
         try:
@@ -67,7 +70,10 @@ async def run_extra(number: int, channel_fd: int, link_fd: int) -> RoleExit:
 
 
 class _Channel(Listener):
-    """The connections from the first process. `stop` is called after the last one."""
+    """A listener that receives its client connections from the main API process, as file descriptors.
+
+    It calls `stop` when the main process closes the socket.
+    """
 
     public_tls: ssl.SSLContext | None = None
 
@@ -89,7 +95,8 @@ class _Channel(Listener):
 
 
 class _Question:
-    """The wish for the node's metrics, which the next report carries if it is `due`."""
+    """A request for the metrics of the entire node. If `due` is set, the next report to the main process includes
+    it."""
 
     def __init__(self) -> None:
         self.due, self.answered = trio.Event(), trio.Event()
@@ -97,7 +104,10 @@ class _Question:
 
 
 class _Extra:
-    """Raises Refused (BadKeys)."""
+    """The state and main loop of an extra API process.
+
+    The constructor raises Refused (BadKeys) if the TLS certificate or a key is invalid.
+    """
 
     def __init__(self, setup: Setup, channel: socket.socket, link: Connection) -> None:
         config, node = setup.config, setup.node
@@ -123,7 +133,8 @@ class _Extra:
             with trio.move_on_after(_DISKS_S):
                 await nodes.wait_answered()
             services.cancel_scope.deadline = math.inf
-            nodes.traced.unpark_all()  # a trace may be running, and the first status came before any relay was usable
+            # A trace may be running, and the first status arrived before any relay was usable.
+            nodes.traced.unpark_all()
             services.start_soon(allow_idling, config)
             services.start_soon(run_workers, [apps.key_uses.worker()], config.timings, nodes.workers)
             services.start_soon(apps.limit_requests)
@@ -135,7 +146,7 @@ class _Extra:
             await serve("own", *port, stopping=self._stopping, graceful_s=GRACEFUL_SHARE * config.timings.shutdown_s)
             await apps.writer.finish()
             with move_on_after_running(1), suppress(TrilithError):
-                await self._read_metrics()  # hands over the last counts
+                await self._read_metrics()  # sends the final counters to the main process
                 await apps.key_uses.report()
             services.cancel_scope.cancel()
 
@@ -144,7 +155,10 @@ class _Extra:
             begin_shutdown(self._stopping, self._config.timings.shutdown_s)
 
     async def _note_signals(self) -> None:
-        """The first process acts on a signal, because connections may be on their way."""
+        """Record SIGTERM and SIGINT without stopping.
+
+        The main process coordinates the shutdown, because it may still be passing connections to this process.
+        """
         with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
             async for _ in signals:
                 self._is_terminated = True
@@ -153,8 +167,9 @@ class _Extra:
         self._loop_cpu_s = time.thread_time()
         certificate, key = self._public_files
         while True:
-            if self._channel.public_tls is None and os.path.exists(certificate):  # noqa: ASYNC240 - as in a handshake
-                with suppress(Refused):  # the first process keeps the connections of that port
+            # A TLS handshake makes the same blocking check.
+            if self._channel.public_tls is None and os.path.exists(certificate):  # noqa: ASYNC240
+                with suppress(Refused):  # without the certificate, the main process serves the public port itself
                     self._channel.public_tls = Certificate(certificate, key).context
             self._asked, asked = _Question(), self._asked
             with suppress(trio.BrokenResourceError):
@@ -168,7 +183,7 @@ class _Extra:
                 await self._asked.due.wait()
 
     async def _read_metrics(self) -> dict[str, ProcessMetrics | None]:
-        """Report at once, and return the metrics of the whole node."""
+        """Send a report to the main process immediately, and return the metrics of the entire node from its reply."""
         (asked := self._asked).due.set()
         with move_on_after_running(TIMEOUT_S):
             await asked.answered.wait()
@@ -193,7 +208,7 @@ class _Extra:
 
 
 def _compose(setup: Setup) -> Apps:
-    """The parts of an API process that clients and nodes cannot tell from the first process."""
+    """Build the components of an extra process, so that clients and other nodes see it as the main API process."""
     config, name = setup.config, setup.node.name
     apps = compose(config, name, load_identity(config, name), setup.credentials, setup.cluster_key)
     apps.nodes.is_extra = True

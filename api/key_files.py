@@ -1,6 +1,6 @@
 """Reloads the root key and the cluster keys when their files are replaced while the process runs.
 
-The root key's access key changes only at a start.
+Only the secret of the root key is reloaded. A new access key ID for the root key needs a restart.
 """
 
 import time
@@ -21,7 +21,7 @@ from cluster.log import get_logger
 from cluster.sealing import Sealer
 
 CHECK_S = 2.0
-"""How often the files are checked."""
+"""The interval between checks of the key files."""
 
 _log = get_logger("access")
 
@@ -31,7 +31,7 @@ class KeyUpdates:
 
     def __init__(self, config: Config, name: str, keyring: Keyring, sealer: Sealer, cursors: Cursors) -> None:
         self._config = config
-        self.name = name  # of its note for commands
+        self.name = name  # the name under which this process records the key versions that it has loaded
         self._keyring = keyring
         self._sealer = sealer
         self._cursors = cursors
@@ -39,13 +39,13 @@ class KeyUpdates:
         self._noted: Versions = ()
 
     async def run(self, states: WorkerStates, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Watch the key files until cancelled.
+        """Watch the key files and reload them when they change, until cancelled.
 
-        Reports that it has started after the first attempt to read them. If a file is missing or invalid, the present
-        keys stay in use.
+        The task counts as started after the first attempt to read the files. If a file is missing or invalid, the
+        current keys stay in use.
         """
         await self._note(())
-        with suppress(Refused):  # the worker retries at once
+        with suppress(Refused):  # the worker below retries immediately
             await self._step()
         task_status.started()
         worker = Worker("key_files", self._step, CHECK_S, log=partial(_log.warning, "keys_not_replaced"))
@@ -68,7 +68,10 @@ class KeyUpdates:
         return CHECK_S
 
     async def _try_again(self, access_key: str) -> None:
-        """Keep a secret in the status until the cluster key decrypts it, or its access key is removed."""
+        """Retry to decrypt the secret of an access key.
+
+        The status keeps reporting the failure until the cluster key decrypts the secret, or the access key is removed.
+        """
         try:
             await self._keyring.find(access_key, deadline=trio.current_time() + CHECK_S)
         except TrilithError as error:
@@ -79,7 +82,7 @@ class KeyUpdates:
     async def _note(self, used: Versions) -> None:
         try:
             await trio.to_thread.run_sync(note_loaded, self._config, self.name, used)
-        except OSError as error:  # the process can serve, but commands that replace keys wait for this note
+        except OSError as error:  # the process can still serve, but commands that rotate keys wait for this record
             _log.warning("key_versions_not_noted", reason=str(error))
 
 

@@ -1,4 +1,5 @@
-"""Runs one API process: opens its sockets, starts its services, makes the default bucket, and shuts down in order."""
+"""Runs one API process: opens its sockets, starts its services, creates the default bucket, and shuts down
+gracefully."""
 
 import math
 import os
@@ -48,21 +49,22 @@ from metaraft.protocol.model import DEFAULT_BUCKET, Replicated
 _log = get_logger("api")
 
 GRACEFUL_SHARE = 0.6
-"""Share of `shutdown_s` for requests in progress; the rest is for closing connections."""
+"""The fraction of `shutdown_s` in which open requests may finish. The remaining time is for closing connections."""
 
 
 @dataclass(frozen=True, slots=True)
 class Ports:
-    """The two listening sockets."""
+    """The listening sockets of the object port and the operator port."""
 
     object: socket.socket
     operator: socket.socket
 
 
 def open_ports(config: Config, node: ApiConfig, *, shared: bool) -> Ports:
-    """Bind both ports. `shared` is true if another process keeps the same ports bound for this one.
+    """Bind the object port and the operator port. `shared` is true if another process also binds these ports.
 
-    Raises Refused or Unavailable (TakingOver), and then leaves no socket open.
+    Raises Refused if an address is not allowed or cannot be bound, and Unavailable (TakingOver) if a takeover of
+    MinIO's drives is unfinished. No socket stays open after an error.
     """
 
     def shares(which: Callable[[ApiConfig], str]) -> bool:
@@ -95,7 +97,7 @@ async def run_role(
         nonlocal restarts
         with trio.open_signal_receiver(signal.SIGURG) as requests:
             task_status.started()
-            if was_restarted() and is_outdated(config):  # the request came while this process was starting
+            if was_restarted() and is_outdated(config):  # a restart was requested while this process was starting
                 keep_ports()
                 restart_if_kept()
             await anext(requests)
@@ -123,7 +125,7 @@ async def run_api(
     ports: Ports,
     stopping: trio.Event,
 ) -> RoleExit:
-    """Serve on both ports until `stopping` or new settings, then complete open requests."""
+    """Serve on both ports until `stopping` is set or the settings change, then finish the open requests."""
     apps = compose(config, node.name, me, credentials, cluster_key)
     code, workers, parent = RoleExit.DONE, apps.nodes.workers, os.getppid()
     workers.joining = joining_address(config)
@@ -134,7 +136,7 @@ async def run_api(
     async def follow_load() -> None:
         nonlocal extras
         cores = await wait_until_busy(apps.connections)
-        from api.operator.extras.counts import Counts  # a server at rest saves their memory
+        from api.operator.extras.counts import Counts  # imported late to save memory on an idle server
         from api.operator.extras.pool import Pool
 
         if not stopping.is_set():
@@ -151,7 +153,8 @@ async def run_api(
         begin_shutdown(stopping, config.timings.shutdown_s)
 
     apps.process.ports |= {"object": ports.object.getsockname()[1], "operator": ports.operator.getsockname()[1]}
-    scheme = "http" if tls is None else "https"  # a stop during the start closes the ports, so they are read first
+    # Read the addresses now, because a shutdown during startup closes the ports.
+    scheme = "http" if tls is None else "https"
     object_url, operator_url = (f"{scheme}://{address_of(port)}" for port in (ports.object, ports.operator))
     async with trio.open_nursery() as services:
         await start_services(services, apps, config, me)
@@ -177,7 +180,7 @@ async def run_api(
             await stopping.wait()
             if extras is not None:
                 serving.start_soon(extras.aclose)
-            if code == RoleExit.DONE and os.getppid() == parent:  # otherwise the supervisor has crashed
+            if code == RoleExit.DONE and os.getppid() == parent:  # the parent differs if the supervisor has crashed
                 await publish_workers(apps.nodes, is_last=True)
         await apps.writer.finish()
         services.cancel_scope.cancel()
@@ -185,11 +188,12 @@ async def run_api(
 
 
 async def _prepare_restart(config: Config, apps: Apps) -> None:
-    """Return when this process is to restart with changed settings."""
+    """Wait until the settings have changed and it is this process's turn to restart."""
     await wait_until_outdated(config, apps.nodes.workers)
     await wait_for_turn(config, apps.nodes)
     _log.info("stopping", reason="the settings have changed")
-    if os.environ.get(EXTRAS_VARIABLE):  # no other process could take the new connections of a single server
+    # A single server keeps its ports open, because no other process accepts its connections.
+    if os.environ.get(EXTRAS_VARIABLE):
         keep_ports()
 
 
@@ -201,7 +205,8 @@ async def _start_periodic_work(services: trio.Nursery, apps: Apps, config: Confi
     for sampler in (apps.traffic, apps.events):
         services.start_soon(sampler.run)
     if config.alerts.webhook:
-        from api.operator.alerts.announcer import announce  # a cluster without a webhook saves its memory
+        # Imported late to save memory in a cluster without a webhook.
+        from api.operator.alerts.announcer import announce
 
         services.start_soon(announce, config, apps.nodes, apps.status.read, apps.process.bucket_made)
     services.start_soon(apps.limit_requests)
@@ -209,7 +214,10 @@ async def _start_periodic_work(services: trio.Nursery, apps: Apps, config: Confi
 
 
 async def _note_healthy(apps: Apps) -> None:
-    """Let the next API process restart, once this one has reached the metadata and listens on all its ports."""
+    """Set the phase to `serving` once this process has reached the metadata and listens on all its ports.
+
+    In a rolling restart, this allows the next API process to restart.
+    """
     await apps.process.bucket_made.wait()
     workers = apps.nodes.workers
     while workers.phase == "starting":
@@ -219,13 +227,16 @@ async def _note_healthy(apps: Apps) -> None:
 
 
 async def _close_unused_ports() -> None:
-    """Close the ports from before a restart that this process has not opened again. That needs no quorum."""
-    await trio.sleep(STEADY_S)  # the ports for other machines open meanwhile
+    """Close the sockets inherited from before a restart that this process has not reused. Works without a quorum."""
+    await trio.sleep(STEADY_S)  # leaves time to reopen the public ports
     close_unused()
 
 
 async def start_services(nursery: trio.Nursery, apps: Apps, config: Config, me: NodeIdentity) -> None:
-    """Start all that requests rely on. That excludes the ports, the reloading of key files, and periodic samples."""
+    """Start the services that requests depend on.
+
+    Does not start the listeners, the reloading of key files, or the periodic sampling of metrics.
+    """
     await nursery.start(apps.meta.run)
     if not apps.nodes.is_extra:
         await nursery.start(HostSync(config, apps.meta, me).run, apps.nodes.workers)
@@ -242,14 +253,16 @@ async def start_services(nursery: trio.Nursery, apps: Apps, config: Config, me: 
 
 
 async def _make_default_bucket(apps: Apps, config: Config) -> float:
-    """Make the bucket `default` if it does not exist. The step is not repeated after it has succeeded."""
+    """Create the bucket `default` if it does not exist. Return infinity, so that the worker does not run again."""
     buckets, deadline = apps.operations.buckets, trio.current_time() + config.timings.metadata_deadline_s
     call = Call(Principal(apps.keyring.root, "root"), deadline, next(apps.ids))
     found = None
     with suppress_refused("NoSuchBucket"):
         found = await buckets.find(DEFAULT_BUCKET, call)
-    if found is None and not (began_as_server(config) or apps.nodes.is_extra):  # MinIO starts without a bucket
-        with suppress_refused("BucketAlreadyExists"):  # replicas, because the disks for a coding are not known yet
+    # A server starts without a bucket, as MinIO does.
+    if found is None and not (began_as_server(config) or apps.nodes.is_extra):
+        # Uses replicas, because the disks available for erasure coding are not known yet.
+        with suppress_refused("BucketAlreadyExists"):
             await buckets.create(DEFAULT_BUCKET, call, Replicated(config.copies))
     apps.process.bucket_made.set()
     return math.inf

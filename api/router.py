@@ -1,18 +1,19 @@
-"""Routes each request to the S3 or the native dialect by its authentication.
+"""Routes each request to the S3 API or the REST API, based on how the request is authenticated.
 
-The path does not decide, so a bucket may have any name that S3 allows. Requests of IAM and STS are forms without a
-path. MinIO's admin API recognizes its own calls.
+The path does not decide the route, so a bucket may have any name that S3 allows. IAM and STS requests are recognized as
+forms without a path. MinIO's admin API recognizes its own requests.
 
-`Authorization: Bearer`, `Basic` or `Trilith` selects the native dialect. Everything else goes to S3: requests with an
-AWS signature in the header or the query (even an incomplete one), forms, preflights, and all requests to a host that
-names a bucket.
+`Authorization: Bearer`, `Basic` or `Trilith` selects the REST API. Everything else goes to the S3 API: requests with an
+AWS signature in the header or the query (even an incomplete signature), forms, CORS preflights, and all requests whose
+host name contains a bucket.
+
 There is one exception. Clients such as wget send a password only after a 401 with a challenge (RFC 9110 11.6.1). So a
-request without credentials goes to the native dialect if it has one of that dialect's paths and methods.
+request without credentials goes to the REST API if its path and method exist in that API.
 
-Transactions belong to the native dialect however they are authenticated. No bucket can have their path.
+Transactions always go to the REST API, regardless of their authentication. Their path is not a valid bucket name.
 
-A request to the host of a website goes to that website, unless it has a signature. A request with the
-token of a link goes to `api.protocols.s3.visits`.
+An unsigned request for the host name of a website goes to that website. A request with the token of a shared link goes
+to `api.protocols.s3.visits`.
 """
 
 from collections.abc import Awaitable, Mapping
@@ -35,24 +36,28 @@ _NATIVE_SCHEMES = frozenset({"basic", "bearer", "trilith"})
 _LINK = f"{PARAMETER}=".encode()
 
 _NATIVE_PATHS = frozenset({b"objects", b"buckets"})
-"""First segments of the native dialect's paths."""
+"""The first path segments of the REST API's routes."""
 
 _CUT_HEAD_CODES = frozenset({"RequestHeadTooLarge", "RequestTargetTooLong"})
-"""Errors for a head that was not read to its end. S3 SDKs put their credentials at the end, so such errors go to S3."""
+"""The error codes for a request whose headers were not read completely.
+
+These errors use the S3 format, because S3 SDKs send their credentials last, so the credentials may be in the unread
+part.
+"""
 
 
 class Dialect(Protocol):
-    """What the router needs of a dialect."""
+    """The interface that the router requires of each protocol, such as the S3 API or the REST API."""
 
     def handle(self, request: Request) -> Awaitable[Response]:
-        """The response to a request."""
+        """Handle a request and return the response."""
 
     def error(self, error: TrilithError, request_id: str, method: str, path: bytes) -> Response:
-        """The response that stands for an error."""
+        """Return the response for an error, in the format of this protocol."""
 
 
 class Router:
-    """Serves all dialects on one port."""
+    """Dispatches each request on the object port to the protocol that it belongs to."""
 
     def __init__(
         self,
@@ -73,28 +78,31 @@ class Router:
         self._domains = domains
 
     def handle(self, request: Request) -> Awaitable[Response]:
-        """The response to a request."""
+        """Pass a request to the protocol that it belongs to, and return the response."""
         return self._dialect(request.method, request.path, request.query, request.headers).handle(request)
 
     def error(self, error: TrilithError, request_id: str, scope: HTTPScope) -> Response:
-        """The response to a request that failed outside of its dialect, in the format of that dialect."""
+        """Return the error response for a request that failed outside its handler, in the format of its protocol."""
         method, path, headers = scope["method"], scope["raw_path"], _headers(scope)
         is_cut = error.code in _CUT_HEAD_CODES and "authorization" not in headers
         dialect = self.s3 if is_cut else self._dialect(method, path, scope["query_string"], headers)
         return dialect.error(error, request_id, method, path)
 
     def is_s3(self, scope: HTTPScope) -> bool:
-        """Whether a request belongs to S3 or a website whatever its path: by its host or signature, or as preflight."""
+        """Return whether a request goes to the S3 API or a website regardless of its path.
+
+        That is the case if its host name contains a bucket or a website, if it is signed, or if it is a CORS preflight.
+        """
         headers = _headers(scope)
         is_preflight = scope["method"] == "OPTIONS" and "origin" in headers
         return is_preflight or self._is_s3(scope["query_string"], headers) or self.names_website(headers)
 
     def is_of_bucket(self, headers: Mapping[str, str]) -> bool:
-        """Whether the host of a request stands for one bucket, or for its website."""
+        """Return whether the Host header addresses a single bucket, in virtual-hosted style or as a website."""
         return self._names_bucket(headers) or self.names_website(headers)
 
     def names_website(self, headers: Mapping[str, str]) -> bool:
-        """Whether the request's `Host` header has a name under which a bucket is served as a website."""
+        """Return whether the Host header is a name under which a bucket is served as a website."""
         return self._website.bucket_of(headers.get("host", "")) is not None
 
     def _is_s3(self, query: bytes, headers: Mapping[str, str]) -> bool:
@@ -122,7 +130,7 @@ class Router:
 
 
 def _is_challenged(method: str, path: bytes, headers: Mapping[str, str]) -> bool:
-    """Whether the native dialect challenges a request that has no credentials."""
+    """Return whether the REST API should answer this request with a 401 challenge if it has no credentials."""
     first, _, rest = path[1:].partition(b"/")
     if first not in _NATIVE_PATHS:
         return False
@@ -138,5 +146,5 @@ def _is_challenged(method: str, path: bytes, headers: Mapping[str, str]) -> bool
 
 
 def _headers(scope: HTTPScope) -> dict[str, str]:
-    """Headers by name, of a request that may be incomplete or malformed."""
+    """Return the request's headers as a dictionary. Also works for an incomplete or malformed request."""
     return {name.decode("latin-1"): value.decode("latin-1") for name, value in scope["headers"]}

@@ -1,1 +1,2 @@
-"""What every process needs to serve and to call HTTP, and to run background work. It knows nothing about objects."""
+"""The infrastructure for serving HTTP, making HTTP requests and running background work. It does not depend on objects
+or buckets."""

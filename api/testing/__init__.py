@@ -1,1 +1,2 @@
-"""The server of the pytest plugin (`pytest_trilith.py`): all roles in one process, and an empty store for each test."""
+"""The server behind the pytest plugin (`pytest_trilith.py`). It runs all roles in one process, and provides an empty
+store for each test."""

@@ -1,7 +1,8 @@
-"""The server of the pytest plugin. For each line on standard input, it replaces its store by an empty one.
+"""The server behind the pytest plugin. For each line on standard input, it replaces its store with an empty store.
 
 All roles run in this process, and each store has a new folder. So nothing outlives a test, not even a locked object.
-Only the ports and the root key stay. The next store starts while a test runs, and then waits for the ports.
+Only the ports and the root key stay the same. The next store starts while a test is running, and then waits for the
+ports.
 """
 
 import gc
@@ -57,14 +58,14 @@ from metaraft.server.member import Member
 from metaraft.storage.member_folder import prepare
 
 _START_S = 120
-"""A store that is not ready by then has failed."""
+"""The startup timeout of a store."""
 
 _STEWARD_AFTER_S = 0.3
-"""Most tests end before they need background work."""
+"""The delay before a store's steward starts. Most tests finish before they need any background work."""
 
 
 def main(*, like_minio: bool) -> None:
-    """Serve until standard input ends, or has anything but empty lines. Print the URLs and keys for each store."""
+    """Serve stores until standard input closes or contains a non-empty line. Prints the URLs and keys of each store."""
     signal.alarm(_START_S)
     _make_stores_cheap()
     configure("api", "api-1")
@@ -76,20 +77,25 @@ def main(*, like_minio: bool) -> None:
     gc.freeze()
     gc.set_threshold(20_000, 20, 50)
     gc.enable()
-    is_short = len(os.fsencode(tempfile.gettempdir())) < UNIX_PATH_BYTES_MAX - 40  # the sockets lie below it
+    # The paths of the Unix sockets inside it have a length limit.
+    is_short = len(os.fsencode(tempfile.gettempdir())) < UNIX_PATH_BYTES_MAX - 40
     with tempfile.TemporaryDirectory(prefix="trilith-", dir=None if is_short else "/tmp") as parent:  # noqa: S108
         trio.run(_run_stores, (_config(f"{parent}/{number}", like_minio=like_minio) for number in count()), key, ports)
 
 
 def _make_stores_cheap() -> None:
-    """No store outlives its process, so nothing is synced. All stores share one reading of the machine's limits."""
+    """Speed up the creation of stores by disabling fsync and caching the machine's resource limits.
+
+    Syncing is unnecessary, because no store outlives its process.
+    """
     vars(machine).update(cores=cache(machine.cores), memory_limit=cache(machine.memory_limit))
     os.fsync = os.fdatasync = lambda fd: None
     vars(lmdb).update(open=partial(lmdb.open, sync=False))
 
 
 class _ScratchDisk(Disk):
-    """Makes each of the 256 folders of chunks only for its first file. Making them all takes 40 ms (measured)."""
+    """A disk that creates each of the 256 chunk directories only when it gets its first file. Creating all of them
+    takes 40 ms (measured)."""
 
     def make_new_directory(self, directory: StrPath) -> None:
         if not re.search(r"/[0-9a-f]{2}$", os.fspath(directory)):
@@ -100,7 +106,7 @@ class _ScratchDisk(Disk):
         super().rename(source, target)
 
     def sync_filesystem(self, path: Path) -> None:
-        """Does nothing, because it would wait for the files of other programs."""
+        """Do nothing, because syncing the file system would wait for the files of other programs."""
 
 
 def _new_chunk_store(config: Config, node: ChunkdConfig) -> Store:
@@ -137,14 +143,14 @@ def _config(folder: str, *, like_minio: bool) -> Config:
 
 
 class _NoWait(random.Random):
-    """Draws the election timeouts of a member that has no rival."""
+    """A random source that makes the election timeout zero, for a member that is the only candidate."""
 
     def uniform(self, a: float, b: float) -> float:
         return 0.0
 
 
 async def _run_stores(configs: Iterator[Config], key: identity.Credentials, ports: Ports) -> None:
-    """Serve one store after the other, until the end of the input."""
+    """Serve one empty store after another, until standard input closes."""
     turn = trio.Lock()
 
     async def run_next() -> None:
@@ -167,7 +173,8 @@ async def _run_stores(configs: Iterator[Config], key: identity.Credentials, port
 
 @asynccontextmanager
 async def _new_store(config: Config, key: identity.Credentials) -> AsyncIterator[tuple[trio.Nursery, Apps]]:
-    """An empty store that takes writes, and the nursery of its services. It has no ports yet."""
+    """Start an empty store that accepts writes, and yield the nursery of its services and its components. The store has
+    no ports yet."""
     (node,), (disk,) = config.member, config.chunkd
     me, key_file = partial(identity.NodeIdentity, config.cluster_id), config.path(config.identity.cluster_key)
     config.path(config.run).mkdir(mode=0o700, parents=True)
@@ -196,7 +203,7 @@ def _announce(key: identity.Credentials, ports: Ports) -> None:
 
 
 async def _wait_for_line() -> bool:
-    """Returns False at the end of the input."""
+    """Wait for the next empty line on standard input. Return False if the input is closed or contains anything else."""
     await trio.lowlevel.wait_readable(0)
     signal.alarm(_START_S)
     return os.read(0, 1) == b"\n"
@@ -207,9 +214,10 @@ def _was_used(apps: Apps) -> bool:
 
 
 async def _wait_until_empty(apps: Apps, config: Config) -> None:
-    """Wait until the store takes writes, and has no bucket."""
+    """Wait until the store accepts writes, and delete its default bucket."""
     await apps.process.bucket_made.wait()
-    while not all(one.registered and one.status for one in apps.nodes.status()):  # noqa: ASYNC110 - it has no event
+    # There is no event to wait for.
+    while not all(one.registered and one.status for one in apps.nodes.status()):  # noqa: ASYNC110
         await trio.sleep(0.001)
     if not began_as_server(config):
         call = Call(Principal(apps.keyring.root, "root"), trio.current_time() + _START_S, next(apps.ids))
@@ -217,7 +225,8 @@ async def _wait_until_empty(apps: Apps, config: Config) -> None:
 
 
 async def _open_ports(nursery: trio.Nursery, apps: Apps, ports: Ports) -> None:
-    """Serve on duplicates of the sockets. A server closes its sockets, and the next store needs the same ports."""
+    """Start serving on duplicates of the listening sockets. A server closes its sockets, and the next store needs the
+    same ports."""
     apps.process.ports |= {"object": ports.object.getsockname()[1], "operator": ports.operator.getsockname()[1]}
     start = partial(nursery.start, partial(serve, ids=apps.ids, stopping=trio.Event(), graceful_s=0))
     await start("own", apps.object, [Listener(ports.object.dup())], apps.connections)

@@ -1,5 +1,7 @@
-"""Compiles each generated method of a dataclass at its first call. That saves a sixth of the time of all imports, and
-slows each call, so it suits only a server for tests."""
+"""Compiles each generated method of a dataclass only when it is first called.
+
+This saves a sixth of the total import time, but slows down every call, so it is only suitable for a test server.
+"""
 
 import dataclasses
 import sys
@@ -10,7 +12,10 @@ from typing import Any
 
 
 def compile_methods_lazily() -> None:
-    """Applies to later classes. This uses a private class of Python 3.13, and does nothing in other versions."""
+    """Make all dataclasses that are defined from now on compile their generated methods on first use.
+
+    This relies on a private class of Python 3.13, and does nothing in other versions.
+    """
     if sys.version_info[:2] != (3, 13):
         return
     builder_class = vars(dataclasses)["_FuncBuilder"]
@@ -24,7 +29,8 @@ def compile_methods_lazily() -> None:
             add_now(single, holder)
             return vars(holder)[name]
 
-        return lambda *values, **named: compiled()(*values, **named)  # noqa: PLW0108 - not before the first call
+        # The lambda delays compilation until the first call.
+        return lambda *values, **named: compiled()(*values, **named)  # noqa: PLW0108
 
     def add_later(builder: Any, cls: type) -> None:
         for name, source in zip(builder.names, builder.src, strict=True):

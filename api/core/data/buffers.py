@@ -1,21 +1,23 @@
-"""One process-wide pool of transfer memory: chunk buffers of uploads, pieces of downloads.
+"""The process-wide pool of transfer memory, which provides chunk buffers for uploads and piece buffers for downloads.
 
 Rules:
-* The lent memory never exceeds `limits.transfer_memory_bytes_max`. A task waits for memory while its queue advances,
-  but not without end, and then gets Unavailable (SlowDown). Callers share the pool, and each part of it, by the rules
-  of `cluster.fairness`.
-* Whole-chunk buffers have the size of their chunk, with its parity. A task that holds one needs no more memory to
-  finish. All sizes wait in one queue, and the other buffers together leave room for the largest size.
-* First buffers take an upload's first bytes, so that a slow client does not hold 8 MiB for them.
-* A download needs at least one small buffer. It gets piece buffers while memory is plentiful. Together they leave room
-  for first buffers, because a copy is a download that waits for an upload. So there is no deadlock.
-* A slow transfer gives up its buffer when others wait (`api.core.data.receiver`, `api.core.data.download`).
-* A download gets memory to fetch ahead only while half of the pool stays free.
 
-Buffers are memory mappings. They are reused, because page faults make a fresh one up to ten times as expensive
-(measured). A mapping that was not needed between two calls of `trim` is unmapped, which returns its memory to the
-system whatever the allocator does. Whole-chunk buffers are shared memory, so the chunk daemons of this host can write
-to disk straight from them.
+* The lent memory never exceeds `limits.transfer_memory_bytes_max`. A task keeps waiting for memory while its queue
+  advances, up to a time limit, and then gets Unavailable (SlowDown). Callers share the pool, and each kind of buffer,
+  by the rules of `cluster.fairness`.
+* A whole-chunk buffer has the size of a chunk including its parity. A task that holds such a buffer needs no more
+  memory to finish. Requests for all chunk sizes wait in one queue, and the other kinds of buffers together leave enough
+  memory for the largest size.
+* A first buffer is a small buffer for the first bytes of an upload, so that a slow client does not hold 8 MiB for them.
+* A download needs at least one small buffer, and gets piece buffers while memory is plentiful. Download buffers always
+  leave memory for first buffers, because a copy is a download that waits for an upload. This prevents a deadlock.
+* A slow transfer releases its buffer when other tasks are waiting (`api.core.data.receiver`, `api.core.data.download`).
+* A download gets memory for prefetching only while half of the pool stays free.
+
+Buffers are memory mappings. They are reused, because page faults make a fresh mapping up to ten times as expensive
+(measured). A mapping that was unused between two calls of `trim` is unmapped, which returns its memory to the system
+regardless of the allocator. Whole-chunk buffers are shared memory, so the chunk daemons of this host can write to disk
+directly from them.
 """
 
 import mmap
@@ -32,26 +34,26 @@ from cluster.memory import memory_budget
 from cluster.rpc.shared_memory import SharedMemory
 
 SMALL_BYTES = 256 * KIB
-"""Size of a small buffer: enough for a slow client, or for an object of a few blocks (not measured)."""
+"""The size of a small buffer. It is enough for a slow client, or for an object of a few blocks (not measured)."""
 
 PIECE_BYTES = MIB
-"""Size of a piece buffer, and of what a daemon sends at once.
+"""The size of a piece buffer for downloads, which is also the amount that a chunk daemon sends in one message.
 
-A byte costs a quarter of what it does in a small buffer (measured).
+Transferring a byte through a piece buffer costs a quarter as much as through a small buffer (measured).
 """
 
 HELD_S = 2.0
-"""For how long a client may keep one buffer in use while others wait for one (not measured)."""
+"""How long a client may keep a buffer while other tasks are waiting for one (not measured)."""
 
 TRIM_S = 10.0
-"""Interval of `BufferPool.trim`."""
+"""The interval between calls of `BufferPool.trim`."""
 
 
 class Buffer:
-    """A reference-counted loan of memory: `view` is valid until its last user has released it.
+    """A reference-counted buffer borrowed from the pool. `view` is valid until the last reference is released.
 
-    The task that acquired the buffer is the first user; `keep` adds one. New memory is mapped at the first use of
-    `view`, so a loan that never uses `view` can account for bytes that are held elsewhere.
+    The task that acquired the buffer holds the first reference, and `keep` adds another. New memory is mapped on the
+    first use of `view`. So a buffer whose `view` is never used can account for memory that is allocated elsewhere.
     """
 
     __slots__ = ("_kind", "_memory", "_pool", "_reusable", "_users", "_view", "caller", "size")
@@ -68,7 +70,7 @@ class Buffer:
 
     @property
     def view(self) -> memoryview:
-        """The memory; its initial contents are undefined."""
+        """The buffer's memory. Its initial contents are undefined."""
         if self._view is None:
             self._memory = self._memory or self._kind.map()
             self._view = memoryview(self._memory)
@@ -76,11 +78,12 @@ class Buffer:
 
     @property
     def is_wanted(self) -> bool:
-        """Whether tasks wait for a buffer of this kind."""
+        """Whether other tasks are waiting for a buffer of this kind."""
         return self._kind.waiting.length > 0
 
     async def prepare(self) -> None:
-        """Prepare a whole-chunk buffer for its first use. Fresh memory takes some milliseconds, so a thread does it."""
+        """Back a fresh whole-chunk buffer with huge pages before its first use. This takes a few milliseconds, so it
+        runs in a thread."""
         is_fresh = self._memory is None
         memory = self.view.obj
         if is_fresh and isinstance(memory, SharedMemory):
@@ -88,23 +91,25 @@ class Buffer:
 
     @property
     def file(self) -> int | None:
-        """The descriptor of the memory, if other processes can map it."""
+        """The file descriptor of the buffer if it is shared memory that other processes can map, and otherwise None."""
         return self._memory.file if isinstance(self._memory, SharedMemory) else None
 
     def keep_contents(self) -> None:
-        """Never reuse this memory after the last release, because another process may still read it."""
+        """Prevent the pool from reusing this shared memory after the last release, because another process may still be
+        reading it."""
         if self.file is not None:
             self._reusable = False
 
     def keep(self) -> "Buffer":
-        """Add a user."""
-        assert self._users > 0, "a returned buffer is used again"
+        """Add a reference to the buffer, and return the buffer."""
+        assert self._users > 0, "a buffer was used after it had been returned to the pool"
         self._users += 1
         return self
 
     def release(self) -> None:
-        """Remove a user, which must not touch `view` afterwards. The last release returns the memory to the pool."""
-        assert self._users > 0, "a buffer is released more often than it was kept"
+        """Drop one reference, whose holder must not use `view` afterwards. The last release returns the memory to the
+        pool."""
+        assert self._users > 0, "a buffer was released more often than it was acquired"
         self._users -= 1
         if not self._users:
             memory, self._memory, self._view = self._memory, None, None
@@ -112,7 +117,7 @@ class Buffer:
 
 
 class _Loan:
-    """The place of a task in a queue. It has the `buffer` once it is `granted`."""
+    """A task's queued request for a buffer. `buffer` is set when the `granted` event fires."""
 
     def __init__(self, kind: "_Kind") -> None:
         self.kind = kind
@@ -121,13 +126,15 @@ class _Loan:
 
 
 class _Queue(FairQueue[_Loan]):
-    """Tasks that wait for memory. `served_at` is when the last one got some."""
+    """The queue of tasks that are waiting for memory. `served_at` is when a task in the queue last received a
+    buffer."""
 
     served_at = -inf
 
 
 class _Kind:
-    """The buffers of one size and purpose: bytes that may be lent, unused mappings, waiting tasks."""
+    """The state of the buffers of one size and purpose: their memory limit, their unused mappings and their waiting
+    tasks."""
 
     def __init__(self, size: int, waiting: _Queue, bytes_max: int = 0, *, is_whole: bool = False) -> None:
         self.size = size
@@ -135,7 +142,7 @@ class _Kind:
         self.bytes_max = bytes_max
         self.lent = 0
         self.spare: list[mmap.mmap] = []
-        self.unused = 0  # how many mappings at the start of `spare` were not needed since the last trim
+        self.unused = 0  # the number of mappings at the start of `spare` that were unused since the last trim
         self.held: dict[str, int] = {}  # bytes by caller
         self.waiting = waiting
 
@@ -151,15 +158,19 @@ class _Kind:
 
 
 class BufferPool:
-    """The pool of one process, for one trio run. Raises Refused (BadConfig) if the limit is too small.
+    """The pool of transfer buffers of one process. It must be used within a single trio run.
 
-    `on_shortage` is called each time a task is about to wait for a whole-chunk buffer. It may release buffers.
+    `on_shortage` is called whenever a task is about to wait for a whole-chunk buffer, and may release buffers. The
+    constructor raises Refused (BadConfig) if the memory limit is too small.
     """
 
     def __init__(self, limits: Limits, *, wait_s: float) -> None:
         total = memory_budget.transfer_memory_bytes_max(limits)
         if total < 2 * CHUNK_BYTES:
-            text = f"limits.transfer_memory_bytes_max is {total}; it must be at least two chunks, {2 * CHUNK_BYTES}"
+            text = (
+                f"limits.transfer_memory_bytes_max is {total}; it must be at least {2 * CHUNK_BYTES} bytes, "
+                "the size of two chunks"
+            )
             raise Refused("BadConfig", text)
         self._wait_s = wait_s
         self.bytes_max = total
@@ -171,38 +182,46 @@ class BufferPool:
         self._whole_queue = _Queue(self._held)
         self._kinds = [self._first, self._small, self._piece]
         self._queues = (self._whole_queue, self._small.waiting, self._first.waiting, self._piece.waiting)
-        self._partial_bytes_max = total  # of all buffers but the whole-chunk ones
+        self._partial_bytes_max = total  # the limit for all buffers other than whole-chunk buffers
         self._leave_room(max(total // 8, min(2 * CHUNK_BYTES, total * 2 // 3)))
         self.on_shortage: Callable[[], None] = lambda: None
         self.lent_bytes = 0
 
     @property
     def waiting(self) -> int:
-        """How many tasks wait for a whole-chunk buffer."""
+        """The number of tasks that are waiting for a whole-chunk buffer."""
         return self._whole_queue.length
 
     @property
     def all_waiting(self) -> int:
-        """How many tasks wait for any buffer."""
+        """The number of tasks that are waiting for a buffer of any kind."""
         return sum(queue.length for queue in self._queues)
 
     async def acquire(self, size: int) -> Buffer:
-        """A buffer of SMALL_BYTES, PIECE_BYTES, or CHUNK_BYTES or more, with the caller as its only user.
+        """Wait for a buffer and return it with one reference. `size` is SMALL_BYTES, PIECE_BYTES, or at least
+        CHUNK_BYTES.
 
-        Raises Unavailable (SlowDown) if the queue stands still for `wait_s`, or is too long.
+        Raises Unavailable (SlowDown) if the queue makes no progress for `wait_s`, or the total wait is too long.
         """
         kind, caller = self._kind(size), current_caller.get()
         return self._lend(kind, caller) if self._may_lend(kind, caller) else await self._wait(kind, caller)
 
     async def acquire_for_upload(self, size: int) -> Buffer:
-        """A first buffer for SMALL_BYTES, and a whole-chunk buffer for any other size. Raises as `acquire`."""
+        """Wait for an upload buffer and return it: a buffer for the upload's first bytes if `size` is SMALL_BYTES, and
+        otherwise a whole-chunk buffer.
+
+        Raises Unavailable (SlowDown) if no memory becomes free in time.
+        """
         kind, caller = self._first if size == SMALL_BYTES else self._whole(size), current_caller.get()
         return self._lend(kind, caller) if self._may_lend(kind, caller) else await self._wait(kind, caller)
 
     @asynccontextmanager
     async def set_aside(self, size: int) -> AsyncIterator[None]:
-        """Keep `size` bytes of the pool unmapped for work that allocates its own memory, or as many bytes as the pool
-        can always free. Raises as `acquire`."""
+        """Reserve `size` bytes of the pool, without mapping them, for work that allocates its own memory.
+
+        Reserves at most as many bytes as the pool is always able to free. Raises Unavailable (SlowDown) if no memory
+        becomes free in time.
+        """
         lent = min(size, self.bytes_max - self._partial_bytes_max)
         kind, caller = _Kind(lent, self._whole_queue, self.bytes_max, is_whole=True), current_caller.get()
         loan = self._lend(kind, caller) if self._may_lend(kind, caller) else await self._wait(kind, caller)
@@ -213,20 +232,22 @@ class BufferPool:
             loan.release()
 
     def maybe_acquire_nowait(self, size: int) -> Buffer | None:
-        """A buffer, if there is one at once and no task waits."""
+        """Return a buffer if one is available immediately and no task is waiting. Otherwise return None."""
         return self._maybe_lend(self._kind(size))
 
     def maybe_acquire_spare(self, size: int) -> Buffer | None:
-        """As `maybe_acquire_nowait`, if half of the pool stays free."""
+        """Return a buffer if one is available immediately and half of the pool would stay free. Otherwise return
+        None."""
         is_plentiful = self.lent_bytes + size <= self.bytes_max // 2
         return self.maybe_acquire_nowait(size) if is_plentiful else None
 
     def maybe_acquire_like(self, buffer: Buffer) -> Buffer | None:
-        """A second buffer of the same kind, while more than half of the pool is free."""
+        """Return another buffer of the same kind as `buffer` if more than half of the pool is free. Otherwise return
+        None."""
         return self._maybe_lend(buffer._kind) if self.lent_bytes < self.bytes_max // 2 else None
 
     async def trim(self) -> None:
-        """Return the mappings to the system that were not needed since the last call."""
+        """Unmap the buffers that were unused since the last call, which returns their memory to the system."""
         unused: list[mmap.mmap] = []
         for kind in self._kinds:
             unused += kind.spare[: kind.unused]
@@ -241,7 +262,10 @@ class BufferPool:
     def _whole(self, size: int) -> _Kind:
         if size not in self._wholes:
             if (least := size + PIECE_BYTES) > self.bytes_max:
-                text = f"this coding needs {least} bytes of transfer memory, and the process has {self.bytes_max}"
+                text = (
+                    f"this erasure coding scheme needs {least} bytes of transfer memory, "
+                    f"but the API process has only {self.bytes_max}"
+                )
                 raise Refused("BadConfig", f"{text}; raise its memory limit, or limits.transfer_memory_bytes_max")
             kind = self._wholes[size] = _Kind(size, self._whole_queue, self.bytes_max, is_whole=True)
             self._kinds.append(kind)
@@ -249,7 +273,7 @@ class BufferPool:
         return self._wholes[size]
 
     def _leave_room(self, size: int) -> None:
-        """Keep at least `size` bytes for whole-chunk buffers."""
+        """Lower the limits of the smaller buffers, so that at least `size` bytes remain for whole-chunk buffers."""
         rest = self._partial_bytes_max = min(self._partial_bytes_max, self.bytes_max - size)
         self._first.bytes_max = self._small.bytes_max = min(self.bytes_max // 2, rest * 6 // 10)
         self._piece.bytes_max = min(self.bytes_max // 4, rest * 3 // 10)
@@ -271,7 +295,7 @@ class BufferPool:
         except BaseException:
             if loan.buffer is None:
                 kind.waiting.remove(caller, loan)
-                self._serve()  # the next task may want less
+                self._serve()  # the next task in the queue may need less memory
             else:
                 loan.buffer.release()
             raise
@@ -280,7 +304,8 @@ class BufferPool:
     def _slow_down(self, waited_s: float) -> Unavailable:
         return Unavailable(
             "SlowDown",
-            f"none of the {self.bytes_max} bytes of transfer memory was free for this caller in {waited_s:.3g} s",
+            f"the server is out of transfer memory: none of its {self.bytes_max} bytes became available to this "
+            f"caller within {waited_s:.3g} s",
             retry_after_s=1.0,
             limit={"transfer_memory_bytes_max": self.bytes_max},
         )
@@ -290,7 +315,8 @@ class BufferPool:
         return self._lend(kind, caller) if not self.all_waiting and self._has_room(kind, caller) else None
 
     def _may_lend(self, kind: _Kind, caller: str) -> bool:
-        """Whether there is room for a caller, and it holds less than all callers that wait."""
+        """Return whether a caller may get a buffer without queueing: there is enough free memory, and the caller holds
+        less than every waiting caller."""
         if kind.waiting.length and self._held.get(caller, 0) >= self._held.get(kind.waiting.first()[0], 0):
             return False
         return self._has_room(kind, caller)
@@ -338,7 +364,7 @@ class BufferPool:
 
     def _serve(self) -> None:
         queues = [queue for queue in self._queues if queue.length]
-        # Among the tasks of one caller, the queues take turns.
+        # If several queues start with the same caller, serve the queue that was served least recently.
         for queue in sorted(queues, key=lambda one: (self._held.get(one.first()[0], 0), one.served_at)):
             while queue.length:
                 caller, loan = queue.first()

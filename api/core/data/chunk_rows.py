@@ -1,4 +1,4 @@
-"""Reads the rows of chunks by their ids."""
+"""Reads the metadata rows of chunks by their ids."""
 
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import batched
@@ -8,14 +8,14 @@ from metaraft.protocol.model import COPIES_MAX, Coded, Replicated, Scheme
 from metaraft.protocol.queries.chunks import FindChunks, GetHolders, ListedChunk
 
 QUERIED_MAX = 1000
-"""Ids in one query."""
+"""The maximum number of chunk ids in one metadata query."""
 
 type Place = tuple[Scheme, bytes]
-"""A chunk or a fragment under its scheme."""
+"""The key of a chunk's metadata row: the storage scheme, and the id of the chunk or fragment."""
 
 
 async def read_rows(meta: MetaCalls, scheme: Scheme, chunk_ids: Sequence[bytes]) -> list[ListedChunk]:
-    """Read the rows of the chunks under a scheme, and return those that have references."""
+    """Read the metadata rows of chunks stored with one scheme, and return the chunks that are still referenced."""
     if isinstance(scheme, Coded):
         return [chunk for chunk in await read_named(meta, chunk_ids) if chunk.scheme == scheme]
     found = await meta.read(GetHolders(scheme, tuple(chunk_ids)))
@@ -27,11 +27,12 @@ async def read_rows(meta: MetaCalls, scheme: Scheme, chunk_ids: Sequence[bytes])
 
 
 async def read_named(meta: MetaCalls, ids: Sequence[bytes]) -> list[ListedChunk]:
-    """The referenced chunks under all schemes that have one of these ids, or a fragment with one."""
+    """Return the referenced chunks, in any scheme, whose id or one of whose fragment ids is in `ids`."""
     found: dict[Place, ListedChunk] = {}
     while ids:
         if (page := await meta.read_or(FindChunks(tuple(ids)), None)) is None:
-            schemes = map(Replicated, range(1, COPIES_MAX + 1))  # an earlier release has no others
+            # A member of an earlier release only has replicated schemes.
+            schemes = map(Replicated, range(1, COPIES_MAX + 1))
             return [*found.values()] + [chunk for scheme in schemes for chunk in await read_rows(meta, scheme, ids)]
         found |= {chunk.place: chunk for chunk in page.chunks}
         ids = ids[page.answered :]
@@ -39,7 +40,7 @@ async def read_named(meta: MetaCalls, ids: Sequence[bytes]) -> list[ListedChunk]
 
 
 def batches(places: Iterable[Place], size: int = QUERIED_MAX) -> Iterator[tuple[Scheme, tuple[bytes, ...]]]:
-    """Group chunks by scheme, in batches of at most `size`."""
+    """Group chunk ids by scheme, and yield them in batches of at most `size`."""
     by_scheme: dict[Scheme, list[bytes]] = {}
     for scheme, chunk_id in places:
         by_scheme.setdefault(scheme, []).append(chunk_id)

@@ -1,7 +1,8 @@
-"""Reads a sample of the chunks, at a cost that does not grow with their number.
+"""Reads a sample of the chunks, at a cost that does not grow with the number of chunks.
 
-Chunk ids are hashes, so any range of ids is a random sample. The ids of each scheme are cut into `STRETCHES`, and one
-page is read of each. If that page covers its stretch, as in a small cluster, the sample has all chunks.
+Chunk ids are hashes, so any range of ids is a random sample. The ids of each scheme are divided into `STRETCHES`
+ranges, and one page is read from each range. If each page covers its range, as in a small cluster, the sample contains
+all chunks.
 """
 
 from msgspec.structs import replace
@@ -12,13 +13,15 @@ from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.queries.chunks import ListChunks, ListedChunk
 
 STRETCHES = 17
-"""A prime number, so that the stretches do not begin where the stewards begin their slices."""
+"""The number of id ranges that are sampled. It is prime, so that the ranges do not start where the stewards' slices
+start."""
 
 _ID_MAX = (1 << 8 * HASH_BYTES) - 1
 
 
 async def read_sample(meta: MetaCalls, query: ListChunks) -> list[tuple[ListedChunk, float]]:
-    """Some of the chunks that a query lists, each with the number of chunks that it stands for."""
+    """Return a sample of the chunks that a query lists. Each chunk comes with its weight, the number of chunks that it
+    represents."""
     sample: dict[Place, tuple[ListedChunk, float]] = {}
     cursor: bytes | None = b""
     while cursor is not None:

@@ -1,15 +1,17 @@
-"""Stores one chunk: what the schemes have in common. `ReplicaUpload` and `StripeUpload` choose the disks.
+"""The base class for storing one chunk on its disks. The subclasses `ReplicaUpload` and `StripeUpload` choose the
+disks.
 
-A chunk is stored in files, which are its replicas or its fragments. Another disk replaces one that fails. The chunk is
-stored once the files that were fsynced in this request make it durable (`metaraft.protocol.zones`). Files that are
-still in flight at that point are stragglers. Stragglers hold the chunk's buffer, so they get little time when an
-upload waits for memory. A committed chunk whose files are not where they belong is reported to the steward.
+A chunk is stored as several files, which are its replicas or its fragments. If a disk fails, another disk takes its
+file. The chunk counts as stored once the files that were fsynced in this request make it durable
+(`metaraft.protocol.zones`). Files that are still in flight at that point are stragglers. Stragglers hold the chunk's
+buffer, so they are cancelled soon if an upload is waiting for memory. A committed chunk with missing or misplaced files
+is reported to the steward.
 
-With two zones, one zone alone can make a chunk durable. The upload still waits for its files in the other zone, unless
-their disks are failing, or stay silent for `DOWN_S`.
+In a cluster with two zones, the files in one zone can make a chunk durable. The upload still waits for its files in the
+other zone, unless their disks are failing or do not respond for `DOWN_S`.
 
-A small file, and a file for a daemon on this host, is sent by a call without a task. The call of a small file has a
-copy of the bytes, so it is never cancelled.
+A small file, or a file for a daemon on this host, is sent with a callback-based call instead of a task. The call for a
+small file has its own copy of the bytes, so it is never cancelled.
 """
 
 import abc
@@ -40,24 +42,30 @@ from metaraft.protocol.model import Scheme, SpaceInfo
 from metaraft.protocol.zones import Zones
 
 SPARE_DISKS = 10
-"""A chunk is offered to twice as many disks as it has files, plus this number of disks."""
+"""The number of extra candidate disks for a chunk. The candidates are twice as many disks as the chunk has files, plus
+this number."""
 
 STRAGGLER_S = 0.5
-"""While memory is short, the last files of a durable chunk get this time. A cancelled file costs a repair."""
+"""How long the remaining replicas or fragments of a durable chunk may take while memory is scarce. Each cancelled
+transfer causes a repair."""
 
 _log = get_logger("writer")
 
 
 @dataclass(frozen=True, slots=True)
 class Resources:
-    """What all uploads of a process share.
+    """The resources that all uploads of a process share.
 
-    `threads` limits the threads that compute chunk ids and parity. `digesting` limits those that compute digests; it
-    leaves a core for chunk ids and for receiving, because the disks wait for both. `stragglers` has the stored chunks
-    with files still in flight, oldest first. `small_uploads` has the uploads of one small chunk from the arrival of
-    their bytes to their commit, so a client that stalls does not count. `large_uploads` has the uploads that have
-    outgrown their first buffer, until their commit and for about a second at most. The daemons form groups by the
-    numbers of these uploads (`chunkd.put_groups`).
+    * `threads` limits the threads that compute chunk ids and parity.
+    * `digesting` limits the threads that compute digests. It leaves one core for chunk ids and for receiving, because
+      the disks wait for both.
+    * `stragglers` contains the durable chunks that still have files in flight, oldest first.
+    * `small_uploads` contains the uploads of a single small chunk, from the arrival of their bytes until their commit.
+      So a stalled client does not count.
+    * `large_uploads` contains the uploads that have outgrown their first buffer, until their commit but for at most
+      about a second.
+
+    The chunk daemons use the numbers of small and large uploads to group their writes (`chunkd.put_groups`).
     """
 
     nodes: Nodes
@@ -75,9 +83,10 @@ class Resources:
 
 @record
 class NamedChunk:
-    """A chunk's id, hash list and bytes. For a coded scheme `PendingChunks.store` adds the `fragments`.
+    """A chunk that is ready to store, with its id, its block hashes and its bytes. For erasure coding,
+    `PendingChunks.store` adds the `fragments`.
 
-    Unless it is `cached`, all replicas of a large chunk and all fragments are written past the page cache.
+    If `cached` is false, all replicas of a large chunk and all fragments are written bypassing the page cache.
     """
 
     chunk_id: bytes
@@ -89,17 +98,18 @@ class NamedChunk:
 
 
 class Put(NamedTuple):
-    """One file on one disk. `number` is the index of a fragment, and 0 for a replica."""
+    """The write of one replica or fragment to one disk. `number` is the index of the fragment, or 0 for a replica."""
 
     number: int
     disk_id: bytes
 
 
 class ChunkUpload(abc.ABC):
-    """The upload of one chunk to its disks, under the revision and with the disks of `info`.
+    """The upload of one chunk to its disks. `info` provides the metadata revision and the list of disks.
 
-    `files` has the id and size of each distinct file. `acks` maps each put to the `seen` that it was stored under. The
-    tasks run in the nursery that all uploads share, and hold the buffer.
+    `files` contains the id and the size of each distinct file. `acks` maps each acknowledged put to the metadata
+    revision (`seen`) that was sent with it. The transfers run in the nursery that all uploads share, and hold the
+    chunk's buffer.
     """
 
     def __init__(
@@ -124,7 +134,8 @@ class ChunkUpload(abc.ABC):
         self._space = space
         self._deadline = trio.current_time() + shared.config.timings.request_deadline_s
         self._trace_id = trace_id
-        self._running: dict[Put, trio.CancelScope | Call | None] = {}  # None for the call of a small file
+        # None for a small file's call, which cannot be cancelled.
+        self._running: dict[Put, trio.CancelScope | Call | None] = {}
         self._errors: list[str] = []
         self._full: list[bytes] = []
         self._decided = trio.Event()
@@ -134,20 +145,22 @@ class ChunkUpload(abc.ABC):
         self._committed = False
 
     def start(self) -> None:
-        """Send the files to their disks. Keeps the buffer until all transfers have ended."""
+        """Start sending the chunk's replicas or fragments to their disks. Holds the buffer until all transfers have
+        finished."""
         assert self._chunk is not None
         self._chunk.buffer.keep()
         self._proceed()
 
     async def wait_stored(self) -> None:
-        """Wait until the chunk is durable. Raises Unavailable (NoSpace, TooFewDisks) once that is impossible."""
+        """Wait until the chunk is durable. Raises Unavailable (NoSpace, TooFewDisks) as soon as it cannot become
+        durable."""
         await self._decided.wait()
         if self._failure is not None:
             raise self._failure
 
     @property
     def is_straggling(self) -> bool:
-        """Whether the outcome is decided while additional files are still in flight."""
+        """Whether some transfers are still in flight although the chunk is already durable or has failed."""
         return self._decided.is_set() and bool(self._running)
 
     def drop(self) -> None:
@@ -155,64 +168,73 @@ class ChunkUpload(abc.ABC):
         self._end_by(-inf)
 
     def hurry(self) -> None:
-        """As `drop`, but transfers to healthy disks may run until `STRAGGLER_S` after the chunk was durable."""
+        """Start no more transfers, and cancel the running transfers soon.
+
+        Transfers to failing disks are cancelled immediately. The others may run until `STRAGGLER_S` after the chunk
+        became durable.
+        """
         self._end_by(self._durable_at + STRAGGLER_S)
 
     def for_commit(self) -> StoredChunk:
-        """The chunk with all acknowledgements so far."""
+        """Return the chunk with all acknowledgements so far, and remember that these acknowledgements are part of the
+        commit."""
         self._in_commit = frozenset(self.acks)
         return self._stored()
 
     def committed(self) -> None:
-        """Note that the last `for_commit()` is committed. All later acknowledgements are reported as late ones."""
+        """Record that the result of the last `for_commit()` has been committed. All later acknowledgements are reported
+        to the metadata separately."""
         self._committed = True
         for put in self.acks.keys() - self._in_commit:
             self._report_late(put)
         self._maybe_report_short()
 
     def abandon(self, *, is_refused: bool) -> None:
-        """Cancel the transfers, because the upload has failed.
+        """Cancel the transfers because the upload has failed.
 
-        Unless the upload was refused, its commit may still have taken effect. The chunk is then reported if files were
-        missing in that commit.
+        Unless the upload was refused, its commit may still have taken effect. In that case, the chunk is reported for
+        repair if the commit lacked some of its files.
         """
         self.drop()
         if not is_refused and self._in_commit and not self._is_whole(self._in_commit):
             self._shared.short.add(self.files[0][0])
 
-    # ---- what a scheme decides
+    # ---- implemented by each storage scheme
 
     @abc.abstractmethod
     def is_durable(self, zones: Zones, puts: Collection[Put]) -> bool:
-        """Whether these files let the chunk be acknowledged."""
+        """Return whether these puts make the chunk durable enough to acknowledge the write."""
 
     @abc.abstractmethod
     def lack(self, zones: Zones, puts: Collection[Put]) -> str:
-        """What is left of a chunk that these files do not make durable, like `1 of 2 required replicas`."""
+        """Describe how far these puts fall short of making the chunk durable, for example
+        `1 of 2 required replicas`."""
 
     @abc.abstractmethod
     def _is_whole(self, puts: Collection[Put]) -> bool:
-        """Whether these files leave nothing to do for the steward."""
+        """Return whether these puts store the chunk completely, so that the steward has nothing to repair."""
 
     @abc.abstractmethod
     def _further(self, chosen: list[Put]) -> Iterable[Put]:
-        """The puts to start, on `_usable` disks. `chosen` are acknowledged or running."""
+        """Return the additional puts to start on the `_usable` disks. `chosen` lists the puts that are acknowledged or
+        running."""
 
     @abc.abstractmethod
     def _too_few(self, chosen: list[Put]) -> tuple[str, list[bytes]]:
-        """Why the chunk cannot become durable, and the disks that have taken or would take a file."""
+        """Return the reason why the chunk cannot become durable, and the disks that have stored or could store one of
+        its files."""
 
     @abc.abstractmethod
     def _file(self, chunk: NamedChunk, put: Put) -> NewFile:
-        """What a put stores."""
+        """Return the replica or fragment that a put writes."""
 
     @abc.abstractmethod
     def _note_put(self, node: ChunkClient, took_s: float, *, acked: bool) -> None:
-        """Note that a put has succeeded, or was cancelled."""
+        """Record the duration of a put that has succeeded or was cancelled."""
 
     @abc.abstractmethod
     def _stored(self) -> StoredChunk:
-        """The chunk with `acks`, as a commit names it."""
+        """Return the chunk and its acknowledgements in the form that a commit needs."""
 
     # ---- transfers
 
@@ -233,7 +255,8 @@ class ChunkUpload(abc.ABC):
                 short.add(self.files[0][0])
 
     def _proceed(self) -> None:
-        """Start missing files, decide the outcome if possible, and release the buffer when no transfer runs."""
+        """Start the missing transfers, decide the outcome if possible, and release the buffer if no transfer is
+        running."""
         for put in self._further([*self.acks, *self._running]) if self._usable else ():
             self._start_put(self._usable[put.disk_id], put)
         if not self._decided.is_set():
@@ -256,7 +279,10 @@ class ChunkUpload(abc.ABC):
         self._maybe_release()
 
     def _awaits(self, both_zones: Zones) -> bool:
-        """Whether the chunk needs the running puts to survive the loss of either zone. Starts the timer for them."""
+        """Return whether to wait for the running puts, because the chunk needs them to survive the loss of either zone.
+
+        Starts the timeout for that wait.
+        """
         expected = [*self.acks, *(put for put in self._running if put.disk_id not in self._failing)]
         if self.is_durable(both_zones, self.acks) or not self.is_durable(both_zones, expected):
             return False
@@ -276,7 +302,8 @@ class ChunkUpload(abc.ABC):
         self._proceed()
 
     def _end_by(self, healthy_at: float) -> None:
-        """Start no additional transfers. Cancel those to failing disks at once, and the others at this time."""
+        """Start no more transfers. Cancel transfers to failing disks immediately, and the others at the time
+        `healthy_at`."""
         self._usable.clear()
         for put, transfer in self._running.items():
             deadline = -inf if put.disk_id in self._failing else healthy_at
@@ -295,7 +322,7 @@ class ChunkUpload(abc.ABC):
     def _start_put(self, node: ChunkClient, put: Put) -> None:
         assert self._chunk is not None
         new, began = self._file(self._chunk, put), trio.current_time()
-        run = copy_context().run  # so that a put that replaces this one counts for the same caller
+        run = copy_context().run  # keeps the context, so that a replacement put counts for the same caller
         call = node.maybe_put_nowait(
             new,
             lambda error: run(self._end_call, node, put, began, error),
@@ -313,16 +340,20 @@ class ChunkUpload(abc.ABC):
     def _end_call(self, node: ChunkClient, put: Put, began: float, error: TrilithError | None) -> None:
         failed, call = error is not None, self._running[put]
         if error is not None:
-            if has_ended := self._shared.nursery.cancel_scope.cancel_called:  # the writer starts no more tasks
+            # The writer is shutting down and cannot start tasks.
+            if has_ended := self._shared.nursery.cancel_scope.cancel_called:
                 self._usable.clear()
             if call is not None:
-                assert self._chunk is not None, "a call with shared memory holds the buffer"
+                assert self._chunk is not None, (
+                    "the chunk's buffer was released while a call was still using its shared memory"
+                )
                 if error.code == FILE_NOT_TAKEN and not has_ended:
                     new = self._file(self._chunk, put)._replace(file=None)
                     self._start_task(node, new, put, began, inf if self._usable else call.deadline)
                     return
                 self._chunk.buffer.keep_contents()  # the daemon may still read the shared memory
-                failed = bool(self._usable) or error.code != "DeadlineExceeded"  # otherwise `_end_by` has cancelled it
+                # Otherwise the error only means that `_end_by` cancelled the call.
+                failed = bool(self._usable) or error.code != "DeadlineExceeded"
             if failed:
                 self._note_error(node, put, error)
         self._end_put(node, put, began, acked=error is None, failed=failed)
@@ -344,12 +375,12 @@ class ChunkUpload(abc.ABC):
                     uploads=self._uploads_per_disk,
                 )
                 acked = True
-        except Exception as error:  # noqa: BLE001 - a bug in a single put must not end all requests of the process
+        except Exception as error:  # noqa: BLE001 - a bug in a single put must not abort all requests of the process
             failed = True
             self._note_error(node, put, error)
         finally:
             if not acked and node.on_this_host and new.file is not None:
-                assert self._chunk is not None, "a task holds the buffer"
+                assert self._chunk is not None, "the chunk's buffer was released while a put task was still running"
                 self._chunk.buffer.keep_contents()  # the daemon may still read the shared memory
             self._end_put(node, put, began, acked=acked, failed=failed)
 

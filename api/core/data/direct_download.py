@@ -1,5 +1,8 @@
-"""Sends a range without a background task: a small range that one call has fetched, or pieces from the page cache of
-this host. A `Download` takes over if the pieces end early, the client stalls, or other downloads wait for memory."""
+"""Sends a range of an object without a background task.
+
+This is used for a small range that a single call has fetched, and for pieces from this host's page cache. A `Download`
+takes over if the pieces run out early, the client stalls, or other downloads are waiting for memory.
+"""
 
 from collections.abc import Callable, Iterator
 from math import inf
@@ -11,10 +14,10 @@ from api.core.data.download import Download
 
 
 class DirectDownload:
-    """The bytes [start, stop) of an object, with the methods of a `Download` that has begun.
+    """Streams the bytes [start, stop) of an object from memory. It has the same interface as a started `Download`.
 
-    The pieces are `first` and then `more`, and `loan` accounts for their memory. `download_from` makes a download from
-    an offset of the object on.
+    It yields `first` and then the pieces of `more`. `loan` accounts for their memory. `download_from` creates a regular
+    download that starts at a given offset of the object.
     """
 
     def __init__(
@@ -37,14 +40,14 @@ class DirectDownload:
         self._rest: Download | None = None
 
     def end(self) -> None:
-        """Release all memory. It is called once."""
+        """Release all memory. Must be called exactly once."""
         if self._rest is None:
             self._loan.release()
         else:
             self._rest.end()
 
     def take_back(self, unsent: int) -> int:
-        """See `Download.take_back`."""
+        """Pause the download and take back the last `unsent` bytes, as `Download.take_back` does."""
         return (self._rest or self._hand_over()).take_back(unsent)
 
     def __aiter__(self) -> "DirectDownload":
@@ -58,7 +61,8 @@ class DirectDownload:
             return self._piece
         if self._at == self._stop:
             raise StopAsyncIteration
-        await trio.lowlevel.checkpoint()  # neither the page cache nor a fast client makes this task wait
+        # Yield explicitly, because neither the page cache nor a fast client blocks this task.
+        await trio.lowlevel.checkpoint()
         if (self._loan.is_wanted and trio.current_time() >= self._turn_until) or not (piece := next(self._more, None)):
             return await anext(self._hand_over())
         self._at += len(piece)

@@ -1,12 +1,13 @@
-"""Streams a range of an object to a client: in order, each byte once, with pauses of any length.
+"""Streams a range of an object to a client, in order and with each byte exactly once. The client may pause for any
+length of time.
 
-A background task fetches pieces, and the request's task takes them. When the client stops reading, the request gives
-back the bytes that it has not sent. It then holds no memory of the pool and no connection to a daemon, until it
-continues at the exact offset. The metadata may be unavailable meanwhile because of an election, or a daemon because of
-a restart. The download retries such errors for a while, because a client cannot retry half of a download.
+A background task fetches pieces, and the request's task consumes them. When the client stops reading, the request
+returns the bytes that it has not sent. The download then holds no pool memory and no connection to a daemon, until it
+resumes at the exact offset. At that point, the metadata may be unavailable because of an election, or a daemon because
+of a restart. The download retries such errors for a while, because a client cannot retry half of a download.
 
-If the steward rewrites the version, the parts and chunks that the download knows will go. The download then opens the
-version again, and continues at the same offset.
+If the steward rewrites the object version, the parts and chunks that the download has looked up are deleted. The
+download then reopens the version, and continues at the same offset.
 """
 
 from collections.abc import Awaitable, Callable
@@ -22,27 +23,31 @@ from cluster.errors import OutcomeUnknown, TrilithError, Unavailable
 from cluster.limits import CHUNK_BYTES
 
 _DIRECT_BYTES = SMALL_BYTES
-"""A range up to this size is fetched whole before it is sent, so no task or connection waits for the client."""
+"""The largest range that is fetched completely before it is sent, so that no task or daemon connection waits for the
+client."""
 
 _PATIENCE_S = 30.0
-"""How long a download that has begun retries after Unavailable. Clients give up after 50 to 60 s of silence."""
+"""How long a download that has already started keeps retrying after Unavailable. Clients time out after 50 to 60 s
+without data."""
 
 _RETRY_S = 1.0
 
 _FINAL = frozenset({"ObjectGone", "ShuttingDown"})
-"""Errors that are not retried."""
+"""The error codes that a download does not retry."""
 
 _REOPENINGS_MAX = 3
-"""How often a download opens its version again without getting a byte."""
+"""How many times in a row a download may reopen its object version without receiving any data."""
 
 type Fetch = Callable[[Sink, list[Buffer]], Awaitable[None]]
 
 type Reopen = Callable[[int], Awaitable[tuple[Pages, Fetch]]]
-"""The version as it is stored now, from an offset on. Raises Unavailable (ObjectGone) if it was deleted."""
+"""A function that reopens an object version at an offset, with its current chunks. It raises Unavailable (ObjectGone)
+if the version was deleted."""
 
 
 class Download:
-    """The bytes [start, stop) of an object, in pieces; a piece is valid until the next one is requested."""
+    """An async iterator over the bytes [start, stop) of an object. Each piece is valid until the next piece is
+    requested."""
 
     def __init__(
         self,
@@ -71,7 +76,8 @@ class Download:
         self._held_since = inf
 
     async def begin(self) -> None:
-        """Fetch from the present offset, until the first piece is there. Raises what `Reader.open` raises."""
+        """Start fetching at the current offset, and wait for the first piece. Raises the same errors as
+        `Reader.open`."""
         for left in reversed(range(_REOPENINGS_MAX + 1)):
             if self._is_stale and self._reopen is not None:
                 self._pages, self._fetch = await self._reopen(self._at)
@@ -91,7 +97,7 @@ class Download:
 
     async def _begin(self) -> None:
         if self._stream is not None:
-            await self._stream.ended.wait()  # the previous fetch may use `_pages` until it has ended
+            await self._stream.ended.wait()  # the previous fetch may use `_pages` until it has finished
         self._pages.return_to(self._at)
         left = self._stop - self._at
         self._buffers = await self._acquire(left)
@@ -118,11 +124,12 @@ class Download:
             buffer.release()
 
     def take_back(self, unsent: int) -> int:
-        """Pause the download. The last `unsent` bytes of the last piece were not used, and begin the next piece.
+        """Pause the download, and take back the last `unsent` bytes of the most recent piece. The next piece starts
+        with these bytes.
 
-        Returns about how much memory stays in use.
+        Returns the approximate number of bytes of memory that stay in use.
         """
-        if self._piece is not None:  # otherwise a stack frame that refers to the piece would hold its memory
+        if self._piece is not None:  # release the view, or a stack frame that refers to the piece would hold its memory
             self._piece.release()
         self._at -= unsent
         self._slow = True
@@ -133,11 +140,15 @@ class Download:
         return self
 
     async def __anext__(self) -> memoryview:
-        """The next piece. Raises what `Reader.open` raises: the bytes so far are right, and no more follow."""
+        """Return the next piece.
+
+        Raises the same errors as `Reader.open`. After an error, the bytes returned so far are correct, and no more
+        follow.
+        """
         if self._at >= self._grows_at:
             self._maybe_grow()
         if trio.current_time() >= self._held_since + HELD_S and self._buffers[0].is_wanted:
-            self.end()  # downloads take turns, because each may last for hours
+            self.end()  # gives the buffer to a waiting download, because a download may last for hours
         while True:
             if self._pipe is None:
                 if self._at == self._stop:
@@ -170,7 +181,8 @@ class Download:
             await trio.sleep(_RETRY_S)
 
     def _maybe_grow(self) -> None:
-        """Switch from a small buffer to a piece buffer if one is free. The client has kept up for a whole chunk."""
+        """Switch from a small buffer to a larger piece buffer if one is free. Called after the client has kept up for
+        an entire chunk."""
         self._grows_at = self._at + CHUNK_BYTES
         piece = self._pool.maybe_acquire_nowait(PIECE_BYTES)
         if piece is not None:
@@ -179,9 +191,10 @@ class Download:
             self.end()
 
     async def _acquire(self, length: int) -> list[Buffer]:
-        """One buffer or two for the pieces of a range, big ones while memory is plentiful. Raises SlowDown.
+        """Acquire one or two buffers for downloading `length` bytes. The buffers are large if memory is plentiful.
 
-        A slow client gets a small buffer, because it takes little at a time and the rest must be read again.
+        A slow client gets a small buffer, because it reads little at a time and the unsent rest must be fetched again.
+        Raises Unavailable (SlowDown) if no memory becomes free in time.
         """
         if self._slow or length <= _DIRECT_BYTES:
             return [await self._pool.acquire(SMALL_BYTES)]
@@ -195,7 +208,7 @@ class Download:
 
 
 class _BufferSink:
-    """Sink of a small range: collects everything."""
+    """A `Sink` for a small range, which collects all pieces in memory."""
 
     def __init__(self) -> None:
         self.pieces: list[bytes] = []
@@ -209,7 +222,8 @@ class _BufferSink:
 
 
 class _StreamSink:
-    """Sink of a long range. A background task fetches the pieces; the request's task takes them, perhaps slowly."""
+    """A `Sink` for a long range. A background task fetches the pieces, and the request's task consumes them at the
+    client's speed."""
 
     def __init__(self, nursery: trio.Nursery, fetch: Fetch, buffers: list[Buffer]) -> None:
         self.pipe = Pipe()
@@ -218,13 +232,14 @@ class _StreamSink:
         nursery.start_soon(self._run, fetch, [buffer.keep() for buffer in buffers])
 
     async def _run(self, fetch: Fetch, buffers: list[Buffer]) -> None:
-        """Read everything. Ends the pipe, without an error only when all bytes were passed on."""
+        """Fetch the entire range into the pipe, then close the pipe. The pipe gets an error unless all bytes were
+        passed on."""
         error: Exception | None = Unavailable("ShuttingDown", "this process is shutting down", retry_after_s=1.0)
         try:
             with self.scope:
                 await fetch(self, buffers)
                 error = None
-        except Exception as failure:  # noqa: BLE001 - carried to the request's task, which raises it
+        except Exception as failure:  # noqa: BLE001 - passed to the request's task, which raises it
             error = failure
         finally:
             self.pipe.end(error)

@@ -1,4 +1,4 @@
-"""Stands between the reader of a compressed chunk and the sink of a download."""
+"""Decompresses a compressed chunk between the chunk's reader and the sink of a download."""
 
 from collections.abc import Callable
 from math import inf
@@ -9,8 +9,11 @@ from cluster.errors import Corrupt
 
 
 class FrameSink:
-    """A `Sink` that takes stored bytes, and passes their content to `sink` in pieces of up to `piece_bytes`. It
-    decompresses only one piece ahead of that sink. `decrypt` gets the stored bytes of an encrypted chunk in order."""
+    """A `Sink` that receives the stored bytes of a compressed chunk, and passes the decompressed content to `sink`.
+
+    The pieces have up to `piece_bytes`, and at most one piece is decompressed ahead of `sink`. If the chunk is
+    encrypted, `decrypt` is called with its stored bytes in order.
+    """
 
     def __init__(
         self, frames: FrameReader, sink: Sink, piece_bytes: int, decrypt: Callable[[memoryview], bytes] | None
@@ -23,7 +26,7 @@ class FrameSink:
         self._error: Corrupt | None = None
 
     async def take(self, piece: memoryview, linger_s: float = inf) -> bool:
-        """See `Sink`."""
+        """Accept a piece of stored bytes. Return False if the sink did not become ready within `linger_s`."""
         if not await self.ready(linger_s):
             return False
         if self._error is None:
@@ -31,15 +34,19 @@ class FrameSink:
         return True
 
     async def ready(self, linger_s: float = inf) -> bool:
-        """See `Sink`. It waits for the other sink too, whose last piece may be in the buffer that is filled next."""
+        """Wait until another piece can be accepted. Return False if that takes longer than `linger_s`.
+
+        This also waits for the wrapped sink, whose last piece may be in the buffer that is filled next.
+        """
         return await self._pass_on(linger_s) and await self._sink.ready(linger_s)
 
     async def _pass_on(self, linger_s: float) -> bool:
-        """Pass on the content of all whole frames. Returns False if a piece was not taken within `linger_s`."""
+        """Decompress all complete frames and pass them to the sink. Return False if the sink did not accept a piece
+        within `linger_s`."""
         while self._error is None and (self._piece is not None or self._frames.has_content):
             try:
                 self._piece = self._piece or await self._frames.read(self._piece_bytes)
-            except Corrupt as error:  # kept for `finish`, because the caller would blame a replica that is valid
+            except Corrupt as error:  # deferred to `finish`, because the caller would blame a valid replica
                 self._error = error
                 break
             if not await self._sink.take(self._piece, linger_s):
@@ -48,7 +55,10 @@ class FrameSink:
         return True
 
     async def finish(self) -> None:
-        """Pass on the remaining content. Raises Corrupt (BadFrame): the content so far is then correct."""
+        """Pass the remaining content to the sink.
+
+        Raises Corrupt (BadFrame) if a frame is invalid. The content passed on before that frame is correct.
+        """
         await self._pass_on(inf)
         if self._error is not None:
             raise self._error

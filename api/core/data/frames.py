@@ -1,9 +1,9 @@
-"""Compresses a chunk into frames, and reads ranges from them (docs/internals/compression-format.md).
+"""Compresses a chunk into frames, and reads ranges from the frames (docs/internals/compression-format.md).
 
-* Each frame is compressed by itself, so a range costs only its frames.
-* Block hashes cover the stored bytes, and so no fault of the compressor. The writer therefore decompresses and compares
-  each frame, and each compressed frame has zstd's checksum.
-* A reader never produces more bytes than the metadata says that a frame has.
+* Each frame is compressed independently, so reading a range only costs the frames that it overlaps.
+* Block hashes cover the stored bytes, so they cannot detect a fault of the compressor. The writer therefore
+  decompresses and compares each frame, and each compressed frame has zstd's checksum.
+* A reader never produces more bytes from a frame than the size recorded in the metadata.
 """
 
 from collections import deque
@@ -18,28 +18,36 @@ from metaraft.protocol.compression import FRAME_BYTES, Frames
 
 if TYPE_CHECKING:
     import zstandard
-else:  # many clusters compress nothing
+else:  # imported lazily, because many clusters do not use compression
     zstandard = import_lazily("zstandard")
 
 _LEVEL = 1
 
 _SHARES = 8
-"""A chunk is stored compressed only if that saves at least one of these shares of it."""
+"""A chunk is stored compressed only if compression saves at least 1/N of its size, where N is this value."""
 
 SAMPLED_BYTES_MIN = 2 * _SHARES * FRAME_BYTES
-"""For a shorter chunk, `may_shrink` takes as long as `compress`."""
+"""The smallest chunk that is sampled before it is compressed. For a smaller chunk, `may_shrink` takes as long as
+`compress`."""
 
 
 def may_shrink(content: memoryview) -> bool:
-    """Whether any frame of a sample shrinks. The sample meets every run of frames that could save enough."""
+    """Return whether the content may be worth compressing, which is the case if any frame in a sample shrinks.
+
+    The sample includes a frame from every run of frames that is long enough to save the required amount.
+    """
     compressor = zstandard.ZstdCompressor(_LEVEL)
     frames = _split(content)
     return any(len(compressor.compress(frame)) < len(frame) for frame in frames[:: max(1, len(frames) // _SHARES)])
 
 
 def compress(content: memoryview, into: memoryview) -> Frames | None:
-    """Write the compressed chunk to the start of `into`, which may be the memory of `content`. Returns None and writes
-    nothing if it would save too little. Raises Corrupt (BadFrame) if a frame does not decompress to its content."""
+    """Compress a chunk into the start of `into`, and return the sizes of its frames. `into` may be the same memory as
+    `content`.
+
+    Returns None and writes nothing if compression would save too little. Raises Corrupt (BadFrame) if a frame does not
+    decompress to its original content.
+    """
     compressor = zstandard.ZstdCompressor(_LEVEL, write_checksum=True)
     plain, stored = _split(content), list[bytes | memoryview]()
     for frame in plain:
@@ -49,31 +57,35 @@ def compress(content: memoryview, into: memoryview) -> Frames | None:
         return None
     decompressor, at = zstandard.ZstdDecompressor(), 0
     for frame, kept in zip(plain, stored, strict=True):
-        # `==` with a memoryview would compare item by item.
+        # `startswith` is used because `==` with a memoryview would compare item by item, which is slow.
         if isinstance(kept, bytes) and not _decompress(decompressor, kept, len(frame)).startswith(frame):
-            raise _bad_frame("it differs from the content that was compressed")
+            raise _bad_frame("the frame does not decompress to its original content")
         into[at : at + len(kept)] = kept
         at += len(kept)
     return Frames.of(len(content), map(len, stored))
 
 
 class FrameReader:
-    """Turns stored bytes into the bytes [start, stop) of a chunk's content. `offset` is the position in the chunk of
-    the next byte that `feed` expects."""
+    """Decompresses the bytes [start, stop) of a chunk's content from its stored frames.
+
+    `offset` is the position in the stored chunk of the next byte that `feed` expects.
+    """
 
     def __init__(self, frames: Frames, start: int, stop: int) -> None:
         self._frames = frames
         self._at, self._stop = start, stop
-        self._number = start // FRAME_BYTES  # of the frame that is being fed
+        self._number = start // FRAME_BYTES  # the index of the frame that is being fed
         self._begun = b""
         self._whole: deque[bytes] = deque()
         self._decompressor = zstandard.ZstdDecompressor()
         self.offset, self._end = frames.cover(start, stop)
 
     def feed(self, stored: Buffer) -> None:
-        """Copy the next verified bytes."""
+        """Append a copy of the next stored bytes, which must already be verified."""
         rest = memoryview(stored)
-        assert self.offset + len(rest) <= self._end, "only the frames of the range are read"
+        assert self.offset + len(rest) <= self._end, (
+            "more bytes were fed than the frames of the requested range contain"
+        )
         while rest:
             end = self._frames.start_of(self._number + 1)
             some, rest = rest[: end - self.offset], rest[end - self.offset :]
@@ -89,8 +101,10 @@ class FrameReader:
         return bool(self._whole)
 
     async def read(self, bytes_max: int) -> memoryview:
-        """The next content: one frame, or as many as fit into `bytes_max`. If the call is cancelled, it has consumed
-        nothing. Raises Corrupt (BadFrame)."""
+        """Decompress and return the next frames: as many as fit in `bytes_max`, but at least one.
+
+        A cancelled call consumes nothing. Raises Corrupt (BadFrame) if a frame is invalid.
+        """
         count = min(len(self._whole), bytes_max // FRAME_BYTES)
         if count <= 1:
             await trio.lowlevel.checkpoint()
@@ -98,7 +112,7 @@ class FrameReader:
         return await trio.to_thread.run_sync(lambda: memoryview(b"".join([self.read_nowait() for _ in range(count)])))
 
     def read_nowait(self) -> memoryview:
-        """The content of the next frame. Raises Corrupt (BadFrame)."""
+        """Decompress and return the content of the next frame. Raises Corrupt (BadFrame) if the frame is invalid."""
         number, skipped = divmod(self._at, FRAME_BYTES)
         stored, (_, size) = self._whole.popleft(), self._frames.lengths_of(number)
         content = stored if len(stored) == size else _decompress(self._decompressor, stored, size)
@@ -114,8 +128,9 @@ def _split(content: memoryview) -> list[memoryview]:
 def _decompress(decompressor: "zstandard.ZstdDecompressor", stored: bytes, size: int) -> bytes:
     try:
         header = zstandard.get_frame_parameters(stored)
-        if header.content_size != size or not header.has_checksum:  # the library allocates what the header claims
-            raise _bad_frame(f"its header does not announce {size} bytes with a checksum")
+        # Check first, because zstd allocates the size that the header claims.
+        if header.content_size != size or not header.has_checksum:
+            raise _bad_frame(f"the frame's header does not declare {size} bytes and a checksum")
         return decompressor.decompress(stored, allow_extra_data=False)
     except zstandard.ZstdError as error:
         raise _bad_frame(str(error)) from error

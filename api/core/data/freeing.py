@@ -1,5 +1,8 @@
-"""The one way in which replicas are deleted. It deletes none while a drive may have a newer state of the metadata
-(`metaraft.mirror.newer_state`), which may need any of them."""
+"""Guards every deletion of replicas.
+
+Nothing is deleted while a drive may hold a newer state of the metadata (`metaraft.mirror.newer_state`), because that
+state may reference any replica.
+"""
 
 import math
 from collections.abc import Awaitable, Callable, Sequence
@@ -11,13 +14,17 @@ from cluster.log import get_logger
 from metaraft.protocol.messages import MemberStatus
 
 _VALID_S = 1.0
-"""How long the answers of the members are used."""
+"""How long the members' statuses are reused before they are fetched again."""
 
 _log = get_logger("steward")
 
 
 def may_free(members: Sequence[MemberStatus]) -> bool:
-    """A state is lost only if a majority of the members was set back. So a majority must know that it was not."""
+    """Return whether replicas may be deleted, because no drive can hold a newer state of the metadata.
+
+    A state is only lost if a majority of the members was rolled back. So a majority must have confirmed that it was not
+    rolled back.
+    """
     voters = [one for one in members if not one.is_learner]
     mirrors = [one.mirror for one in voters if one.role != "unreachable"]
     sure = sum(one is None or not (one.is_looking or one.awaited) for one in mirrors)
@@ -25,7 +32,11 @@ def may_free(members: Sequence[MemberStatus]) -> bool:
 
 
 class Freeing:
-    """The `members` are asked only when there is something to delete. A simulation has none."""
+    """Deletes replicas, unless a drive may hold a newer state of the metadata.
+
+    `members` fetches the members' statuses, and is only called when there is something to delete. It is None in a
+    simulation.
+    """
 
     def __init__(self) -> None:
         self.members: Callable[[], Awaitable[Sequence[MemberStatus]]] | None = None
@@ -33,7 +44,8 @@ class Freeing:
         self._asking = trio.Lock()
 
     async def delete(self, node: ChunkClient, ids: Sequence[bytes], horizon: int, *, deadline: float) -> Sequence[bool]:
-        """As `ChunkClient.delete`."""
+        """Delete chunks from a disk with `ChunkClient.delete`. While deletion is unsafe, delete nothing and return
+        False for every chunk."""
         if self.members is not None:
             async with self._asking:
                 if (began := trio.current_time()) >= self._valid_until:
@@ -41,5 +53,6 @@ class Freeing:
                     if was_allowed and not self._is_allowed:
                         _log.warning("nothing_freed", reason="a drive may have a newer state of the metadata")
                     now = trio.current_time()
-                    self._valid_until = now + max(_VALID_S, 4 * (now - began))  # a silent member takes its timeout
+                    # Reuse a slow result for longer, because an unresponsive member costs a full timeout.
+                    self._valid_until = now + max(_VALID_S, 4 * (now - began))
         return await node.delete(ids, horizon, deadline=deadline) if self._is_allowed else [False] * len(ids)

@@ -1,7 +1,8 @@
-"""What a writer reports after a commit: late acknowledgements, and chunks that have too few replicas.
+"""Sends the reports that follow a commit: late acknowledgements, and under-replicated chunks.
 
-A commit waits only until its chunks are durable. `LateAcks` adds the replicas that arrive later to the metadata.
-`ShortReports` names the chunks that still lack replicas or have several in one zone, so that the steward repairs them.
+A commit waits only until its chunks are durable. `LateAcks` adds the replicas that are acknowledged later to the
+metadata. `ShortReports` reports the chunks that still lack replicas or have several replicas in one zone, so that the
+steward repairs them.
 """
 
 from collections import deque
@@ -30,11 +31,11 @@ _ZONES = 2
 
 
 class ShortReports:
-    """Reports chunks with too few replicas to the chunk daemons, where the steward reads them.
+    """Reports under-replicated chunks to the chunk daemons, where the steward collects the reports.
 
-    Daemons keep reports in memory, so each report goes to two zones.
+    Daemons keep reports only in memory, so each report goes to two zones.
 
-    The queue is bounded. After an overflow the next report has a flag, which makes the steward scan all chunks.
+    The queue is bounded. After an overflow, the next report has a flag that makes the steward scan all chunks.
     """
 
     def __init__(self, nodes: Nodes, config: Config) -> None:
@@ -47,7 +48,7 @@ class ShortReports:
         self._queued = trio.Event()
 
     def add(self, chunk_id: bytes) -> None:
-        """Queue a chunk."""
+        """Queue a report that a chunk is under-replicated."""
         if len(self._queue) < _QUEUE_MAX:
             self._queue[chunk_id] = None
             self._queued.set()
@@ -55,21 +56,22 @@ class ShortReports:
             self.note_dropped()
 
     def note_sending(self, upload: object, chunk_id: bytes) -> None:
-        """A committed upload still has files in flight."""
+        """Record that a committed upload still has replicas or fragments in flight."""
         self._in_flight[upload] = chunk_id
 
     def note_sent(self, upload: object) -> None:
-        """The last transfer of a committed upload has ended."""
+        """Record that the last transfer of a committed upload has finished."""
         if self._in_flight.pop(upload, None) and not self._in_flight:
             self._all_sent.unpark_all()
 
     def note_dropped(self) -> None:
-        """Queue the flag that reports were lost."""
+        """Record that a report was lost, so that the next report asks the steward to scan all chunks."""
         self._nodes.dropped_reports += 1
         self._queued.set()
 
     async def run(self) -> None:
-        """Report until cancelled: at once, and then once per `timings.late_acks_s`."""
+        """Send queued reports until cancelled: the first immediately, and then at most one batch per
+        `timings.late_acks_s`."""
         while True:
             await self._queued.wait()
             ids, dropped = tuple(islice(self._queue, _BATCH_MAX)), self._nodes.dropped_reports
@@ -89,9 +91,10 @@ class ShortReports:
             await self._all_sent.park()
 
     async def finish(self, wait_s: float) -> None:
-        """Report all that is queued or in flight. If no daemon takes it, leave a flag on the disks of this host.
+        """At shutdown, report all chunks that are queued or still in flight. If no daemon accepts the report, write a
+        flag to this host's disks.
 
-        The report goes to all daemons at once, because there is no time to wait for one that hangs.
+        The report goes to all daemons concurrently, because there is no time to wait for a daemon that hangs.
         """
         ids = (*self._queue, *self._in_flight.values())
         dropped = self._nodes.dropped_reports > 0 or len(ids) > _BATCH_MAX
@@ -110,7 +113,8 @@ class ShortReports:
             await flag_disks(self._config, wait_s)
 
     async def _report(self, ids: tuple[bytes, ...], *, dropped: bool) -> bool:
-        """Send the report, and return whether a daemon took it. Daemons that are reliably up are tried first."""
+        """Send a report to daemons in two zones, and return whether any daemon accepted it. Daemons that are reliably
+        up are tried first."""
         states = {state.name: state for state in self._nodes.status()}
         zones = set[str]()
         for node in sorted(self._nodes.responding(), key=lambda node: states[node.name].liveness != "up"):
@@ -118,16 +122,18 @@ class ShortReports:
                 with suppress(TrilithError):
                     await node.note_short(ids, dropped=dropped, deadline=trio.current_time() + self._timings.connect_s)
                     zones.add(zone)
-                    if dropped:  # otherwise this process would not know of the loss until its next poll
+                    if dropped:  # refresh the status, or this process would not see the flag until its next poll
                         await self._nodes.read_status(node)
         return bool(zones)
 
 
 class LateAcks:
-    """Reports acknowledgements that came after their commit: one command per `timings.late_acks_s` and API process.
+    """Adds to the metadata the replicas that were acknowledged after their commit. Each API process sends one command
+    per `timings.late_acks_s`.
 
-    Durability does not depend on them, because the commit had its write quorum. So the queue is bounded, and an
-    acknowledgement that cannot be reported is dropped. `on_dropped` is then called with the chunk's id.
+    Durability does not depend on these acknowledgements, because the commit already had its write quorum. So the queue
+    is bounded, and an acknowledgement that cannot be reported is dropped. `on_dropped` is then called with the chunk's
+    id.
     """
 
     def __init__(self, meta: Metadata, config: Config, on_dropped: Callable[[bytes], object]) -> None:
@@ -140,7 +146,8 @@ class LateAcks:
         self._queued = trio.Event()
 
     def add(self, scheme: Scheme, chunk: StoredChunk) -> None:
-        """Queue additional acknowledgements of a chunk; drop them if the queue is full or finished."""
+        """Queue the late acknowledgements of a chunk. They are dropped if the queue is full or `finish` has been
+        called."""
         if len(self._queue) >= _QUEUE_MAX or self._is_finished:
             _log.warning("late_acks_dropped", chunk=chunk.chunk_id.hex(), queued=len(self._queue))
             self._on_dropped(chunk.chunk_id)
@@ -149,7 +156,7 @@ class LateAcks:
         self._queued.set()
 
     async def run(self) -> None:
-        """Report until cancelled."""
+        """Commit queued acknowledgements in batches until cancelled."""
         while True:
             await self._queued.wait()
             await trio.sleep(self._timings.late_acks_s)
@@ -161,7 +168,8 @@ class LateAcks:
                 self._queued = trio.Event()
 
     async def finish(self, wait_s: float) -> None:
-        """Report all that is left at once, and drop what is not committed in time."""
+        """At shutdown, commit all remaining acknowledgements immediately, and drop those that are not committed within
+        `wait_s`."""
         deadline = trio.current_time() + wait_s
         self._is_finished = True
         batches = [self._sending] if self._sending else []
@@ -176,7 +184,8 @@ class LateAcks:
                 self._on_dropped(chunk.chunk_id)
 
     def _take(self) -> AddHolders:
-        """The next command: chunks of one scheme."""
+        """Remove the next batch of chunks with the same scheme from the queue, and return the command that records
+        their replicas."""
         scheme = self._queue[0][0]
         chunks: list[StoredChunk] = []
         while self._queue and self._queue[0][0] == scheme and len(chunks) < _BATCH_MAX:

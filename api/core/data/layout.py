@@ -1,13 +1,15 @@
-"""Where the disks really are: on which host, drive and file system. Pure.
+"""Describes the physical location of the disks: their host, drive and file system. Does no I/O.
 
 Zones decide where replicas go, but a zone is only a name that an operator or a command gave to a disk. This module
 compares zones and replicas with the hardware.
 
-* A disk's host is the host in the address of its daemon. Unix sockets and loopback addresses are one host.
-* Its drive and file system are those that its daemon last reported (`cluster.volumes`).
-* A chunk is **crowded** if its replicas share a host or a drive although the cluster has an additional one. A whole
-  stripe is crowded if the loss of one host or drive destroys it, although the disks could carry it better.
-* Replicas that are on two or more hosts, and on as many as possible, are not crowded even if some share a drive.
+* A disk's host is the host in the address of its daemon. Unix sockets and loopback addresses count as one host.
+* A disk's drive and file system are taken from the last report of its daemon (`cluster.volumes`).
+* A chunk is **crowded** if its replicas share a host or a drive although the cluster has another host or drive. A
+  complete stripe is crowded if the loss of one host or drive would destroy it, although the disks allow a safer
+  placement.
+* Replicas that are spread over two or more hosts, and over as many hosts as possible, are not crowded even if some
+  share a drive.
 """
 
 import re
@@ -35,7 +37,8 @@ type Shared = Literal["host", "drive"]
 
 @dataclass(frozen=True, slots=True)
 class Site:
-    """The place of a disk. `host` is empty for this machine, and `drive` is empty if it is not known."""
+    """The physical location of a disk. `host` is empty for this machine, and `drive` is empty if the drive is
+    unknown."""
 
     name: str
     disk_id: bytes
@@ -47,7 +50,10 @@ class Site:
 
 @dataclass(frozen=True, slots=True)
 class WrongZone:
-    """The disk `name` shares a host or a drive with the disk `beside`, and belongs into that disk's `zone`."""
+    """A disk whose zone does not match the hardware.
+
+    The disk `name` shares a host or a drive with the disk `beside`, so it should be in `zone`, the zone of that disk.
+    """
 
     name: str
     beside: str
@@ -55,24 +61,25 @@ class WrongZone:
     zone: str
 
     def describe(self, folder: str) -> str:
-        """The fault, and the command that corrects it in the cluster of `folder`."""
+        """Return a description of the problem, with the command that corrects it for the cluster in `folder`."""
         return f"{self.fault}; {set_zone(self.name, self.zone, folder)} corrects that"
 
     @property
     def fault(self) -> str:
-        """What is wrong."""
+        """A description of the wrong zone and its risk, for an administrator."""
         place = f"on the {self.shared} of {self.beside} but in another zone"
         return f"{self.name} is {place}, so both may get replicas of one chunk"
 
 
 class Layout:
-    """The sites of the disks in use, sorted by name."""
+    """The physical locations of the disks in use, sorted by disk name."""
 
     def __init__(self, sites: Iterable[Site]) -> None:
         self.sites = sorted(sites, key=lambda site: name_order(site.name))
         self._names = {site.disk_id: site.name for site in self.sites}
         pools = {site.disk_id: site.pool for site in self.sites if site.pool}
-        # A drive below several hosts counts once for each of them, because no choice of zones could separate both.
+        # A drive that several hosts share counts once per host, because no assignment of zones could separate both
+        # hosts and drives.
         self._domains: dict[Shared, Zones] = {
             "host": Zones({site.disk_id: site.host for site in self.sites}, pools),
             "drive": Zones(
@@ -80,32 +87,34 @@ class Layout:
             ),
         }
         if self._domains["host"].count == len({site.drive for site in self.sites} - {""}) == 1:
-            del self._domains["drive"]  # a disk that has not named its drive is no proof of a second one
+            del self._domains["drive"]  # a disk with an unknown drive does not prove that there is a second drive
         self._domains = {shared: one for shared, one in self._domains.items() if 1 < one.count < len(self.sites)}
 
     @classmethod
     def of(cls, space: SpaceInfo, nodes: Nodes) -> Self:
-        """The layout as this process knows it."""
+        """Build the layout from the registered disks and the daemons' last statuses."""
         statuses = {node.disk_id: node.status for node in nodes.status()}
         sites, has_hosts = [], any(host_of(node.address) for node in nodes.up()) or any(map(host_of_disk, space.disks))
         for disk in disks_in_use(space):
             node, status = nodes.node(disk.disk_id), statuses.get(disk.disk_id)
             drive = status.volume.drive if status is not None and status.disk_id == disk.disk_id else ""
             host = (host_of(node.address) if node else "") or host_of_disk(disk)
-            if has_hosts and node is None and not disk.address:  # missing since a restore, so its host is not known
+            # The disk has been missing since a restore, so its host is unknown.
+            if has_hosts and node is None and not disk.address:
                 host = disk.zone
             sites.append(Site(disk.node, disk.disk_id, disk.zone, host, drive, disk.pool))
         return cls(sites)
 
     @property
     def may_crowd(self) -> bool:
-        """Whether any chunk can be crowded."""
+        """Whether the hardware allows replicas to share a host or a drive unnecessarily."""
         return bool(self._domains)
 
     def crowding(self, scheme: Scheme, *holders: Collection[bytes]) -> tuple[Shared, tuple[str, ...]] | None:
-        """What the files of a crowded chunk share, and the names of the disks that share it. Otherwise None.
+        """Check whether a chunk's replicas or fragments unnecessarily share a host or a drive.
 
-        `holders` are the disks of its replicas, or those of each fragment.
+        If so, return which of the two they share, and the names of the disks that share it. Otherwise return None.
+        `holders` are the disks of the replicas, or one collection of disks for each fragment.
         """
         for shared, domains in self._domains.items():
             if _is_crowded(scheme, holders, domains):
@@ -113,16 +122,19 @@ class Layout:
                 groups = grouped(disks, domains.by_disk.__getitem__)
                 return shared, tuple(self._names[disk_id] for disk_id in max(groups.values(), key=len))
             if not isinstance(scheme, Coded) and len({*map(domains.by_disk.get, holders[0])} - {None}) > 1:
-                break  # hosts come first, and are spread as far as possible
+                break  # the replicas are spread over as many hosts as possible, so shared drives do not matter
         return None
 
     def count_crowded(self, chunks: Iterable[ListedChunk]) -> int:
-        """How many of the chunks are crowded. Many chunks have the same disks, so each set of disks is judged once."""
+        """Return how many of the chunks have replicas or fragments that unnecessarily share a host or a drive.
+
+        Many chunks have the same disks, so each set of disks is checked only once.
+        """
         sets = Counter((chunk.scheme, (*map(frozenset, chunk.file_holders),)) for chunk in chunks if self.may_crowd)
         return sum(count for (scheme, holders), count in sets.items() if self.crowding(scheme, *holders))
 
     def wrong_zones(self, copies: int) -> Iterator[WrongZone]:
-        """The disks whose zones allow several of a chunk's `copies` replicas to share a host or a drive."""
+        """Yield the disks whose zones allow several of a chunk's `copies` replicas to share a host or a drive."""
         if len(self.sites) <= copies:  # every disk gets every chunk, whatever its zone
             return
         named = set()
@@ -144,7 +156,8 @@ def _is_crowded(scheme: Scheme, holders: Sequence[Collection[bytes]], domains: Z
 
 
 def capacity(statuses: Iterable[NodeStatus]) -> Capacity:
-    """The space of these disks. Those on one file system together have no more than that file system."""
+    """Return the total and free space of these disks. Disks that share a file system are capped at the size of that
+    file system."""
     groups = grouped(statuses, lambda status: status.volume.file_system or status.disk_id.hex())
     total = free = 0
     for disks in groups.values():
@@ -154,7 +167,8 @@ def capacity(statuses: Iterable[NodeStatus]) -> Capacity:
 
 
 def capacity_of(nodes: Nodes, among: Collection[bytes] | None = None) -> Capacity:
-    """The space of the disks in use whose daemons respond; of all, or `among` some."""
+    """Return the total and free space of the disks in use whose daemons respond. `among` optionally restricts the
+    disks."""
     responding = {node.disk_id for node in nodes.responding() if among is None or node.disk_id in among}
     return capacity(node.status for node in nodes.status() if node.status and node.disk_id in responding)
 
@@ -162,8 +176,11 @@ def capacity_of(nodes: Nodes, among: Collection[bytes] | None = None) -> Capacit
 def usable_bytes(
     disks: Collection[Disk], statuses: Iterable[NodeStatus], copies: int, reserve: int, pool: int = 0
 ) -> int | None:
-    """How many more bytes of objects fit if each has `copies` replicas in different zones, or on different disks if the
-    zones are too few. Each file system keeps `reserve` bytes free. None if too few disks take chunks."""
+    """Return how many more bytes of objects fit on the disks, with `copies` replicas of each object.
+
+    Replicas go to different zones, or to different disks if there are too few zones. Each file system keeps `reserve`
+    bytes free. Returns None if too few disks accept chunks.
+    """
     room = partial(_room, reserve=reserve)
     is_by_zone = Zones.of(pool_disks(disks, pool)).count >= copies
     active = taking_disks(disks, pool)
@@ -172,15 +189,19 @@ def usable_bytes(
     rooms = sorted(map(room, grouped(taking, lambda status: domains[status.disk_id]).values()), reverse=True)
     if len(rooms) < copies:
         return None
-    # The largest zones take only one replica each, so the other zones must have room for the other replicas.
+    # Each of the largest zones stores only one replica, so the other zones need enough free space for the remaining
+    # replicas.
     return min(room(taking) // copies, *(sum(rooms[largest:]) // (copies - largest) for largest in range(copies)))
 
 
 def usable_coded_bytes(
     disks: Collection[Disk], statuses: Iterable[NodeStatus], scheme: Coded, reserve: int
 ) -> int | None:
-    """The same for coded objects: a disk takes one fragment of each stripe, and a zone at most m. None if the disks
-    that take chunks cannot carry the scheme."""
+    """Return how many more bytes of erasure-coded objects fit on the disks.
+
+    Each disk stores one fragment of a stripe, and each zone at most m fragments. Returns None if the disks that accept
+    chunks do not support the scheme.
+    """
     zones, active = Zones.of(disks), {disk.disk_id for disk in taking_disks(disks, scheme.pool)}
     taking = [status for status in statuses if status.disk_id in active]
     if not zones.carries(scheme, [status.disk_id for status in taking]):
@@ -189,7 +210,7 @@ def usable_coded_bytes(
     rooms = [(_room(zone, reserve), [_room([status], reserve) for status in zone]) for zone in by_zone]
 
     def is_too_much(share: int) -> bool:
-        """`share` is the size of one fragment of all stripes together."""
+        """Return whether the stripes would not fit if one fragment of every stripe added up to `share` bytes."""
         taken = (min(scheme.m * share, room, sum(min(share, one) for one in each)) for room, each in rooms)
         return sum(taken) < scheme.disks * share
 
@@ -202,12 +223,12 @@ def _room(statuses: Iterable[NodeStatus], reserve: int) -> int:
 
 
 def name_order(name: str) -> list[str]:
-    """The key that sorts `chunk-2` before `chunk-10`."""
+    """Return a sort key for natural order, which puts `chunk-2` before `chunk-10`."""
     return [part.zfill(20) if part.isdigit() else part for part in re.split(r"(\d+)", name)]
 
 
 def grouped[T, K](items: Iterable[T], key: Callable[[T], K]) -> dict[K, list[T]]:
-    """The items by their keys, in their order."""
+    """Group items by key, preserving their order."""
     groups = defaultdict(list)
     for item in items:
         groups[key(item)].append(item)

@@ -1,10 +1,11 @@
-"""Where the chunks of one read are: the holders of replicas, or the fragments of a stripe.
+"""Looks up where the chunks of one read are stored: the disks with the replicas, or the fragments of a stripe.
 
-Locations are looked up in batches, and again when they are older than `timings.renew_s`. The steward may change the
-scheme of a part during a read. The chunk keeps its id then, and the read follows it once the old files are garbage.
+Locations are looked up in batches, and are refreshed when they are older than `timings.renew_s`. The steward may change
+the scheme of a part during a read. The chunk keeps its id in that case, and the read switches to the new files once the
+old files are garbage.
 
-A disk may have a file that its row does not name, for example if the writer ended before it had reported the last
-replica. So after the holders have failed, a read also asks the other disks.
+A disk may have a file that the chunk's metadata row does not list, for example if the writer exited before it reported
+the last replica. So after all listed disks have failed, a read also queries the other disks.
 """
 
 from collections.abc import Awaitable, Iterable, Iterator, Mapping, Sequence
@@ -24,25 +25,27 @@ from metaraft.protocol.queries.chunks import GetHolders
 from metaraft.protocol.queries.stripes import GetStripes, ListedStripe
 
 _HOLDERS_MAX = 1000
-"""Chunks in one query for holders."""
+"""The maximum number of chunks whose disks are looked up in one metadata query."""
 
 _STRIPES_MAX = 32
-"""Stripes in one query: 256 MiB of content, and some 50 KB of memory."""
+"""The maximum number of stripes in one metadata query. They cover 256 MiB of content, and use about 50 KB of memory."""
 
 type Location = tuple[bytes, ...] | ListedStripe
 
 
 class Ask(Protocol):
-    """Runs a query."""
+    """A function that runs a metadata query."""
 
     def __call__[T](self, query: Query[T], /) -> Awaitable[T]:
-        """Raises what the metadata raises."""
+        """Run a metadata query and return its result. Raises the errors of the metadata client."""
 
 
 class Locations:
-    """The locations for one read, starting with the `stripes` that came with its version.
+    """Looks up and caches the locations of the chunks for one read. `stripes` are the stripes that were returned with
+    the object version.
 
-    The methods raise Unavailable (ObjectGone) for a chunk that is garbage, and what the metadata raises.
+    The methods raise Unavailable (ObjectGone) if a chunk has become garbage, and pass on the errors of the metadata
+    client.
     """
 
     def __init__(self, ask: Ask, stripes: Iterable[ListedStripe], renew_s: float) -> None:
@@ -52,7 +55,7 @@ class Locations:
         self._stripes_at = trio.current_time()
 
     async def of(self, page: Page, number: int) -> Location:
-        """The location of a page's segment."""
+        """Return the disks or the stripe that store segment `number` of a page."""
         segment, now = page.segments[number], trio.current_time()
         scheme, chunk_id = segment.scheme, segment.chunk_id
         found: Location | None
@@ -71,7 +74,8 @@ class Locations:
         return found or await self.anywhere(segment)
 
     def stripes_from(self, page: Page, number: int) -> Iterator[tuple[Segment, ListedStripe]]:
-        """A page's segments as they are stored, from this one on, as far as they have stripes that are known."""
+        """Yield the stored segments of a page with their stripes, starting at `number`. Stops at the first segment
+        without a cached stripe."""
         for segment in map(Segment.as_stored, page.segments[number : number + _STRIPES_MAX]):
             if not isinstance(segment.scheme, Coded):
                 return
@@ -80,25 +84,27 @@ class Locations:
             yield segment, stripe
 
     async def anywhere(self, segment: Segment) -> Location:
-        """The present location of a segment's chunk, under any scheme."""
+        """Look up the current location of a segment's chunk, under any storage scheme."""
         chunk_ids = (segment.chunk_id,)
         holders = await self._holders(segment.scheme, chunk_ids)
         if holders:
             return holders[segment.chunk_id]
-        with suppress(Refused):  # by a member of a release without stripes
+        with suppress(Refused):  # a member of an earlier release without erasure coding refuses this query
             if stripes := (await self._ask(GetStripes(chunk_ids))).stripes:
                 return max(stripes, key=lambda stripe: stripe.count)
         raise gone()
 
     async def holders(self, context: ReadContext, segment: Segment) -> tuple[bytes, ...]:
-        """The present holders of a chunk's replicas, and the other disks that have the chunk."""
+        """Return all disks that have a replica of a chunk: the disks that the metadata currently lists, followed by any
+        unlisted disks."""
         holders = await self._holders(segment.scheme, (segment.chunk_id,))
         if not holders:
             raise gone()
         return (await _with_other_disks(context, [*holders.items()]))[0]
 
     async def again(self, context: ReadContext, stripe: ListedStripe) -> ListedStripe:
-        """A stripe with its present holders, and the other disks that have its fragments."""
+        """Look up a stripe again. Each fragment gets the disks that the metadata currently lists, followed by any
+        unlisted disks that have it."""
         for found in (await self._ask(GetStripes((stripe.chunk_id,), stripe.scheme))).stripes:
             fragments = found.fragments
             disks = await _with_other_disks(context, [(one.fragment_id, one.holders) for one in fragments])
@@ -115,7 +121,8 @@ class Locations:
 async def find_replicas(
     wanted: Mapping[ChunkClient, Sequence[bytes]], deadline: float, space: int = DEFAULT_SPACE
 ) -> dict[bytes, set[bytes]]:
-    """Which of the wanted chunks each node has, by disk id. Nodes that do not respond are left out."""
+    """Query each daemon for the wanted chunks, and return the chunks that it has, by disk id. Daemons that do not
+    respond are omitted."""
     found: dict[bytes, set[bytes]] = {}
 
     async def query(node: ChunkClient, ids: Sequence[bytes]) -> None:
@@ -133,7 +140,8 @@ async def find_replicas(
 async def _with_other_disks(
     context: ReadContext, files: list[tuple[bytes, tuple[bytes, ...]]]
 ) -> list[tuple[bytes, ...]]:
-    """For the id and the holders of each file, return these holders and the other disks that have the file."""
+    """Given the id and the listed disks of each file, return these disks followed by any other disks that have the
+    file."""
     wanted = {
         node: [one for one, holders in files if node.disk_id not in holders] for node in context.nodes.responding()
     }
@@ -145,6 +153,7 @@ async def _with_other_disks(
 
 
 def _ids(page: Page, number: int, limit: int) -> tuple[bytes, ...]:
-    """The chunks of a segment and of the following ones that have its scheme."""
+    """Return the distinct chunk ids of up to `limit` segments from `number` on that have the same scheme as the first
+    segment."""
     following = page.segments[number : number + limit]
     return tuple(dict.fromkeys(one.chunk_id for one in following if one.scheme == following[0].scheme))

@@ -1,19 +1,21 @@
-"""The chunk daemons as one API process sees them: connections, states, and the order in which they are used.
+"""One API process's view of the chunk daemons: their connections, their states, and the order in which they are used.
 
 Rules:
+
 * The nodes are the daemons in the configuration, plus the daemons of registered disks that the configuration does not
-  name. A node whose disk was removed is dropped.
-* A node is up while it is connected. Its status is polled every `timings.reconnect_s`, or in turn with many others
-  (`chunkd.protocol.poll_schedule`). A node that has answered no poll for `DOWN_S` is silent. A daemon can be both up
-  and silent, because a hung process keeps its connection.
+  list. A node whose disk was removed is dropped.
+* A node is up while it is connected. Its status is polled every `timings.reconnect_s`, or in rotation if there are many
+  nodes (`chunkd.protocol.poll_schedule`). A node that has answered no poll for `DOWN_S` is silent. A daemon can be both
+  up and silent, because a hung process keeps its connection.
 * An unknown disk is registered automatically, unless it replaces another disk (`api.core.data.space.may_register`). A
   replacement stays unused until an operator registers it.
-* A daemon is sent the present revision after each start, and deletes nothing before it has that revision.
-* Writes go to disks that are registered, active and up. The order is that of weighted rendezvous hashing, with distinct
+* After each start, a daemon is sent the current metadata revision. It deletes nothing until it has that revision.
+* Writes go to disks that are registered, active and up. Weighted rendezvous hashing orders the disks, with distinct
   failure zones first. A disk comes last if it is full, has just failed, or is not reliably up
-  (`chunkd.protocol.failure_detector`). A slow disk (`chunkd.protocol.slow_detector`) comes just before those. A write
-  is refused at its start if, by their last status, too few disks can take a chunk (`api.core.data.write_targets`).
-* Reads go to the least busy, fastest holder.
+  (`chunkd.protocol.failure_detector`). A slow disk (`chunkd.protocol.slow_detector`) comes just before those disks. A
+  write is refused at its start if the last statuses show that too few disks can accept a chunk
+  (`api.core.data.write_targets`).
+* Reads go to the least busy and fastest disk that has the chunk.
 """
 
 import math
@@ -62,23 +64,25 @@ from metaraft.protocol.model import Disk, Scheme, SpaceInfo
 _log = get_logger("nodes")
 
 _BACKOFF_S = 3.0
-"""How long a node comes last after it failed or did not respond (not measured)."""
+"""How long other daemons are preferred after a daemon has failed or did not respond (not measured)."""
 
 _POLLS_TIMED = 10
 
 _CACHED_SHARE = 0.05
-"""Cost of a read from the page cache, as a share of one from the disk."""
+"""The cost of a read from the page cache, as a fraction of the cost of a read from the disk."""
 
 
 @dataclass(frozen=True, slots=True)
 class NodeState:
-    """The state of a node, with the disk that the metadata has for it.
+    """The state of a chunk daemon, and the disk that the metadata records for it.
 
-    `status` is the last status received on the present connection. `unused` is true if the daemon's disk was replaced,
-    or is not registered yet. `liveness` and `responded_at` (trio clock) describe the daemon on this disk; they ignore a
-    response that reports a failed disk or another disk. `silent` is true if the daemon has not responded at all for
-    `DOWN_S`. `latency_s` is the average time to the first byte of this process's recent reads. `round_trip_s` is the
-    duration of the quickest recent poll, or 0 if that is not known.
+    * `status` is the last status received on the current connection.
+    * `unused` is true if the daemon's disk was replaced, or is not registered yet.
+    * `liveness` and `responded_at` (on trio's clock) describe the daemon with this disk. They ignore a response that
+      reports a failed disk or a different disk.
+    * `silent` is true if the daemon has not responded at all for `DOWN_S`.
+    * `latency_s` is the average time to the first byte of this process's recent reads.
+    * `round_trip_s` is the duration of the quickest recent poll, or 0 if unknown.
     """
 
     name: str
@@ -96,14 +100,14 @@ class NodeState:
 
     @property
     def nearly_full(self) -> bool | None:
-        """Whether garbage on its disk must be deleted soon; None: unknown."""
+        """Whether the disk is so full that its garbage must be deleted soon, or None if that is unknown."""
         if self.unused:
             return False
         return self.status.nearly_full if self.connected and self.status is not None else None
 
 
 class Nodes:
-    """All chunk daemons, by disk id."""
+    """The clients and states of all chunk daemons, by disk id."""
 
     def __init__(
         self,
@@ -113,9 +117,9 @@ class Nodes:
         me: NodeIdentity,
         connect: Callable[[ChunkdConfig, Config, NodeIdentity], ChunkClient] = ChunkClient,
     ) -> None:
-        """`clients` belong to the configured nodes.
+        """Start with `clients`, the clients of the configured daemons.
 
-        `connect` creates the clients of nodes that are discovered later.
+        `connect` creates the clients of daemons that are discovered later.
         """
         self._nodes = {client.disk_id: client for client in clients}
         self._meta = MetaCalls(meta, config.timings)
@@ -129,32 +133,35 @@ class Nodes:
         self._followed: tuple[Disk, ...] | None = None
         self._targets = WriteTargets(())
         self._discovered = trio.Event()
-        self.disks_changed = trio.Event()  # set and replaced at each change
+        self.disks_changed = trio.Event()  # set and then replaced whenever the registered disks change
         self._timings = config.timings
         self.space = SpaceView(meta, config)
         self.freeing = Freeing()
-        self.workers = WorkerStates(settings_checked_at=-math.inf)  # of this process; each poll carries them
-        self.queued_reports: dict[bytes, None] = {}  # ids of short chunks, until a daemon has them
-        self.dropped_reports = 0  # of short chunks, until a daemon knows of their loss
-        self.is_extra = (
-            False  # an extra process reports its workers to its first process instead (`api.operator.extras`)
-        )
-        self.traced = trio.lowlevel.ParkingLot()  # woken by each status that shows a reader of a trace
+        # This process's worker states, which are sent with each poll.
+        self.workers = WorkerStates(settings_checked_at=-math.inf)
+        # Ids of under-replicated chunks that no daemon has been notified of yet.
+        self.queued_reports: dict[bytes, None] = {}
+        self.dropped_reports = 0  # the number of lost under-replication reports that no daemon has been notified of yet
+        self.is_extra = False  # an extra process reports its workers to the main API process, not to the daemons
+        # Woken whenever a daemon's status shows that somebody is reading a trace.
+        self.traced = trio.lowlevel.ParkingLot()
         self.polls = PollSchedule(config.timings.reconnect_s, self._skip_poll)
         self._latencies = defaultdict[bytes, LatencyEstimate](
             partial(LatencyEstimate, config.limits.chunk_connections_max)
         )
         self.first_piece_s: dict[bytes, float] = {}
-        """How long the last get from each disk has waited for its first piece."""
+        """By disk id, how long the most recent read from that disk waited for its first piece."""
         self._backoff_until: dict[bytes, float] = {}
         self._detectors = defaultdict[bytes, FailureDetector](lambda: FailureDetector(trio.current_time()))
         self._slow = defaultdict[bytes, SlowDetector](SlowDetector)
         self._answered_at = defaultdict[str, float](trio.current_time)
-        self._skipped_since: dict[str, float] = {}  # the last real response, if polls were skipped after it
+        # The time of the last real response, if polls were skipped since then.
+        self._skipped_since: dict[str, float] = {}
         self._polls_s = defaultdict[str, deque[float]](lambda: deque([0.0], _POLLS_TIMED))
         self._status: dict[bytes, NodeStatus] = {}
         self._status_connection: dict[bytes, int] = {}
-        self._introduced: dict[bytes, tuple[bytes, int]] = {}  # boot id and feature level
+        # The boot id and the feature level last sent to each daemon.
+        self._introduced: dict[bytes, tuple[bytes, int]] = {}
         self._registered: set[bytes] = set()
         self._unused: set[str] = set()
         self._all_registered = trio.Event()
@@ -162,14 +169,17 @@ class Nodes:
 
     @classmethod
     def of(cls, config: Config, me: NodeIdentity, meta: Metadata, hash_lists: HashLists | None = None) -> Self:
-        """The nodes of a configuration. They share one cache, so that its size does not grow with the disks."""
+        """Create the clients for the daemons in a configuration.
+
+        The clients share one cache of block hashes, so that the cache does not grow with the number of disks.
+        """
         connect = partial(ChunkClient, hash_lists=hash_lists or HashLists())
         return cls([connect(node, config, me) for node in config.chunkd], meta, config, me, connect)
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Keep all connections open, and poll each node.
+        """Keep the connections to all daemons open and poll them, until cancelled.
 
-        Reports that it has started once the first attempts have begun.
+        The task counts as started once the first connection attempts have begun.
         """
         async with trio.open_nursery() as nursery:
             for node in self._nodes.values():
@@ -183,38 +193,39 @@ class Nodes:
         await self._all_registered.wait()
 
     async def wait_answered(self, name: str | None = None) -> None:
-        """Wait for the first status of one daemon, or of all that are known to the metadata."""
+        """Wait for the first status of the named daemon. Without a name, wait for all daemons that the metadata
+        lists."""
         if name is None:
             await self._discovered.wait()
         for each in [node.name for node in self._nodes.values()] if name is None else [name]:
             await self._answered[each].wait()
 
     def up(self) -> list[ChunkClient]:
-        """The connected nodes whose disks are in use."""
+        """Return the connected daemons whose disks are in use."""
         return [node for node in self._nodes.values() if self._is_up(node)]
 
     def not_up(self) -> list[str]:
-        """Names of the daemons that are down, or on a disk that is not in use."""
+        """Return the names of the daemons that are down, or whose disk is not in use."""
         return [node.name for node in self._nodes.values() if not self._is_up(node)]
 
     def responding(self) -> list[ChunkClient]:
-        """The nodes that are up and not silent.
+        """Return the daemons that are up and have recently answered a poll.
 
-        A node with a failed disk is included, because it still serves reads.
+        A daemon with a failed disk is included, because it still serves reads.
         """
         return [node for node in self.up() if not self._is_silent(node)]
 
     def is_settled(self) -> bool:
-        """Whether each daemon is either connected or silent, so that none is merely starting."""
+        """Return whether every daemon is either connected or has timed out, so that no daemon may still be starting."""
         is_known = all(node.connected or self._is_silent(node) for node in self._nodes.values())
         return is_known and self._discovered.is_set()
 
     def node(self, disk_id: bytes) -> ChunkClient | None:
-        """The node with that disk, up or not."""
+        """Return the client of the daemon with this disk, whether it is up or not. Return None for an unknown disk."""
         return self._nodes.get(disk_id)
 
     def status(self) -> list[NodeState]:
-        """Every node: those of the configuration first, in its order."""
+        """Return the state of every daemon. The configured daemons come first, in the order of the configuration."""
         now = trio.current_time()
         return [
             NodeState(
@@ -235,12 +246,14 @@ class Nodes:
         ]
 
     def last_status(self, node: ChunkClient) -> NodeStatus | None:
-        """The last status that was received on the node's present connection."""
+        """Return the last status received on the daemon's current connection, or None."""
         return self._status.get(node.disk_id) if self._status_connection.get(node.disk_id) == node.connections else None
 
     def known_apis(self) -> set[str]:
-        """The API processes of all hosts, as their daemons have last reported them. A phrase stands for the processes
-        of a host that has never responded."""
+        """Return the names of the API processes of all hosts, according to the last reports of their daemons.
+
+        A host that has never responded is represented by the placeholder `host ADDRESS`.
+        """
         reports = {disk_id: status.pollers for disk_id, status in self._status.items() if disk_id in self._nodes}
         hosts = {disk_id: host_of_disk(disk) for disk_id, disk in self._disks.items() if disk_id in self._nodes}
         unknown = set(hosts.values()) - {
@@ -250,14 +263,18 @@ class Nodes:
         return {f"host {host}" for host in unknown}.union(*(report.apis for report in reports.values()))
 
     def targets(self, space: SpaceInfo) -> WriteTargets:
-        """The zones and the placement of the disks of a space."""
+        """Return the zones and the chunk placement for the disks in `space`. The result is cached until the disks
+        change."""
         if space.disks != self._targets.disks:
             self._targets = WriteTargets(space.disks)
         return self._targets
 
     def too_few(self, space: SpaceInfo, scheme: Scheme) -> Unavailable | None:
-        """Why no chunk of a scheme can be stored now (NoSpace, TooFewDisks), or None. A daemon without a status counts
-        as ok."""
+        """Return an error (NoSpace, TooFewDisks) if too few disks are available to store a chunk with this scheme.
+        Otherwise return None.
+
+        A daemon that has not reported a status yet counts as healthy.
+        """
         targets = self.targets(space)
         disk_ids = targets.spread(scheme.pool)
 
@@ -269,8 +286,11 @@ class Nodes:
     def for_put(
         self, chunk_id: bytes, space: SpaceInfo, pool: int = 0, count: int | None = None, per_drive: int = 1
     ) -> list[ChunkClient]:
-        """The nodes that may get a chunk of a pool, best first: registered, active, up; slow and failing ones last.
-        If nothing is wrong with the best `count` disks, only those are returned."""
+        """Return the daemons that can store a chunk in a pool, best first.
+
+        Their disks are registered, active and up. Slow and failing disks come last. If the best `count` disks are all
+        healthy, only those are returned.
+        """
         placement, now = self.targets(space).placement(pool), trio.current_time()
 
         best = [disk.disk_id for disk in placement.order(chunk_id, None, per_drive)[:count]]
@@ -286,21 +306,25 @@ class Nodes:
         return [self._nodes[disk_id] for disk_id in order]
 
     def failing(self, disk_ids: Iterable[bytes]) -> set[bytes]:
-        """The disks on which a put is likely to fail: they are full, have just failed, or are not reliably up."""
+        """Return the disks on which a put is likely to fail, because they are full, have just failed, or are not
+        reliably up."""
         now = trio.current_time()
         return {one for one in disk_ids if self._state(one) != "ok" or self._is_backing_off(one, now)}
 
     def is_failing(self, node: ChunkClient) -> bool:
-        """Whether the node's disk is `failing`."""
+        """Return whether a put to this daemon is likely to fail."""
         return bool(self.failing([node.disk_id]))
 
     def responds(self, disk_id: bytes) -> bool:
-        """Whether a get from this disk is likely to be answered."""
+        """Return whether a read from this disk is likely to get a response."""
         node = self._nodes.get(disk_id)
         return node is not None and node.connected and not self._is_backing_off(disk_id, trio.current_time())
 
     def note_put(self, node: ChunkClient, took_s: float, fastest_s: float, *, complete: bool) -> None:
-        """Compare a put with the fastest put of the same chunk. `complete` is false if the put was cancelled."""
+        """Record the duration of a put, relative to the fastest put of the same chunk, in order to detect slow disks.
+
+        `complete` is false if the put was cancelled.
+        """
         detector, now = self._slow[node.disk_id], trio.current_time()
         was_slow = detector.is_slow(now)
         detector.note_put(now, took_s, fastest_s, complete=complete)
@@ -308,15 +332,16 @@ class Nodes:
             _log.warning("node_slow", node=node.name, put_s=round(took_s, 3), fastest_s=round(fastest_s, 3))
 
     def cached_at(self, chunk_id: bytes, chunk_bytes: int, holders: Collection[bytes]) -> bytes | None:
-        """As `cluster.placement.cached_at`, among the holders on this host if there are any."""
+        """Return the disk whose page cache is expected to hold a chunk (`cluster.placement.cached_at`), preferring
+        disks on this host."""
         local = [disk_id for disk_id in holders if disk_id in self._nodes and self._nodes[disk_id].on_this_host]
         return cached_at(chunk_id, chunk_bytes, local or holders)
 
     def for_get(self, holders: Iterable[bytes], cached_at: bytes | None = None) -> list[ChunkClient]:
-        """The holders of a chunk, in the order to try; those that are not up, or have just failed, come last.
+        """Return the daemons that store a chunk, in the order in which a read should try them.
 
-        The holder `cached_at` comes first, unless it is much slower or busier than another. Without one, so do the
-        holders on this host.
+        Daemons that are not up or have just failed come last. The disk `cached_at` comes first, unless it is much
+        slower or busier than another disk. If `cached_at` is None, the disks on this host get that preference.
         """
         nodes = [self._nodes[disk_id] for disk_id in holders if disk_id in self._nodes]
         if len(nodes) < 2:
@@ -333,12 +358,13 @@ class Nodes:
         return sorted(nodes, key=cost)
 
     def back_off(self, node: ChunkClient) -> None:
-        """Prefer other nodes for a while: this one failed, or did not respond."""
+        """Prefer other daemons for a while, because this daemon has failed or did not respond."""
         self._backoff_until[node.disk_id] = trio.current_time() + _BACKOFF_S
 
     @contextmanager
     def reading(self, node: ChunkClient) -> Iterator[LatencyEstimate]:
-        """Count a read from that node; the caller adds its time to the first byte."""
+        """Count a read from a daemon as in flight, and yield the daemon's latency estimate. The caller adds the time to
+        the first byte."""
         latency = self._latencies[node.disk_id]
         latency.in_flight += 1
         try:
@@ -360,13 +386,13 @@ class Nodes:
         return "ok" if status is None else status.state
 
     def _is_backing_off(self, disk_id: bytes, now: float) -> bool:
-        """Whether the disk's node has just failed, or is not reliably up."""
+        """Return whether the disk's daemon has just failed, or is not reliably up."""
         return self._backoff_until.get(disk_id, 0.0) > now or self._detectors[disk_id].state(now) != "up"
 
     async def _discover(self, nursery: trio.Nursery) -> None:
-        """Follow the disks that are registered and removed."""
+        """Poll the metadata for registered and removed disks, and update the daemons accordingly, until cancelled."""
         while True:
-            with suppress(TrilithError):  # the metadata is unavailable; the nodes are still the same
+            with suppress(TrilithError):  # keep the current daemons while the metadata is unavailable
                 if (info := await self.space.read()).disks != self._followed:
                     self._follow(info, nursery)
                     self.disks_changed.set()
@@ -375,7 +401,7 @@ class Nodes:
             await doze(self._timings.reconnect_s)
 
     def _follow(self, info: SpaceInfo, nursery: trio.Nursery) -> None:
-        """Connect to new nodes, and drop those that were removed or have moved."""
+        """Connect to new daemons, and drop the daemons that were removed or have changed their address."""
         self._followed, self._disks = info.disks, {disk.disk_id: disk for disk in info.disks}
         for disk in disks_in_use(info):
             if (client := self._nodes.get(disk.disk_id)) and host_of_disk(disk) and not host_of(client.address):
@@ -385,7 +411,7 @@ class Nodes:
                 self._removed[name] = self._configured.pop(name)
         added: dict[str, ChunkClient] = {}
         for node in added_daemons(info, self._configured, self._removed):
-            with suppress(Refused):  # it has no valid address
+            with suppress(Refused):  # skips a daemon without a valid address
                 added[node.name] = self._connect(node, self._config, self.me)
         for client in tuple(self._nodes.values()):
             same = added.get(client.name)
@@ -432,8 +458,9 @@ class Nodes:
 
     async def _poll(self, node: ChunkClient, first: bytes) -> bytes:
         """Poll the daemon until it reports a new registered disk, and return that disk's id."""
-        logged, boot = "", b""  # `boot` is the daemon's boot id when its disk was last checked
-        with trio.move_on_after(2 * self._timings.reconnect_s):  # prefer the daemon's own disk id to the configured one
+        logged, boot = "", b""  # `boot` is the daemon's boot id at the last check of its disk
+        # Wait, so that the daemon's own disk id overrides the configured one.
+        with trio.move_on_after(2 * self._timings.reconnect_s):
             await node.wait_connected()
         while True:
             began = trio.current_time()
@@ -463,8 +490,10 @@ class Nodes:
             await self.polls.wait_turn(node, began)
 
     def _skip_poll(self, node: ChunkClient) -> bool:
-        """Whether this process is idle or has many daemons, and nothing hints at a change. The poll then counts as
-        answered."""
+        """Decide whether to skip a daemon's poll. A skipped poll is recorded as answered.
+
+        A poll is skipped only if this process is idle or has many daemons, and nothing indicates a change.
+        """
         if len(self._nodes) <= (1 if is_idle() else POLLS_MAX):
             return False
         disk, status = self._disks.get(node.disk_id), self.last_status(node)
@@ -479,7 +508,7 @@ class Nodes:
         return True
 
     def _moved(self, node: ChunkClient, disk_id: bytes) -> ChunkClient:
-        """Replace a daemon's entry by one for its new disk."""
+        """Replace a daemon's client with a client for the daemon's new disk, and return the new client."""
         old, moved = node.disk_id, node.on_disk(disk_id)
         nodes = [moved if other is node else other for other in self._nodes.values()]
         self._nodes = {other.disk_id: other for other in nodes}
@@ -514,7 +543,7 @@ class Nodes:
         return disk_id
 
     async def _commit(self, disk: Disk) -> None:
-        """Register a disk with its daemon's address, or at level 1 without it.
+        """Register a disk in the metadata with its daemon's address. At feature level 1, the address is omitted.
 
         `trilith disk add` may have registered the disk meanwhile. Without the address, processes that were started
         earlier would not find the daemon.
@@ -535,9 +564,9 @@ class Nodes:
             self._all_registered.set()
 
     async def read_status(self, node: ChunkClient) -> NodeStatus | TrilithError:
-        """The daemon's status, or the error of the call.
+        """Fetch and record a daemon's status. Return the status, or the error if the call fails.
 
-        The call has a deadline, because a process that was stopped (SIGSTOP) keeps its connection.
+        The call has a deadline, because a suspended process (SIGSTOP) keeps its connection.
         """
         connection, began = node.connections, trio.current_time()
         deadline, skipped_since = began + self._timings.connect_s, self._skipped_since.pop(node.name, None)
@@ -546,7 +575,7 @@ class Nodes:
             status = await node.status(deadline=deadline, workers=workers)
         except TrilithError as error:
             self.back_off(node)
-            if skipped_since is not None:  # it would probably have missed the last skipped polls too
+            if skipped_since is not None:  # assume that the daemon would also have missed the last skipped polls
                 answered_at = max(skipped_since, self._answered_at[node.name] - 3 * TICK_S)
                 self._answered_at[node.name] = self._detectors[node.disk_id].responded_at = answered_at
             return error
@@ -556,7 +585,7 @@ class Nodes:
         if before is None or before.state != status.state:
             _log.info("node_state", node=node.name, state=status.state, reason=status.reason)
         if before is not None and not set(status.pollers.heard).issuperset(before.pollers.heard):
-            note_activity()  # a steward may have ended while it rested
+            note_activity()  # a poller has disappeared, so a steward may have exited while idle
         self._status[node.disk_id] = status
         self._status_connection[node.disk_id] = connection
         if status.is_traced:
@@ -564,7 +593,8 @@ class Nodes:
         return status
 
     async def _introduce(self, node: ChunkClient, boot: bytes) -> None:
-        """Send a daemon the present revision and the feature level, after each of its starts and each new level."""
+        """Send the current metadata revision and feature level to a daemon, if the daemon has restarted or the level
+        has changed."""
         if self._introduced.get(node.disk_id) != (boot, self.space.level):
             info = await self.space.read(since=trio.current_time())
             await node.present(boot, info.revision, info.level, deadline=self._meta.deadline())

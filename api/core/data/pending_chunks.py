@@ -1,8 +1,9 @@
-"""The chunks of one upload between their first byte and the commit.
+"""Tracks the chunks of one upload from their first byte until the commit.
 
-The chunks are renewed every `timings.renew_s` until the commit, and once more if the commit is refused with PutAgain.
-While a disk is nearly full, the steward deletes unreferenced chunks after only `timings.horizon_full_s`. So the chunks
-are renewed `RENEWALS_FULL` times in that period while any disk is nearly full or any daemon does not respond.
+Renewing a chunk protects it from garbage collection. The chunks are renewed every `timings.renew_s` until the commit,
+and once more if the commit is refused with PutAgain. While a disk is nearly full, the steward deletes unreferenced
+chunks after only `timings.horizon_full_s`. So while any disk is nearly full or any daemon does not respond, the chunks
+are renewed `RENEWALS_FULL` times in that period.
 """
 
 from itertools import batched
@@ -26,19 +27,19 @@ from metaraft.protocol.model import Coded, Scheme, SpaceInfo, scheme_for
 _log = get_logger("writer")
 
 RENEWALS_FULL = 4
-"""Renewals in `timings.horizon_full_s`.
+"""How many times uncommitted chunks are renewed within `timings.horizon_full_s` while a disk is nearly full.
 
-They suffice even if a put took all of `timings.request_deadline_s` and one renewal fails.
+This is enough even if a put took all of `timings.request_deadline_s` and one renewal fails.
 """
 
 _RENEW_MAX = 1000
-"""Ids in one call."""
+"""The maximum number of chunk ids in one renewal call to a daemon."""
 
 type _File = tuple[ChunkUpload, Put]
 
 
 class PendingChunks:
-    """An upload's chunks, each id once."""
+    """The uncommitted chunks of one upload. Identical chunks are stored only once."""
 
     def __init__(self, shared: Resources, scheme: Scheme, *, space: int, trace_id: str) -> None:
         self._shared = shared
@@ -50,7 +51,10 @@ class PendingChunks:
         self._info: SpaceInfo | None = None
 
     async def check_disks(self) -> None:
-        """Read the space. Raises Unavailable (NoSpace, TooFewDisks) if too few disks can take a chunk."""
+        """Read the list of disks from the metadata, and check that enough disks can accept a chunk.
+
+        Raises Unavailable (NoSpace, TooFewDisks) otherwise.
+        """
         nodes = self._shared.nodes
         now = trio.current_time()
         deadline = now + METADATA_SHARE * self._timings.metadata_deadline_s
@@ -62,15 +66,18 @@ class PendingChunks:
             raise error
 
     def buffer_bytes(self, length: int) -> int:
-        """The size of the buffer for a chunk of this length: under a coded scheme it has room for the parity. There are
-        few sizes, so that buffers are reused."""
+        """Return the buffer size for a chunk of this length, including its parity if the scheme is erasure-coded.
+
+        The size is rounded up to one of a few values, so that buffers can be reused.
+        """
         scheme = self.scheme
         if isinstance(scheme, Coded) and (length := Shape(scheme, length).stripe_bytes) > CHUNK_BYTES:
             return buffer_bytes(scheme)
         return max(MIB, 1 << (length - 1).bit_length())
 
     def chunks_max(self, *, compressed: bool) -> int:
-        """About how many chunks fit into one command, with the most acknowledgements that they can have."""
+        """Estimate how many chunks fit in one metadata command, assuming that each has the maximum number of
+        acknowledgements."""
         scheme = self.scheme
         acks, fragments = (
             (max(2 * scheme.k, scheme.disks), scheme.disks) if isinstance(scheme, Coded) else (scheme.n, 0)
@@ -79,22 +86,23 @@ class PendingChunks:
         return self._shared.config.limits.command_bytes_max * 9 // 10 // each
 
     def fit(self, size: int) -> None:
-        """Choose the scheme for a part of this size, before its first chunk."""
-        assert not self._chunks, "all chunks of a part have one scheme"
+        """Choose the storage scheme for a part of this size. Must be called before the part's first chunk is stored."""
+        assert not self._chunks, "the scheme must be chosen before the first chunk of a part is stored"
         self.scheme = scheme_for(self.scheme, size)
 
     async def store(self, chunk: NamedChunk) -> ChunkUpload:
-        """Encode a chunk if the scheme is coded, and `replicate` it."""
+        """Erasure-code a chunk if the scheme requires it, then start sending the chunk to its disks."""
         if isinstance(self.scheme, Coded) and chunk.chunk_id not in self._chunks:
             chunk = await encoded(chunk, self.scheme, self._shared.threads)
         return self.replicate(chunk)
 
     def replicate(self, chunk: NamedChunk) -> ChunkUpload:
-        """Send a chunk or its fragments to the disks, unless this upload has it already."""
+        """Start sending a chunk's replicas or fragments to the disks, unless this upload already contains the same
+        chunk."""
         upload = self._chunks.get(chunk.chunk_id)
         if upload is None:
             shared, scheme, info = self._shared, self.scheme, self._info
-            assert info is not None, "the space is read before the first chunk"
+            assert info is not None, "check_disks() must be called before the first chunk is stored"
             if not self._chunks and chunk.size <= CALL_BYTES_MAX:
                 shared.small_uploads.add(self)
             else:
@@ -108,31 +116,33 @@ class PendingChunks:
         return upload
 
     def drop_stragglers(self, kept: int) -> None:
-        """Cancel this upload's stragglers, except for the newest `kept`."""
+        """Cancel the remaining transfers of this upload's durable chunks, except for the newest `kept` such chunks."""
         stragglers = [chunk for chunk in self._chunks.values() if chunk.is_straggling]
         for straggler in stragglers[: max(0, len(stragglers) - kept)]:
             straggler.drop()
 
     def for_commit(self) -> tuple[StoredChunk, ...]:
-        """All chunks with all acknowledgements so far."""
+        """Return all chunks with their acknowledgements so far, for inclusion in a commit."""
         return tuple(chunk.for_commit() for chunk in self._chunks.values())
 
     def committed(self) -> None:
-        """Note that the last `for_commit()` is committed. Later acknowledgements are reported separately."""
+        """Record that the result of the last `for_commit()` has been committed. Later acknowledgements are reported
+        separately."""
         self._shared.small_uploads.discard(self)
         self._shared.large_uploads.discard(self)
         for chunk in self._chunks.values():
             chunk.committed()
 
     def drop(self, *, is_refused: bool) -> None:
-        """Cancel all transfers, because the upload has failed. If it was refused, nothing was committed."""
+        """Cancel all transfers because the upload has failed. `is_refused` means that the commit has certainly not
+        taken effect."""
         self._shared.small_uploads.discard(self)
         self._shared.large_uploads.discard(self)
         for chunk in self._chunks.values():
             chunk.abandon(is_refused=is_refused)
 
     async def renew_forever(self) -> None:
-        """Renew the chunks periodically.
+        """Renew the chunks periodically, so that they are not garbage collected before the commit.
 
         A failure is only logged, because the commit detects a chunk that was renewed too late.
         """
@@ -150,10 +160,11 @@ class PendingChunks:
                 _log.info("renew_failed", code=error.code, reason=error.message, trace_id=self._trace_id)
 
     async def put_again(self) -> None:
-        """Renew every chunk under the present revision; acknowledgements that were not renewed no longer count.
+        """Renew every chunk with the current metadata revision, and discard the acknowledgements that could not be
+        renewed.
 
-        Raises Unavailable (PutAgain) if the remaining files of a chunk are not durable. The chunk cannot be sent
-        again, because this process has released its bytes.
+        Raises Unavailable (PutAgain) if the remaining files of a chunk are not durable. The chunk cannot be sent again,
+        because this process has released its bytes.
         """
         info, renewed = await self._renew()
         zones = self._shared.nodes.targets(info).zones
@@ -165,12 +176,14 @@ class PendingChunks:
             chunk.acks = acks
 
     async def _read_space(self, *, since: float | None = None, deadline: float | None = None) -> SpaceInfo:
-        """The space as of `since`, or of about now; later puts carry its revision."""
+        """Read the disks and the metadata revision, at least as fresh as `since`, or recent if `since` is None. Later
+        puts use this revision."""
         self._info = await self._shared.nodes.space.read(since=since, deadline=deadline, trace_id=self._trace_id)
         return self._info
 
     async def _renew(self) -> tuple[SpaceInfo, set[_File]]:
-        """Renew all files. Returns the space whose revision was used, and the files that were renewed."""
+        """Renew all replicas and fragments. Return the `SpaceInfo` whose revision was used, and the files that were
+        renewed."""
         info = await self._read_space(since=trio.current_time())
         files_of: dict[bytes, list[_File]] = {}
         for chunk in self._chunks.values():
@@ -180,7 +193,7 @@ class PendingChunks:
         async with trio.open_nursery() as nursery:
             for disk_id, files in files_of.items():
                 node = self._shared.nodes.node(disk_id)
-                if node is not None:  # else the disk was replaced meanwhile
+                if node is not None:  # None if the disk was replaced meanwhile
                     nursery.start_soon(self._renew_at, node, files, info.revision, renewed)
         return info, renewed
 

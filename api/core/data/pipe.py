@@ -7,7 +7,7 @@ import trio
 
 
 class Pipe:
-    """One writer; one reader, which iterates over it."""
+    """An unbuffered pipe with one writer and one reader. The reader iterates over the pipe."""
 
     def __init__(self) -> None:
         self._piece: memoryview | None = None
@@ -18,20 +18,21 @@ class Pipe:
 
     @property
     def is_requested(self) -> bool:
-        """Whether the reader waits for a piece."""
+        """Whether the reader is waiting for a piece."""
         return self._requested.is_set()
 
     async def wait_requested(self) -> None:
-        """Writer: wait until the reader waits for a piece, and so has finished with the one before."""
+        """Wait until the reader requests the next piece, which means that it has finished with the previous piece."""
         await self._requested.wait()
 
     async def send(self, piece: memoryview) -> None:
-        """Writer: pass a piece on once it is requested. If cancelled, it was not passed on."""
+        """Wait until the reader requests a piece, then pass the piece to the reader. If the call is cancelled, the
+        piece was not passed."""
         await self._requested.wait()
         self.send_nowait(piece)
 
     def send_nowait(self, piece: memoryview) -> bool:
-        """Writer: pass a piece on if it is requested."""
+        """Pass a piece to the reader if the reader is waiting, and return whether the piece was passed."""
         if not self._requested.is_set():
             return False
         self._requested = trio.Event()
@@ -40,13 +41,14 @@ class Pipe:
         return True
 
     def end(self, error: Exception | None = None) -> None:
-        """Writer: end the pipe. The reader gets `error`, if any, after the last piece."""
+        """Close the writer's side of the pipe. If `error` is given, the reader raises it after the last piece."""
         self._ended = True
         self._error = error
         self._ready.set()
 
     async def wait_first(self) -> None:
-        """Reader: wait for the first piece, or the end; raises the writer's error if there is no piece."""
+        """Wait until the first piece is available or the pipe is closed. Raises the writer's error if there is no
+        piece."""
         self._requested.set()
         await self._ready.wait()
         if self._piece is None and self._error is not None:
@@ -56,13 +58,14 @@ class Pipe:
         return self
 
     async def __anext__(self) -> memoryview:
-        """Reader: the next piece, valid until the one after it is requested. Raises the writer's error."""
+        """Return the next piece, which is valid until another piece is requested. Raises the error with which the
+        writer closed the pipe."""
         if not self._ready.is_set():
             self._requested.set()
             await self._ready.wait()
         piece, self._piece = self._piece, None
         if piece is None:
-            assert self._ended, "woken without a piece"
+            assert self._ended, "the reader was woken without a piece, although the pipe is still open"
             raise self._error or StopAsyncIteration
         if not self._ended:
             self._ready = trio.Event()
@@ -70,7 +73,7 @@ class Pipe:
 
 
 def filled(data: bytes) -> Pipe:
-    """A pipe with all bytes in one piece, and the end."""
+    """Return a closed pipe that yields `data` as a single piece."""
     pipe = Pipe()
     pipe._piece = memoryview(data) if data else None
     pipe.end()

@@ -1,11 +1,12 @@
-"""Names the chunks that were read to all their holders, which verify their replicas (`chunkd.verifier`).
+"""Notifies all disks that store a chunk when the chunk is read, so that they verify their replicas (`chunkd.verifier`).
 
-A read verifies only the blocks that it takes from one replica, perhaps from the page cache. It says nothing about the
-other replicas. A read costs one entry in a table here, and each daemon gets one call in `INTERVAL_S` at most. Notes
-that do not fit or cannot be sent are dropped: a later read or the scrub finds the same faults.
+A read verifies only the blocks that it gets from one replica, perhaps from the page cache. It proves nothing about the
+other replicas. Each read adds one entry to a table in this module, and each daemon gets at most one call per
+`INTERVAL_S`. Notices that do not fit in the table or cannot be sent are dropped, because a later read or the scrub
+finds the same faults.
 
-Reads of a version younger than `timings.verify_after_read_age_s` leave no notes. The daemons verified its bytes when
-they stored them, and many objects are read once, right after their upload.
+Reads of a version younger than `timings.verify_after_read_age_s` cause no notices. The daemons verified its bytes when
+they stored them, and many objects are read only once, right after their upload.
 """
 
 import time
@@ -22,11 +23,12 @@ from cluster.limits import Timings
 from metaraft.protocol.model import Version
 
 INTERVAL_S = 1.0
-"""How long notes are collected."""
+"""How long read notices are collected before they are sent to the daemons."""
 
 
 class ReadNotes:
-    """The chunks that one API process has read since it last told the daemons, at most `IDS_MAX`."""
+    """Collects the chunks that one API process has read, up to `IDS_MAX`, and periodically reports them to the
+    daemons."""
 
     def __init__(self, nodes: Nodes, timings: Timings) -> None:
         self._nodes = nodes
@@ -35,17 +37,20 @@ class ReadNotes:
         self._noted = trio.Event()
 
     def is_due(self, version: Version) -> bool:
-        """Whether reads of a version are noted. They also are if its time is far ahead of this host's clock."""
+        """Return whether a version is old enough for its reads to trigger a verification.
+
+        Also returns True if the version's timestamp is far ahead of this host's clock.
+        """
         return abs(time.time() - version.written_ms / 1000) >= self._timings.verify_after_read_age_s
 
     def add(self, space: int, chunk_id: bytes, holders: tuple[bytes, ...]) -> None:
-        """Note that a chunk is being read."""
+        """Record that a chunk is being read."""
         if len(self._holders) < IDS_MAX:
             self._holders[space, chunk_id] = holders
             self._noted.set()
 
     async def run(self) -> None:
-        """Send the notes until cancelled."""
+        """Send the collected read notices to the daemons until cancelled."""
         while True:
             await self._noted.wait()
             await trio.sleep(INTERVAL_S)
@@ -61,5 +66,5 @@ class ReadNotes:
                         nursery.start_soon(self._send, responding[disk_id], space, chunk_ids)
 
     async def _send(self, node: ChunkClient, space: int, chunk_ids: list[bytes]) -> None:
-        with suppress(TrilithError):  # also NoSuchMethod, from a daemon of an earlier release
+        with suppress(TrilithError):  # includes NoSuchMethod from a daemon of an earlier release
             await node.note_read(chunk_ids, deadline=trio.current_time() + self._timings.connect_s, space=space)

@@ -1,8 +1,9 @@
-"""Decides when the gets of one read have waited too long.
+"""Decides when the chunk requests of one read have waited too long.
 
-A holder is slow if a piece takes longer than `timings.slow_replica_s`. But gets that run together share the network, so
-each of them takes longer although its holder is healthy. Their bytes therefore count together: no get is given up while
-the read as a whole receives the size of a piece in that time. A slow holder stands out once the other gets have ended.
+A disk counts as slow if a piece takes longer than `timings.slow_replica_s`. But concurrent requests share the network,
+so each takes longer even if its disk is healthy. Their bytes are therefore counted together: no request times out while
+the read as a whole receives one piece's worth of bytes in that time. A slow disk is detected once the other requests
+have finished.
 """
 
 from collections.abc import Iterator
@@ -14,7 +15,7 @@ from chunkd.protocol.chunk_format import PIECE_BYTES
 
 
 class Patience:
-    """The time limits of the running gets of one read."""
+    """The shared timeouts of the concurrent chunk requests of one read."""
 
     def __init__(self) -> None:
         self._waits_s: dict[trio.CancelScope, float] = {}
@@ -22,7 +23,8 @@ class Patience:
 
     @contextmanager
     def move_on_after(self, wait_s: float) -> Iterator[trio.CancelScope]:
-        """As `trio.move_on_after`, but the time starts again whenever the read has received the size of a piece."""
+        """Work like `trio.move_on_after`, but restart the timeout whenever the read has received another piece's worth
+        of bytes."""
         with trio.move_on_after(wait_s) as scope:
             self._waits_s[scope] = wait_s
             try:
@@ -31,7 +33,7 @@ class Patience:
                 del self._waits_s[scope]
 
     def note_bytes(self, size: int) -> None:
-        """Count bytes that any get of the read has received."""
+        """Count bytes that any request of the read has received, and extend all timeouts after each piece's worth."""
         pieces, self._bytes = divmod(self._bytes + size, PIECE_BYTES)
         if pieces:
             now = trio.current_time()

@@ -1,7 +1,8 @@
-"""Finds the objects that the disks cannot serve, without reading their content.
+"""Finds the objects whose data the disks cannot serve, without reading the data.
 
-A file counts if a responding daemon that the chunk's row names has it outside its quarantine. Damage that no read or
-scrub has met is not found. Each lookup may cost a seek, so only as many files are looked up as a read would need.
+A replica or fragment counts as available if a disk that the chunk's metadata row lists responds and has the file
+outside its quarantine. Corruption that no read or scrub has encountered yet is not detected. Each lookup may cost a
+seek, so only as many files are looked up as a read would need.
 """
 
 from collections.abc import Sequence
@@ -24,21 +25,26 @@ from metaraft.protocol.queries.objects import GetObject, GetParts
 from metaraft.protocol.redundancy import redundancy
 
 _AT_ONCE = 32
-"""Objects that are examined together."""
+"""The number of objects that are checked concurrently."""
 
 _LOOKUP_SHARE = 0.75
-"""The share of a call's time after which a responding daemon counts without a lookup. Otherwise an object
-with very many chunks would fail each call."""
+"""The fraction of a call's time limit after which a responding daemon is assumed to have its files, without a lookup.
+
+Otherwise every call would fail for an object with very many chunks.
+"""
 
 _BEGIN_SHARE = 0.2
-"""The share of a call's time after which no additional object is examined."""
+"""The fraction of a call's time limit after which no more objects are started."""
 
 type _File = tuple[bytes, bytes]
-"""The ids of a disk and of a replica or fragment."""
+"""A replica or fragment on a disk: the disk's id and the file's id."""
 
 
 class Readability:
-    """Examines objects. Objects of up to `inline_bytes` are stored in the metadata, unless that is large."""
+    """Checks whether the data of objects is available on the disks.
+
+    Objects of up to `inline_bytes` are stored in the metadata, unless the metadata database is large.
+    """
 
     def __init__(self, nodes: Nodes, meta: Metadata, inline_bytes: int) -> None:
         self.nodes = nodes
@@ -46,16 +52,24 @@ class Readability:
         self._inline_bytes = inline_bytes
 
     def needs_disks(self, size: int, etag: str) -> bool:
-        """Whether an object may have chunks. One that was uploaded in parts has them at any size."""
+        """Return whether an object with this size and ETag may have chunks. A multipart object has chunks at any
+        size."""
         return size > min(self._inline_bytes, LARGE_DATABASE_INLINE_BYTES) or "-" in etag
 
     def has_chunks(self, version: Version) -> bool:
-        """Whether the source of a `Pair` has chunks. Members of older releases give each an `Inline` body."""
+        """Return whether the source version of a `Pair` has chunks.
+
+        The body's type alone does not decide this, because members of older releases return an `Inline` body for every
+        source.
+        """
         return isinstance(version.body, Parts) or version.size > self._inline_bytes or "-" in version.etag
 
     async def unreadable(self, names: Sequence[ObjectName | None], deadline: float) -> list[bool]:
-        """Whether each of the first objects cannot be read now. The result has as many as the time allows, and at least
-        one. It is False for None, and for an object that is gone. Raises the errors of the metadata client."""
+        """Return, for each object in order, whether its data is currently unreadable.
+
+        The result covers as many of the objects as the deadline allows, and at least one. An entry is False for None
+        and for an object that has been deleted. Raises the errors of the metadata client.
+        """
         began, meta = trio.current_time(), MetaCalls(self._meta, until=deadline)
         verdicts: list[bool] = []
         for group in batched(names, _AT_ONCE, strict=False):
@@ -74,7 +88,8 @@ class Readability:
         lost: set[Place] = set()
         for scheme, chunk_ids in batches(places):
             chunks = await read_rows(meta, scheme, chunk_ids)
-            if moved := {*chunk_ids} - {chunk.chunk_id for chunk in chunks}:  # the bucket is being converted
+            # The bucket is being converted to another scheme.
+            if moved := {*chunk_ids} - {chunk.chunk_id for chunk in chunks}:
                 chunks += await read_named(meta, [*moved])
             for choose in (_fewest_files, _all_files):
                 there = await self._existing({file for chunk in chunks for file in choose(chunk)}, until)

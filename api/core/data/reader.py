@@ -1,13 +1,16 @@
-"""Reads: the bytes of an object's range, verified, in order, from whichever replicas or fragments are valid.
+"""Reads a range of an object, in order and verified, from whichever replicas or fragments are intact.
 
-Replicas and data fragments in the page cache of this host are read without their daemon. A small range of any other
-replica takes one call to its best holder. Both kinds of read need a `Download` only after a fault
+Replicas and data fragments in this host's page cache are read without their daemon. A small range of any other replica
+is read with a single call to the best disk. Both kinds of read need a `Download` only after a failure
 (`api.core.data.direct_download`).
-While the last piece of a chunk is sent, the next chunk is already requested, if the buffer pool has memory for its
-first piece. A missing or corrupt replica is reported to its daemon, which reads the replica itself to confirm the
-fault. A long or paused read checks every `timings.renew_s` that its chunks are still referenced, and is aborted only if
-they are not. See `api.core.data.segments` and `api.core.data.locations` for the queries to the metadata,
-`api.core.data.download` for slow clients, and `api.core.data.read_notices` for the replicas that a read does not use.
+
+While the last piece of a chunk is being sent, the next chunk is prefetched if the buffer pool has memory for its first
+piece. A missing or corrupt replica is reported to its daemon, which reads the replica itself to confirm the fault. A
+long or paused read checks every `timings.renew_s` that its chunks are still referenced, and is aborted only if they are
+not.
+
+See `api.core.data.segments` and `api.core.data.locations` for the metadata queries, `api.core.data.download` for slow
+clients, and `api.core.data.read_notices` for the replicas that a read does not use.
 """
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
@@ -51,14 +54,17 @@ from metaraft.protocol.queries.stripes import ListedStripe
 _log = get_logger("reader")
 
 _REPORTS_MAX = 32
-"""Reports in flight; more faults are only logged."""
+"""The maximum number of concurrent reports of bad replicas to their daemons. Additional faults are only logged."""
 
 type FindAgain = Callable[[int], Awaitable[tuple[ObjectFound, ObjectKey | None]]]
-"""Finds the version of a read as it is stored now, for a read from an offset on. Raises Unavailable (ObjectGone)."""
+"""A function that looks up the version being read again, with its current chunks from an offset on.
+
+It raises Unavailable (ObjectGone) if the version was deleted.
+"""
 
 
 class Reader:
-    """The reader of one API process. `run` must be running, and so should `notes.run`."""
+    """Reads object data for one API process. `run` must be running, and `notes.run` should be running too."""
 
     def __init__(self, nodes: Nodes, meta: Metadata, buffers: BufferPool, config: Config) -> None:
         self.notes = ReadNotes(nodes, config.timings)
@@ -68,10 +74,10 @@ class Reader:
         self._buffers = buffers
         self._timings = config.timings
         self._nursery: trio.Nursery | None = None
-        self._reports: set[tuple[bytes, bytes]] = set()  # chunk and disk
+        self._reports: set[tuple[bytes, bytes]] = set()  # the (chunk id, disk id) of each fault report in flight
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Run the tasks that fetch and report."""
+        """Run the background tasks that fetch chunks and report bad replicas, until cancelled."""
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
             try:
@@ -91,15 +97,16 @@ class Reader:
         key: ObjectKey | None = None,
         again: FindAgain | None = None,
     ) -> AsyncIterator[AsyncIterator[memoryview]]:
-        """The bytes [start, stop) of a version, in pieces; a piece is valid until the next one is requested.
+        """Yield an iterator over the bytes [start, stop) of an object version. Each piece is valid until the next piece
+        is requested.
 
-        The first piece of a read from chunks is fetched and verified before the context is entered. So an object that
-        cannot be read at all fails here, with Corrupt (NoGoodCopy) or Unavailable (NoCopyReached, SlowDown). The
-        iterator may raise the same errors later; the bytes so far are then correct, and no more follow. For a read from
-        chunks the iterator takes back the bytes that a client does not read.
+        For an object with chunks, the first piece is fetched and verified before the context is entered. So an object
+        that cannot be read at all fails here, with Corrupt (NoGoodCopy) or Unavailable (NoCopyReached, SlowDown). The
+        iterator may raise the same errors later; the bytes returned so far are then correct, and no more follow. The
+        iterator of an object with chunks can take back the bytes that a client does not read.
 
-        An encrypted version needs its `key`, and fails with Corrupt (BadSeal) if its metadata was changed. With
-        `again` the read outlasts a rewrite of the version. A compressed version may fail with Corrupt (BadFrame).
+        An encrypted version needs its `key`, and fails with Corrupt (BadSeal) if its metadata was modified. If `again`
+        is given, the read survives a rewrite of the version. A compressed version may fail with Corrupt (BadFrame).
         """
         body = found.version.body
         if not isinstance(body, Parts | Assembled):
@@ -119,9 +126,10 @@ class Reader:
             download.end()
 
     async def find_chunk(self, space: int, chunk: Segment, trace_id: str) -> tuple[ObjectFound, bytes]:
-        """An object for `open` that consists of one whole chunk, and the verified hash list of that chunk.
+        """Look up a chunk. Return a synthetic object for `open` that consists of this chunk, and the chunk's verified
+        block hashes.
 
-        Raises what `open` raises, and Unavailable (ObjectGone) if the chunk is garbage.
+        Raises the same errors as `open`, and Unavailable (ObjectGone) if the chunk is garbage.
         """
         locations = Locations(partial(self._query, trace_id), (), self._timings.renew_s)
         context = self._context(space, trace_id)
@@ -135,7 +143,11 @@ class Reader:
     async def _read_directly(
         self, pages: Pages, found: ObjectFound, trace_id: str, download_from: Callable[..., Download]
     ) -> DirectDownload | Download | None:
-        """Begin a read without a task, or return the download that takes over after a fault. None: it needs a task."""
+        """Try to start a read without a background task.
+
+        Returns the direct download, or a regular download that takes over after a failure. Returns None if the read
+        needs a background task.
+        """
         page, space = pages.maybe_whole(), found.bucket.space
         if page is None or not page.segments:
             return None
@@ -145,7 +157,8 @@ class Reader:
             return None
         chunk_id, offset, length, _, chunk_bytes, _ = page.segments[0]
         start, stop = page.start, page.stop
-        may_be_cached = node.cached_files is not None and chunk_bytes > CALL_BYTES_MAX  # smaller chunks are in packs
+        # Smaller chunks are stored in packs, which are not read directly.
+        may_be_cached = node.cached_files is not None and chunk_bytes > CALL_BYTES_MAX
         is_small = length == stop - start <= SMALL_BYTES
         if not (may_be_cached or is_small):
             return None
@@ -177,14 +190,19 @@ class Reader:
     async def _read_fragments_directly(
         self, pages: Pages, page: Page, found: ObjectFound, trace_id: str, download_from: Callable[..., Download]
     ) -> DirectDownload | None:
-        """Only if this host has all data fragments of the first stripe; a `Download` fetches any others ahead. Not for
-        an encrypted object, whose fragments must be checked against its chunks (`Sources.check_id`)."""
+        """Try to start reading an erasure-coded object from this host's page cache. Return None if that is not
+        possible.
+
+        This host must have all data fragments of the first stripe, because otherwise a `Download` is better at
+        prefetching the others. Encrypted objects are excluded, because their fragments must be checked against their
+        chunk ids (`Sources.check_id`).
+        """
         locations = Locations(partial(self._query, trace_id), found.stripes, self._timings.renew_s)
         stripes = [stripe for _, stripe in locations.stripes_from(page, 0)]
         if pages.is_encrypted or not stripes or not all(map(self._files_of, stripes[0].holders[: stripes[0].scheme.k])):
             return None
         if len(stripes) < len(page.segments):
-            with suppress(TrilithError):  # the download meets that again
+            with suppress(TrilithError):  # a regular download will encounter and handle the same error
                 await locations.of(page, len(stripes))
                 stripes += [stripe for _, stripe in locations.stripes_from(page, len(stripes))]
         if (loan := self._buffers.maybe_acquire_nowait(PIECE_BYTES)) is None:
@@ -197,13 +215,18 @@ class Reader:
             loan.release()
 
     def _files_of(self, holders: tuple[bytes, ...]) -> CachedFiles | None:
-        """The files of the first of these disks that this process can read by itself."""
+        """Return direct access to the files of the first of these disks that this process can read without its daemon,
+        or None."""
         return next(filter(None, (node.cached_files for node in self._nodes.for_get(holders))), None)
 
     def _cached_fragments(
         self, page: Page, stripes: list[ListedStripe], space: int, buffer: Buffer, is_noted: bool
     ) -> Iterator[memoryview]:
-        """As `_cached_pieces`, for a page whose first segments have these stripes."""
+        """Yield the content of a page from the data fragments in this host's page cache. `stripes` belong to the page's
+        first segments.
+
+        Stops when a piece is not cached, or the locations must be looked up again.
+        """
         for segment, stripe in zip(page.segments, stripes, strict=False):
             if segment.frames is not None or trio.current_time() > page.read_at + self._timings.renew_s:
                 return
@@ -221,7 +244,10 @@ class Reader:
                 yield piece
 
     def _best_holder(self, page: Page, segment: Segment) -> ChunkClient | None:
-        """None if the segment has no known holder, is coded or is compressed."""
+        """Return the best daemon from which to read a segment's replica.
+
+        Returns None if the segment has no known replica, is erasure-coded, or is compressed.
+        """
         if segment.frames is not None or isinstance(segment.scheme, Coded):
             return None
         holders = page.holders.get(segment.chunk_id, ())
@@ -230,7 +256,10 @@ class Reader:
         return order[0] if order else None
 
     def _cached_pieces(self, pages: Pages, page: Page, space: int, buffer: Buffer) -> Iterator[memoryview]:
-        """The content of a page, until the page cache lacks a piece or the holders must be looked up again."""
+        """Yield the content of a page from the replicas in this host's page cache.
+
+        Stops when a piece is not cached, or the locations must be looked up again.
+        """
         at, is_noted, is_encrypted = page.start, self.notes.is_due(pages.version), pages.is_encrypted
         for segment in page.segments:
             node = self._best_holder(page, segment)
@@ -287,8 +316,10 @@ class Reader:
     async def _fetch(
         self, pages: Pages, locations: Locations, context: ReadContext, sink: Sink, buffers: list[Buffer]
     ) -> None:
-        """Pass all bytes of the pages to the sink, through one buffer or two in turn. Raises when a chunk cannot be
-        read."""
+        """Pass all bytes of the pages to the sink, using one buffer, or alternating between two.
+
+        Raises Corrupt or Unavailable if a chunk cannot be read.
+        """
         turns, is_noted = cycle(buffers), self.notes.is_due(pages.version)
         again = partial(locations.again, context)
         sources_of = partial(Sources, context=context, look_up=again, distrust_row=pages.is_encrypted)
@@ -300,7 +331,8 @@ class Reader:
         async def next_buffer() -> memoryview:
             if len(buffers) == 1:
                 await sink.ready()
-            # with two buffers the older one is free: the sink has requested pieces of the newer one
+            # With two buffers, the older buffer is already free, because the sink has requested pieces of the newer
+            # buffer.
             return next(turns).view
 
         async def reader_at(location: Location, segment: Segment) -> ReplicaReader | StripeReader:
@@ -334,7 +366,7 @@ class Reader:
                 await (await reader_at(await locations.anywhere(rest), rest)).read(sink)
 
         async def read_content(location: Location, segment: Segment, at: int) -> None:
-            """Read the segment that begins at the byte `at` of the object."""
+            """Read the segment that begins at byte `at` of the object, and decompress it if necessary."""
             if segment.frames is None:
                 await read(location, segment, sink)
                 return
@@ -363,7 +395,7 @@ class Reader:
     def _on_fault(
         self, space: int, trace_id: str, chunk_id: bytes, node: ChunkClient, fault: Fault, reason: str
     ) -> None:
-        """Log a replica that was skipped; report it, unless it is only slow or unreachable."""
+        """Log that a read has skipped a replica. If the replica is corrupt or missing, also report it to its daemon."""
         is_bad = fault in ("bad", "missing")
         is_new = (chunk_id, node.disk_id) not in self._reports
         _log.warning(

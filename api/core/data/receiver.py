@@ -1,14 +1,17 @@
-"""Receives one body: packets into buffers, buffers into chunks, chunks to disks, all bytes into digests.
+"""Receives one request body: copies packets into buffers, cuts them into chunks, sends the chunks to disks, and
+computes the digests.
 
-The request's task copies packets into buffers, and stores the last chunk. Work that must go on meanwhile runs in tasks
-of the writer's nursery, so a body of up to `_ONE_JOB_BYTES` needs no task, and at most one job of a thread. At most
-`limits.upload_chunks_in_flight_max` chunks are in flight, including the one being filled. The first failure of any task
-ends the request.
+The request's task copies packets into buffers, and stores the last chunk. Concurrent work runs in tasks of the writer's
+nursery. So a body of up to `_ONE_JOB_BYTES` needs no extra task, and at most one job in a thread. At most
+`limits.upload_chunks_in_flight_max` chunks are in flight, including the chunk that is being filled. The first failure
+of any task aborts the request.
 
-A chunk starts in a small buffer, and moves to a whole-chunk buffer when the small one is full. If an upload has held a
-buffer for long while other transfers wait, it stores the bytes so far as a shorter chunk. While memory is short, its
-next chunks then get buffers that it can fill in time.
-Digests are of the plain bytes. A chunk is then compressed, encrypted, named and coded, in that order.
+A chunk starts in a small buffer, and moves to a whole-chunk buffer when the small buffer is full. If an upload has held
+a buffer for a long time while other transfers are waiting, it stores the bytes received so far as a shorter chunk.
+While memory is scarce, its next chunks then get smaller buffers that the client can fill in time.
+
+Digests are computed over the plaintext. A chunk is then compressed, encrypted, hashed for its id and erasure-coded, in
+that order.
 """
 
 from collections.abc import AsyncIterable, Awaitable, Callable, Iterable
@@ -32,43 +35,51 @@ from metaraft.protocol.compression import Frames
 from metaraft.protocol.model import ChecksumAlgorithm, ChunkRef
 
 _DIGEST_BYTES = MIB
-"""Bytes that a thread digests at once.
+"""The number of bytes that are collected before a thread digests them.
 
-They take about 3 ms, so the cost of the switch to the thread does not matter.
+Digesting them takes about 3 ms, so the cost of switching to the thread is negligible.
 """
 
 _ONE_JOB_BYTES = 2 * MIB
-"""A body up to this size is digested while its chunk is on the way to the disks, and on the event loop if all
-threads are busy. A chunk up to this size is named without a thread, which takes BLAKE3 under 1 ms. A thread would
-wait for the interpreter's lock after each block."""
+"""The largest body that is received without background tasks.
+
+Such a body is digested while its chunk is being sent to the disks, and on the event loop if all threads are busy. The
+id of a chunk up to this size is also computed on the event loop, which takes BLAKE3 less than 1 ms. A thread would have
+to wait for the GIL after each block.
+"""
 
 _ENCRYPTED_INLINE_BYTES = 256 * KIB
-"""A chunk up to this size is encrypted without a thread, which takes about as long as a switch to a thread."""
+"""The largest chunk that is encrypted on the event loop. Encrypting this much takes about as long as a switch to a
+thread."""
 
 _COMPRESSED_INLINE_BYTES = 64 * KIB
-"""A chunk up to this size is compressed without a thread."""
+"""The largest chunk that is compressed on the event loop instead of in a thread."""
 
 _BULK_UPLOADS_MIN = 4
-"""While at least this many large uploads run, their chunks are written past the page cache. Filling the cache
-takes most of a daemon's CPU time, and a bulk load would displace what clients read."""
+"""The number of concurrent large uploads at which their chunks start to bypass the page cache.
+
+Filling the cache takes most of a daemon's CPU time, and a bulk load would evict the data that clients read.
+"""
 
 _RENEWED_AFTER_S = 1.0
-"""Age at which an upload starts the task that renews its chunks. Most uploads end sooner."""
+"""The age at which an upload starts the task that renews its chunks. Most uploads finish sooner."""
 
 _SHORT_CHUNKS_MAX = 3400
-"""After this many chunks an upload cuts no more short ones, so that a part stays within its 4,096 references.
+"""The number of chunks after which an upload stops cutting chunks early, so that a part stays within its limit of 4,096
+chunk references.
 
-The size of the command may end it sooner.
+The size limit of the commit command may lower this number.
 """
 
 
 type Packet = bytes | bytearray | memoryview
-"""A piece of a body; it may be overwritten once the next one is requested."""
+"""A piece of a request body. Its memory may be overwritten once the next piece is requested."""
 
 
 @record
 class Received:
-    """A whole body with its size and digests. The bytes are in `inline`, or in `chunks` if `inline` is None."""
+    """A completely received body, with its size and digests. The bytes are in `inline`, or in `chunks` if `inline` is
+    None."""
 
     size: int
     digests: ContentDigests
@@ -78,11 +89,11 @@ class Received:
 
 
 class BodyReceiver:
-    """One body being received. `receive` is called once; then `close`, whatever happened.
+    """Receives and stores one request body. Call `receive` once, and then always call `close`.
 
-    A body of more than `inline_max` bytes goes to chunks. With -1 every body does, even an empty one. With a `key`
-    the body is stored encrypted. With `compressed` its chunks are compressed where that saves enough. For `cached`,
-    see `NamedChunk`.
+    A body of more than `inline_max` bytes is stored in chunks. If `inline_max` is -1, every body is, even an empty one.
+    If `key` is given, the body is encrypted. If `compressed` is true, chunks are compressed where that saves enough
+    space. For `cached`, see `NamedChunk`.
     """
 
     def __init__(
@@ -108,7 +119,7 @@ class BodyReceiver:
         self._digester = Digester(algorithms)
         self._to_digest: list[tuple[Buffer, int, int]] = []
         self._is_digesting = False
-        self._digests_ahead = False  # a background task runs `_digest_ahead`
+        self._digests_ahead = False  # true while a background task runs `_digest_ahead`
         self._digested = 0
         self._progress = trio.lowlevel.ParkingLot()
         self._refs: list[ChunkRef | None] = []
@@ -118,7 +129,7 @@ class BodyReceiver:
         self._submitted = 0
         self._digest_until = 0
         self._held_since = 0.0
-        self._paced_bytes = CHUNK_BYTES  # about what the client sends in `HELD_S`
+        self._paced_bytes = CHUNK_BYTES  # an estimate of how many bytes the client sends in `HELD_S`
         self._cut_at = CHUNK_BYTES
         self._renew_after = inf
         self._scope: trio.CancelScope | None = None  # None for a body of up to `_ONE_JOB_BYTES`
@@ -127,22 +138,27 @@ class BodyReceiver:
         self._closed = False
 
     async def receive(self, body: AsyncIterable[Packet], size: int | None) -> Received:
-        """Take the whole body of `size` bytes (None: until it ends). Raises what `Writer.store` raises."""
+        """Receive and store the entire body. `size` is the announced size, or None if it is unknown.
+
+        Raises the same errors as `Writer.store`.
+        """
         self._announced = size
         if size is not None and size <= self._inline_max:
             return await self._receive(body, size)
-        if size is not None and size <= _ONE_JOB_BYTES:  # a failure of a task would save little of it
+        # No cancel scope: aborting such a small body early would save little.
+        if size is not None and size <= _ONE_JOB_BYTES:
             await self._expect_chunks()
             return await self._receive(body, size)
         with trio.CancelScope() as self._scope:
             if size is not None or self._inline_max < 0:
                 await self._expect_chunks()
             return await self._receive(body, size)
-        assert self._failure is not None, "only a failure cancels an upload from inside"
+        assert self._failure is not None, "the upload cancelled itself without recording a failure"
         raise self._failure
 
     def close(self) -> None:
-        """End the upload's tasks. Replicas in flight are not affected."""
+        """Cancel the upload's background tasks and release its buffers. Replicas that are in flight are not
+        affected."""
         self._closed = True
         for scope in self._tasks:
             scope.cancel()
@@ -153,15 +169,19 @@ class BodyReceiver:
             self._to_digest.pop()[0].release()
 
     def renew_if_long(self) -> None:
-        """Begin to renew the chunks of an upload that takes long."""
+        """Start renewing the upload's chunks in the background, if the upload has been running for a long time."""
         if trio.current_time() >= self._renew_after:
             self._renew_after = inf
             self._shared.large_uploads.discard(self._pending)
             self._spawn(self._pending.renew_forever)
 
     def maybe_cut_nowait(self) -> bool:
-        """Store the bytes so far as a shorter chunk, if they have held a buffer for long. Call it only while memory is
-        short. A first buffer is given up only for another upload."""
+        """Store the bytes received so far as a shorter chunk if they have held a buffer for too long, and return
+        whether that happened.
+
+        Call this only while memory is scarce. The small buffer for a chunk's first bytes is only released if another
+        upload is waiting for such a buffer.
+        """
         buffer = self._buffer
         if buffer is None or trio.current_time() < self._held_since + HELD_S:
             return False
@@ -176,7 +196,7 @@ class BodyReceiver:
         chunks_max = self._pending.chunks_max(compressed=self._compressed)
         return len(self._refs) < min(_SHORT_CHUNKS_MAX, chunks_max - whole_chunks_max)
 
-    # ---- in the request's task
+    # ---- methods that run in the request's task
 
     async def _receive(self, body: AsyncIterable[Packet], size: int | None) -> Received:
         inline = await self._fill(body, size)
@@ -184,27 +204,34 @@ class BodyReceiver:
             if not self._refs:
                 self._pending.fit(self._size)
             if self._buffer is not None:
-                await self._cut(self._buffer)()  # the last chunk needs no task
+                await self._cut(self._buffer)()  # the last chunk is stored in this task instead of a background task
             while self._storing:
                 await self._progress.park()
-            if self._failure is not None:  # the wake-up may have come before the failure's cancellation
+            if self._failure is not None:  # this task may have woken up before the failure cancelled it
                 raise self._failure
         else:
             self._digester.update(inline)
             if self._key is not None:
                 inline = self._key.apply(0, inline)
-        assert inline is not None or self._digested == self._size, "not all bytes are digested"
+        assert inline is not None or self._digested == self._size, (
+            "the body was stored before all of its bytes were digested"
+        )
         chunks = tuple(ref for ref in self._refs if ref is not None)
         assert inline is not None or sum(ref.length for ref in chunks) == self._size, "chunks do not add up to the body"
         return Received(self._size, self._digester.digests(), inline, chunks, self._compressed)
 
     async def _expect_chunks(self) -> None:
-        """Raises Unavailable (NoSpace, TooFewDisks) if too few disks can take a chunk."""
+        """Prepare to store the body in chunks: check that enough disks are available, and schedule the renewal of the
+        chunks.
+
+        Raises Unavailable (NoSpace, TooFewDisks) if too few disks can accept a chunk.
+        """
         await self._pending.check_disks()
         self._renew_after = trio.current_time() + _RENEWED_AFTER_S
 
     async def _fill(self, body: AsyncIterable[Packet], size: int | None) -> bytes | None:
-        """Take all packets; returns the bytes if they are few enough to be kept inline."""
+        """Consume all packets of the body. Return the bytes if the body is small enough to be stored inline, and
+        otherwise None."""
         head = bytearray()
         inline = self._inline_max >= 0 if size is None else size <= self._inline_max
         async for packet in body:
@@ -212,7 +239,7 @@ class BodyReceiver:
             if size is None:
                 check_size(self._limits, self._size)
             elif self._size > size:
-                raise Refused("IncompleteBody", f"the body is longer than the {size} bytes that were announced")
+                raise Refused("IncompleteBody", f"the request body is longer than its declared size of {size} bytes")
             if not inline:
                 await self._take(memoryview(packet))
                 continue
@@ -249,7 +276,7 @@ class BodyReceiver:
                 self.maybe_cut_nowait()
 
     async def _begin(self) -> Buffer:
-        """Begin a chunk, once there is a slot for it."""
+        """Wait until the upload may have another chunk in flight, then acquire a small buffer for that chunk."""
         while self._storing >= max(1, self._limits.upload_chunks_in_flight_max):
             await self._progress.park()
         self._pending.drop_stragglers(self._limits.upload_stragglers_max)
@@ -259,7 +286,7 @@ class BodyReceiver:
 
     async def _grow(self, small: Buffer) -> Buffer:
         """Move the chunk's bytes from the small buffer to a whole-chunk buffer."""
-        assert not self._submitted, "a small buffer is not digested before it is cut"
+        assert not self._submitted, "a small buffer was submitted for digesting before its chunk was cut"
         if trio.current_time() > self._held_since + HELD_S / 2:
             self._paced_bytes = MIB
         if not self._refs and self._renew_after < inf:
@@ -283,8 +310,11 @@ class BodyReceiver:
         return large
 
     def _chunk_length(self) -> int:
-        """Where the present chunk ends. While memory is short, the client must fill the chunk in time, and the pool
-        must have room for three such chunks with their parity."""
+        """Return the length at which to cut the current chunk.
+
+        While memory is scarce, the chunk is shortened so that the client can fill it in time, and so that three such
+        chunks with their parity fit in the pool.
+        """
         buffers = self._shared.buffers
         if not ((buffers.all_waiting or buffers.lent_bytes > buffers.bytes_max // 2) and self._may_shorten()):
             return CHUNK_BYTES
@@ -293,15 +323,15 @@ class BodyReceiver:
             length -= MIB
         return length
 
-    # ---- in background tasks
+    # ---- methods that run in background tasks
 
     def _cut_nowait(self) -> None:
-        """End the chunk here, and store it."""
+        """Finish the current chunk at its current length, and store it in a background task."""
         if self._buffer is not None:
             self._spawn(self._cut(self._buffer))
 
     def _cut(self, buffer: Buffer) -> Callable[[], Awaitable[None]]:
-        """End the chunk in the present buffer, and return the work that stores it."""
+        """Finish the chunk in the current buffer, and return a function that stores the chunk."""
         self._submit()
         length, self._buffer, self._filled, self._submitted = self._filled, None, 0, 0
         self._refs.append(None)
@@ -309,7 +339,8 @@ class BodyReceiver:
         return partial(self._store, buffer, length, len(self._refs) - 1, self._digest_until)
 
     def _submit(self) -> None:
-        """Digest the bytes that came since the last call if they are few, and otherwise leave them to `_digest`."""
+        """Queue the bytes received since the last call for `_digest`. A small amount is digested immediately
+        instead."""
         buffer, start, stop = self._buffer, self._submitted, self._filled
         assert buffer is not None
         self._submitted = stop
@@ -326,19 +357,20 @@ class BodyReceiver:
         self._digests_ahead = False
 
     async def _digest(self, until: float) -> None:
-        """Have the body digested up to this offset, as far as it is submitted. One task at a time does the work."""
+        """Digest the queued bytes up to the offset `until`, or wait while another task digests them."""
         while self._digested < until and (self._to_digest or self._is_digesting):
             if self._is_digesting:
                 await self._progress.park()
                 continue
             if self._scope is None and not self._shared.digesting.available_tokens:
-                self._digest_here()  # a wait would leave this core idle while the threads are the bottleneck
+                # Waiting for a thread would leave this core idle while the threads are the bottleneck.
+                self._digest_here()
                 return
             self._is_digesting = True
             taken: list[tuple[Buffer, int, int]] = []
             try:
                 await take_token(self._shared.digesting)
-                try:  # one turn takes all waiting bytes, so uploads finish one by one
+                try:  # each turn digests all queued bytes, so that uploads finish one after another
                     taken, self._to_digest = self._to_digest, []
                     await in_thread(self._digest_all, views := [one.view[start:stop] for one, start, stop in taken])
                     self._digested += sum(map(len, views))
@@ -362,7 +394,8 @@ class BodyReceiver:
             self._digester.update(view)
 
     async def _store(self, buffer: Buffer, length: int, number: int, digest_until: int) -> None:
-        """Store one chunk, and wait until it is digested; then its slot is free for the next."""
+        """Compress, encrypt, hash and store one chunk, and wait until it is digested and durable. The next chunk may
+        then start."""
         try:
             shrinks, frames = self._compressed, None
             if shrinks and length >= SAMPLED_BYTES_MIN:
@@ -389,10 +422,10 @@ class BodyReceiver:
     async def _encode(
         self, plain: Buffer, length: int, digest_until: int, *, shrinks: bool
     ) -> tuple[Buffer, Frames | None]:
-        """Compress a chunk if it `shrinks`, and encrypt it if there is a key. Returns the buffer with the bytes to
-        store, which the caller must release.
+        """Compress a chunk if `shrinks` is true, and encrypt it if there is a key.
 
-        Working in place must wait for the digests, which take longer than storing the chunk. So a second buffer is
+        Returns the buffer with the bytes to store, which the caller must release, and the frames of a compressed chunk.
+        Encoding in place has to wait for the digests, which take longer than storing the chunk. So a second buffer is
         used while memory is plentiful.
         """
 
@@ -420,7 +453,7 @@ class BodyReceiver:
             into.release()
 
     def _spawn(self, work: Callable[[], Awaitable[None]]) -> None:
-        """Run `work` in a background task, until it ends or the upload is closed."""
+        """Run `work` in a background task, which is cancelled when the upload is closed."""
         scope = trio.CancelScope()
         self._tasks.add(scope)
         self._shared.nursery.start_soon(self._run, work, scope)
@@ -433,7 +466,7 @@ class BodyReceiver:
             with scope:
                 await work()
             ended = True
-        except Exception as error:  # noqa: BLE001 - carried to the request's task, which raises it
+        except Exception as error:  # noqa: BLE001 - passed to the request's task, which raises it
             self._fail(error)
             ended = True
         finally:
@@ -449,7 +482,11 @@ class BodyReceiver:
 
 
 def check_size(limits: Limits, size: int) -> None:
-    """Raises Refused (EntityTooLarge) for a body that no single request may have."""
+    """Check that a body does not exceed the size limit of a single request. Raises Refused (EntityTooLarge)
+    otherwise."""
     if size > limits.put_bytes_max:
-        text = f"a body has at most {limits.put_bytes_max} bytes, this one has {size} or more"
+        text = (
+            f"the request body has {size} bytes or more, but a single request may have at most {limits.put_bytes_max} "
+            "bytes"
+        )
         raise Refused("EntityTooLarge", text, limit={"put_bytes_max": limits.put_bytes_max})

@@ -1,7 +1,7 @@
-"""Exchanges messages with the other API processes, through one chunk daemon (`chunkd.relay`).
+"""Exchanges messages with the other API processes, using one chunk daemon as a relay (`chunkd.relay`).
 
-Each process chooses the first daemon by name that responds. So all choose the same one, except for some seconds after
-that daemon has failed or returned, and while the network is split.
+Each process chooses the first responding daemon in the order of names. So all processes choose the same daemon, except
+for a few seconds after that daemon has failed or recovered, and during a network partition.
 """
 
 from collections import deque
@@ -15,15 +15,18 @@ from chunkd.protocol.messages import RelayPage, RelayRequest
 from cluster.errors import TrilithError, Unavailable
 
 WAIT_S = 2.0
-"""How long a daemon may take to respond from its memory."""
+"""The timeout for a relay call. The daemon answers it from memory."""
 
 
 async def exchange(nodes: Nodes, request: RelayRequest) -> RelayPage:
-    """Send a request to the relay. Raises Unavailable."""
+    """Send a request to the chunk daemon that acts as the relay, and return its response.
+
+    Raises Unavailable if no suitable daemon responds.
+    """
     node = min(_relays(nodes), key=lambda node: node.name, default=None)
     if node is None:
         raise Unavailable(
-            "NotConnected", "this process reaches no disk whose daemon runs this release", retry_after_s=1
+            "NotConnected", "this API process cannot reach any chunk daemon that runs this release", retry_after_s=1
         )
     return await node.relay(request, deadline=trio.current_time() + WAIT_S)
 
@@ -41,17 +44,21 @@ async def broadcast(nodes: Nodes, request: RelayRequest) -> None:
 
 
 class Topic:
-    """A topic that all processes write to and read. Messages older than `age_s_max` are left out."""
+    """A message topic that all API processes publish to and read from. Messages older than `age_s_max` are skipped."""
 
     def __init__(self, nodes: Nodes, name: str, age_s_max: float) -> None:
         self._nodes = nodes
         self._name = name
         self._age_s_max = age_s_max
         self._position = b"", 0
-        self._sent = deque[bytes](maxlen=8)  # not read back yet; extra processes send under the same name
+        # Own messages not read back yet; needed because extra processes share this sender name.
+        self._sent = deque[bytes](maxlen=8)
 
     async def exchange(self, body: bytes) -> list[bytes]:
-        """Send a message unless it is empty, and return the new ones of other processes. Raises Unavailable."""
+        """Publish a message unless it is empty, and return the new messages from other processes.
+
+        Raises Unavailable if no relay responds.
+        """
         if body:
             self._sent.append(body)
         page = await exchange(self._nodes, RelayRequest(self._name, body, self._name, *self._position))

@@ -1,14 +1,16 @@
-"""Reads one range of one chunk from whichever replicas are valid: verified bytes in order, each once.
+"""Reads one range of one chunk from whichever replicas are intact. It delivers verified bytes in order, each exactly
+once.
 
 Rules:
-* Holders are tried in the order of expected speed. A holder is skipped if its replica is missing or corrupt, if it is
-  unreachable, or if it is slow (`api.core.data.read_timeouts`). The next holder continues at the exact offset.
+
+* The disks are tried in the order of their expected speed. A disk is skipped if its replica is missing or corrupt, if
+  it is unreachable, or if it is slow (`api.core.data.read_timeouts`). The next disk continues at the exact offset.
 * A replica that failed at one offset may serve another offset. So two replicas that are corrupt in different blocks
-  still yield the whole chunk.
-* When all holders have failed at an offset, the list of holders is read again, once, and the other disks are asked.
-  Next the slow holders get unlimited time. After that the read fails: with Corrupt (NoGoodCopy) if every replica was
-  corrupt or missing, with Unavailable (NoCopyReached) if one may be valid, or with Unavailable (ObjectGone) if the
-  object was deleted and its chunks are being deleted.
+  still yield the entire chunk.
+* When all disks have failed at an offset, the chunk's list of disks is read again once, and the unlisted disks are
+  queried. Next, the slow disks are retried without the timeout. After that, the read fails. The error is Corrupt
+  (NoGoodCopy) if every replica was corrupt or missing, Unavailable (NoCopyReached) if a replica may be intact, or
+  Unavailable (ObjectGone) if the object was deleted and its chunks are being removed.
 """
 
 from collections.abc import Awaitable, Callable, Collection, Mapping
@@ -29,34 +31,36 @@ from cluster.log import get_logger
 _log = get_logger("reader")
 
 GET_S = 300.0
-"""Deadline of one get of at most 8 MiB. A get that receives no bytes is given up much earlier."""
+"""The deadline for one read of up to 8 MiB from a daemon. A read that receives no bytes times out much earlier."""
 
 LINGER_S = 1.0
-"""How long a connection is kept for a client that takes nothing (not measured)."""
+"""How long a connection to a daemon is kept open while the client accepts no data (not measured)."""
 
 _CROWDED_LINGER_S = 0.1
-"""Replaces `LINGER_S` when other requests may be waiting for a connection."""
+"""The shorter value of `LINGER_S` that applies when other requests may be waiting for a connection to the daemon."""
 
 type Fault = Literal["bad", "missing", "unreachable", "slow"]
 type ReadHolders = Callable[[], Awaitable[tuple[bytes, ...]]]
 
 
 class Sink(Protocol):
-    """Where bytes go. A piece is valid until the sink is ready for the next one."""
+    """A consumer of the bytes that a reader produces. A piece must stay valid until the sink is ready for the next
+    piece."""
 
     async def ready(self, linger_s: float = inf) -> bool:
         """Wait until the last piece is no longer needed. Returns False if it is still needed after `linger_s`."""
 
     async def take(self, piece: memoryview, linger_s: float = inf) -> bool:
-        """Pass a piece on; False if it was not taken in that time."""
+        """Pass a piece to the sink. Return False if the sink did not accept it within `linger_s`."""
 
 
 @dataclass(frozen=True, slots=True)
 class ReadContext:
-    """What the readers of all chunks of one request share. `on_fault` is called for each file that is skipped.
+    """The state that the readers of all chunks of one request share. `on_fault` is called for each replica or fragment
+    that is skipped.
 
-    `known_faults` has the disks that failed before a read of one chunk began. They are tried last, and the same fault
-    is not passed to `on_fault` again.
+    `known_faults` contains the disks that had already failed before the read of a chunk began. They are tried last, and
+    the same fault is not passed to `on_fault` again.
     """
 
     nodes: Nodes
@@ -65,11 +69,11 @@ class ReadContext:
     trace_id: str
     on_fault: Callable[[bytes, ChunkClient, Fault, str], None]
     known_faults: Mapping[bytes, Fault] = field(default_factory=dict)
-    is_encrypted: bool = True  # unless the reader knows better
+    is_encrypted: bool = True  # the safe default, for readers that do not know whether the data is encrypted
     patience: Patience = field(default_factory=Patience)
 
     def skip(self, chunk_id: bytes, node: ChunkClient, fault: Fault, reason: str) -> str:
-        """Note that a holder has failed, and return that in words."""
+        """Record that a read from a disk has failed, and return a description of the failure for error messages."""
         if fault in ("slow", "unreachable"):
             self.nodes.back_off(node)
         if self.known_faults.get(node.disk_id) != fault:
@@ -78,13 +82,14 @@ class ReadContext:
 
 
 def fault_of(error: TrilithError) -> Fault:
-    """What the error of a get says about the holder."""
+    """Classify the error of a read from a disk as a corrupt replica, a missing replica or an unreachable disk."""
     return "bad" if isinstance(error, Corrupt) else "missing" if isinstance(error, Refused) else "unreachable"
 
 
 def unreadable(chunk_id: bytes, text: str, faults: Collection[tuple[Fault, str]], context: ReadContext) -> TrilithError:
-    """The error for a chunk that cannot be read because of these faults, each with its reason."""
-    reasons = "; ".join(reason for _, reason in faults) or "no disk has it"
+    """Log that a chunk cannot be read, and return the error to raise. `faults` has the kind and the reason of each
+    failed attempt."""
+    reasons = "; ".join(reason for _, reason in faults) or "no disk stores the chunk"
     _log.error("no_valid_replica", chunk=chunk_id.hex(), reason=f"{text}: {reasons}", trace_id=context.trace_id)
     if all(fault in ("bad", "missing") for fault, _ in faults):
         return Corrupt("NoGoodCopy", f"{text}: {reasons}")
@@ -92,11 +97,15 @@ def unreadable(chunk_id: bytes, text: str, faults: Collection[tuple[Fault, str]]
 
 
 async def read_hashes(chunk_id: bytes, holders: tuple[bytes, ...], context: ReadContext) -> bytes:
-    """The verified hash list of a chunk, from the first holder that has it. Raises as `ReplicaReader.read`."""
+    """Return the verified block hashes of a chunk, from the first disk that provides them.
+
+    Raises Corrupt (NoGoodCopy) if every replica is corrupt or missing, and Unavailable (NoCopyReached) if a disk cannot
+    be reached.
+    """
     faults: list[tuple[Fault, str]] = []
     nodes = context.nodes.for_get(holders)
     if len(nodes) < len(holders):
-        faults.append(("unreachable", "a holder is no node of this cluster"))
+        faults.append(("unreachable", "a replica is on a disk that this process does not know"))
     for node in nodes:
         wait_s = context.timings.transfer_idle_s if node is nodes[-1] else context.timings.slow_replica_s
         deadline = trio.current_time() + wait_s
@@ -104,11 +113,14 @@ async def read_hashes(chunk_id: bytes, holders: tuple[bytes, ...], context: Read
             return (await node.stat(chunk_id, deadline=deadline, trace_id=context.trace_id, space=context.space)).hashes
         except TrilithError as error:
             faults.append((fault_of(error), context.skip(chunk_id, node, fault_of(error), error.message)))
-    raise unreadable(chunk_id, f"no replica of chunk {chunk_id.hex()} has a hash list", faults, context)
+    raise unreadable(
+        chunk_id, f"the block checksums of chunk {chunk_id.hex()} could not be read from any replica", faults, context
+    )
 
 
 class ReplicaReader:
-    """Reads one segment, and passes all its pieces through one buffer. `offset` is that of the next byte."""
+    """Reads one segment of a chunk from its replicas, through a single buffer. `offset` is the position of the next
+    byte in the chunk."""
 
     def __init__(
         self,
@@ -127,37 +139,40 @@ class ReplicaReader:
         self._context = context
         self._nodes = context.nodes
         self._read_holders = read_holders
-        self._failed: dict[bytes, tuple[Fault, str]] = {}  # at the present offset
-        self._failures = dict.fromkeys(context.known_faults, 1)  # failures of each disk, at any offset
+        self._failed: dict[bytes, tuple[Fault, str]] = {}  # the disks that have failed at the current offset
+        self._failures = dict.fromkeys(context.known_faults, 1)  # the number of failures of each disk, at any offset
         self._pending: memoryview | None = None
 
     @property
     def faults(self) -> set[Fault]:
-        """How the holders have failed at the present offset."""
+        """The kinds of failure that the disks have had at the current offset."""
         return {fault for fault, _ in self._failed.values()}
 
     async def read(self, sink: Sink) -> None:
-        """Pass all bytes to the sink."""
+        """Pass all bytes of the segment to the sink, switching to another replica after each failure."""
         doubts: list[tuple[Fault, str]] = []
         while not await self.read_while_possible(sink):
             if (read_holders := self._read_holders) is not None:
                 self._read_holders = None
                 try:
                     self._holders = await read_holders()
-                except (Unavailable, OutcomeUnknown) as error:  # only the known holders are tried then
+                except (Unavailable, OutcomeUnknown) as error:  # continue with the disks that are already known
                     if error.code == "ObjectGone":
                         raise
-                    doubts.append(("unreachable", f"holders: {error.message}"))
+                    doubts.append(("unreachable", f"could not look up the chunk's disks: {error.message}"))
             elif slow := [node for node in self._order() if self._failed[node.disk_id][0] == "slow"]:
                 await self._pass_from(slow[0], sink, patient=True)
             else:
                 if len(self._order()) < len(self._holders):
-                    doubts.append(("unreachable", "a holder is no node of this cluster"))
-                text = f"no replica of chunk {self._chunk_id.hex()} could be read at {self.offset}"
+                    doubts.append(("unreachable", "a replica is on a disk that this process does not know"))
+                text = f"no replica of chunk {self._chunk_id.hex()} could be read at offset {self.offset}"
                 raise unreadable(self._chunk_id, text, [*self._failed.values(), *doubts], self._context)
 
     async def read_while_possible(self, sink: Sink) -> bool:
-        """Pass bytes to the sink until each known holder has failed at one offset. Returns whether all were passed."""
+        """Pass bytes to the sink until the segment is complete or every known disk has failed at the same offset.
+
+        Returns whether the segment is complete.
+        """
         while self.offset < self._end:
             fresh = [node for node in self._order() if node.disk_id not in self._failed]
             if not fresh:
@@ -166,7 +181,7 @@ class ReplicaReader:
         return True
 
     def _order(self) -> list[ChunkClient]:
-        if len(self._holders) == 1:  # as a fragment has
+        if len(self._holders) == 1:  # the usual case for a fragment
             return self._nodes.for_get(self._holders)
         preferred = self._nodes.cached_at(self._chunk_id, self._chunk_bytes, self._holders)
         return self._nodes.for_get(self._holders, preferred)
@@ -192,7 +207,8 @@ class ReplicaReader:
         )
 
     async def _read_from(self, node: ChunkClient, sink: Sink, *, patient: bool) -> None:
-        """Read from one holder until the range ends, the holder fails, or the client is too slow to wait for."""
+        """Read from one daemon until the range is complete, the daemon fails, or the client is too slow to keep the
+        connection open."""
         silence_s = inf if patient else self._context.timings.slow_replica_s
         try:
             with self._nodes.reading(node) as latency, self._context.patience.move_on_after(silence_s) as patience:
@@ -211,7 +227,7 @@ class ReplicaReader:
                     while self.offset < self._end:
                         piece = await anext(pieces, None)
                         if piece is None:
-                            raise Corrupt("ChunkShort", "it ended early")
+                            raise Corrupt("ChunkShort", "the chunk daemon sent fewer bytes than were requested")
                         patience.deadline = inf
                         if first:
                             first = False
@@ -219,8 +235,8 @@ class ReplicaReader:
                             self._nodes.first_piece_s[node.disk_id] = took_s
                         linger_s = _CROWDED_LINGER_S if latency.is_crowded else LINGER_S
                         self._received(piece)
-                        # Keep the piece until the sink has it: if `patience` has just run out, the next wait is
-                        # cancelled.
+                        # Keep the piece until the sink has accepted it. If the timeout has just expired, the next wait
+                        # is cancelled.
                         self._pending = piece
                         if self.offset == self._end or not await sink.take(piece, linger_s):
                             break
@@ -229,7 +245,9 @@ class ReplicaReader:
                             break
                         patience.deadline = trio.current_time() + silence_s
             if patience.cancelled_caught:
-                self._skip(node, "slow", f"no whole piece for {self._context.timings.slow_replica_s:g} s")
+                self._skip(
+                    node, "slow", f"the disk sent too little data within {self._context.timings.slow_replica_s:g} s"
+                )
         except TrilithError as error:
             self._skip(node, fault_of(error), error.message)
 

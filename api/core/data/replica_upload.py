@@ -1,4 +1,4 @@
-"""Replicates one chunk: sends it to N disks, W of which must store it. `api.core.data.write_targets` chooses the
+"""Replicates one chunk: sends it to N disks, of which W must store it. `api.core.data.write_targets` chooses the
 disks."""
 
 import math
@@ -13,7 +13,7 @@ from metaraft.protocol.zones import Zones
 
 
 class ReplicaUpload(ChunkUpload):
-    """The upload of a chunk under a replicated scheme."""
+    """The upload of a chunk that is stored as replicas."""
 
     _cached_at: bytes | None = None
     _fastest_s = math.inf
@@ -44,9 +44,10 @@ class ReplicaUpload(ChunkUpload):
     def _too_few(self, chosen: list[Put]) -> tuple[str, list[bytes]]:
         disks, quorum = _disks(chosen), self._scheme.write_quorum
         if len(disks) < quorum:
-            return f"a chunk is stored on {len(self.acks)} of the {quorum} disks it needs", disks
+            return f"a chunk could be stored on only {len(self.acks)} of the {quorum} disks it needs", disks
         return (
-            f"a chunk needs disks in more than one zone, and only zone {self._zones.by_disk[disks[0]]} takes it",
+            f"a chunk needs disks in more than one zone, but only disks in zone {self._zones.by_disk[disks[0]]} "
+            "accept it",
             disks,
         )
 
@@ -57,7 +58,8 @@ class ReplicaUpload(ChunkUpload):
 
     @override
     def _note_put(self, node: ChunkClient, took_s: float, *, acked: bool) -> None:
-        """Report the duration for the detection of slow disks, if the chunk has other puts to compare."""
+        """Record the duration of a put for the detection of slow disks, if the chunk has other puts to compare it
+        with."""
         if acked:
             self._fastest_s = min(self._fastest_s, took_s)
         if self._scheme.disks > 1:

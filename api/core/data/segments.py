@@ -1,9 +1,9 @@
-"""Maps a range of an object to byte ranges of chunks, and to their holders, a page at a time.
+"""Maps a range of an object to byte ranges of chunks and to the disks that store them, one page at a time.
 
-The chunks of an object that was completed from an upload are in the rows of its parts. The first of these rows come
-with the version. The others are queried as the read proceeds, so that an object of any size needs little memory. The
-rows are deleted with the object, long before its chunks are. So the rows are read well ahead. If the object is deleted
-or replaced during a read, the read can still finish, or continue for 16 GiB.
+The chunks of a multipart object are listed in the metadata rows of its parts. The first of these rows are returned with
+the version. The others are queried as the read proceeds, so an object of any size needs little memory. The rows are
+deleted together with the object, long before its chunks are, so they are read well ahead. If the object is deleted or
+replaced during a read, the read can still finish, or at least continue for 16 GiB.
 """
 
 from collections import deque
@@ -20,19 +20,21 @@ from metaraft.protocol.model import Assembled, ChunkRef, Parts, Scheme, Uploaded
 from metaraft.protocol.queries.objects import GetParts, ObjectFound, PartsFound
 
 _PARTS_MAX = 256
-"""Parts in one query. The metadata returns no more than this in one response."""
+"""The maximum number of parts in one query. The metadata returns no more than this in one response."""
 
 _AHEAD_MAX = 2048
-"""Segments that are known ahead: 16 GiB in whole chunks, and about 1 MiB of memory."""
+"""The number of segments that are looked up ahead of a read. They cover 16 GiB if the chunks are full, and use about 1
+MiB of memory."""
 
 _ENTRY_BYTES = 512
-"""Memory of a chunk with its holders (measured); a part's number and size take half of it."""
+"""The memory used by one chunk's entry with its disks (measured). The number and size of a part use half as much."""
 
 type ReadParts = Callable[[GetParts], Awaitable[PartsFound]]
 
 
 class Segment(NamedTuple):
-    """`length` bytes from `offset` on, of the content of a chunk that is stored in `chunk_bytes`."""
+    """A byte range of one chunk's content: `length` bytes starting at `offset`. `chunk_bytes` is the stored size of the
+    entire chunk."""
 
     chunk_id: bytes
     offset: int
@@ -42,7 +44,8 @@ class Segment(NamedTuple):
     frames: Frames | None = None
 
     def as_stored(self) -> "Segment":
-        """The stored bytes that a read of this segment needs."""
+        """Return the range of stored bytes that a read of this segment needs. It differs from the segment only for a
+        compressed chunk."""
         if self.frames is None:
             return self
         start, stop = self.frames.cover(self.offset, self.offset + self.length)
@@ -59,7 +62,8 @@ class PartRange(NamedTuple):
 
 
 def segments(body: Parts, start: int, stop: int) -> list[Segment]:
-    """The bytes [start, stop) of a body, in order. `stop` is at most the body's size."""
+    """Return the chunk segments that make up the bytes [start, stop) of a body, in order. `stop` must not exceed the
+    body's size."""
     found: list[Segment] = []
     at = 0
     for part in body.parts:
@@ -71,7 +75,7 @@ def segments(body: Parts, start: int, stop: int) -> list[Segment]:
 
 
 def _part_segments(chunks: Iterable[ChunkRef], scheme: Scheme, start: int, stop: int) -> list[Segment]:
-    """Those of the bytes [start, stop) that a part with these chunks has, in order."""
+    """Return the chunk segments of one part that overlap the bytes [start, stop), in order."""
     found: list[Segment] = []
     at = 0
     for ref in chunks:
@@ -85,7 +89,8 @@ def _part_segments(chunks: Iterable[ChunkRef], scheme: Scheme, start: int, stop:
 
 
 def part_ranges(body: Assembled, start: int, stop: int) -> list[PartRange]:
-    """The ranges of parts that make the bytes [start, stop) of a body, in order. Empty parts are left out."""
+    """Return the ranges of parts that make up the bytes [start, stop) of a multipart body, in order. Empty parts are
+    omitted."""
     found: list[PartRange] = []
     for place in body.places(start, stop):
         (number, size), at = body.parts[place], body.starts[place]
@@ -96,9 +101,9 @@ def part_ranges(body: Assembled, start: int, stop: int) -> list[PartRange]:
 
 
 def part_span(version: Version, number: int) -> Span | None:
-    """The range of the object that the part `number` covers, or None if the object has no such part.
+    """Return the byte range of the object that part `number` covers, or None if the object has no such part.
 
-    Part 1 of an object that was not made of parts is the whole (S3: GetObject, partNumber).
+    For an object that is not multipart, part 1 is the entire object (S3: GetObject, partNumber).
     """
     if not isinstance(version.body, Assembled):
         return Span(0, version.size) if number == 1 else None
@@ -107,13 +112,15 @@ def part_span(version: Version, number: int) -> Span | None:
 
 
 def parts_count(version: Version) -> int | None:
-    """The number of parts that an object was completed from; None if it was not."""
+    """Return the number of parts of a multipart object, or None for any other object."""
     return len(version.body.parts) if isinstance(version.body, Assembled) else None
 
 
 class Page:
-    """Consecutive segments from byte `start` of the object on, and the holders of their chunks by id, as the metadata
-    had them at `read_at` (trio clock)."""
+    """A batch of consecutive chunk segments, starting at byte `start` of the object.
+
+    `holders` maps each chunk id to its disks, as read from the metadata at `read_at` (on trio's clock).
+    """
 
     def __init__(
         self, start: int, found: Iterable[Segment], holders: dict[bytes, tuple[bytes, ...]], read_at: float
@@ -125,7 +132,7 @@ class Page:
         self.read_at = read_at
 
     def rest(self, offset: int) -> "Page":
-        """The rest of the page, from byte `offset` of the object on."""
+        """Return the remainder of the page, starting at byte `offset` of the object."""
         left, at = [], self.start
         for segment in self.segments:
             skipped = max(0, offset - at)
@@ -136,7 +143,8 @@ class Page:
 
 
 class Pages:
-    """The pages of one range. `decryption` has the keys of their parts."""
+    """Looks up the chunk segments of one range of an object, page by page. `decryption` has the keys of the parts in
+    these pages."""
 
     def __init__(
         self,
@@ -153,10 +161,11 @@ class Pages:
         self._body = found.version.body
         self._read_parts = read_parts
         self._clock = clock
-        self._known = start  # pages were made up to this byte
+        self._known = start  # the object offset up to which pages have been built
         self._todo: list[PartRange] = []
         self._ahead: deque[Page] = deque()
-        self._given: deque[Page] = deque(maxlen=2)  # a reader may be sending the end of one while it reads the next
+        # Keeps two, because a reader may still be sending one page while it reads the next.
+        self._given: deque[Page] = deque(maxlen=2)
         match self._body:
             case Parts(parts):
                 at = 0
@@ -171,45 +180,49 @@ class Pages:
                 self._ahead.extend(() if first is None else (first,))
 
     async def next(self) -> Page | None:
-        """The next page, None at the end. Raises Unavailable (ObjectGone, and what the metadata raises)."""
+        """Return the next page, or None at the end of the range.
+
+        Raises Unavailable (ObjectGone) if the object was deleted, and passes on the errors of the metadata client.
+        """
         while self._todo and sum(len(page.segments) for page in self._ahead) < _AHEAD_MAX:
             try:
                 self._ahead.append(await self._read())
             except Unavailable:
                 if not self._ahead:
                     raise
-                break  # the known pages are valid; the next call repeats the query
+                break  # the pages already read are valid; the next call retries the query
         if not self._ahead:
             return None
         self._given.append(self._ahead[0])
         return self._ahead.popleft()
 
     def maybe_whole(self) -> Page | None:
-        """As the first `next`, if that page has the whole range."""
+        """Consume and return the first page if it covers the entire range. Otherwise return None."""
         if self._todo or not self._ahead:
             return None
         self._given.append(self._ahead[0])
         return self._ahead.popleft()
 
     def return_to(self, offset: int) -> None:
-        """Continue at that byte of the object, which is in one of the last two pages returned, or after them."""
+        """Rewind to a byte offset of the object. The offset must be in one of the last two pages that were returned, or
+        after them."""
         self._ahead.extendleft(page.rest(offset) for page in reversed(self._given) if page.stop > offset)
         self._given.clear()
 
     @property
     def is_encrypted(self) -> bool:
-        """Whether the bytes are decrypted on their way."""
+        """Whether the object is encrypted, so that its bytes must be decrypted."""
         return self._key is not None
 
     @property
     def held_bytes(self) -> int:
-        """About how much memory the pages and the version take."""
+        """The approximate number of bytes of memory that the pages and the version use."""
         body = self._body
         named = len(body.parts) if isinstance(body, Assembled) else 0
         return _ENTRY_BYTES * (named + sum(len(page.segments) for page in (*self._given, *self._ahead)))
 
     async def _read(self) -> Page:
-        """The page after the known ones."""
+        """Query the metadata for the next parts, and return them as a page."""
         assert isinstance(self._body, Assembled)
         numbers = tuple(part.number for part in islice(self._todo, _PARTS_MAX))
         began = self._clock()
@@ -227,7 +240,7 @@ class Pages:
     def _page(
         self, parts: Iterable[UploadedPart], holders: dict[bytes, tuple[bytes, ...]], read_at: float
     ) -> Page | None:
-        """Make a page from the next parts of the range. Returns None if `parts` lacks the very next one."""
+        """Build a page from the next parts of the range. Return None if `parts` does not contain the very next part."""
         by_number = {part.head.number: part for part in parts}
         found: list[Segment] = []
         count, at = 0, self._known
@@ -249,5 +262,6 @@ class Pages:
 
 
 def gone() -> Unavailable:
-    """The error for an object that was deleted during a read. The bytes so far are correct, and no more follow."""
+    """Return the error for an object that was deleted during a read. The bytes sent so far are correct, and no more
+    follow."""
     return Unavailable("ObjectGone", "the object was deleted while it was read")

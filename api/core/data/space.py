@@ -1,8 +1,8 @@
-"""The chunk space as one API process knows it: revision, horizon, disks.
+"""One API process's cached view of the chunk space: its revision, its garbage collection horizon and its disks.
 
-This knowledge may be slightly old, which is safe. A revision that was read is a lower bound of the present one, and the
-`seen` of an acknowledgement claims no more than that. At worst the commit refuses the acknowledgement. The commit also
-decides which disks count.
+The view may be slightly out of date, which is safe. A cached revision is a lower bound of the current revision, and the
+`seen` revision of an acknowledgement claims no more than that. At worst, the commit refuses the acknowledgement. The
+commit also decides which disks count.
 """
 
 from collections.abc import Iterator, Mapping
@@ -19,22 +19,22 @@ from metaraft.protocol.model import Disk, SpaceInfo
 from metaraft.protocol.queries.chunks import GetSpace
 
 METADATA_SHARE = 0.9
-"""Share of `metadata_deadline_s` that a request's metadata calls may take.
+"""The fraction of `metadata_deadline_s` that a request's metadata calls may use.
 
-The rest lets an error reach the client in time.
+The remaining time lets an error reach the client before the deadline.
 """
 
 PAUSE_POLL_S = 1.0
-"""How often paused work looks whether the cluster was resumed."""
+"""How often paused work checks whether the cluster has been resumed."""
 
 
 def disks_in_use(info: SpaceInfo) -> list[Disk]:
-    """The registered disks that were not removed."""
+    """Return the registered disks that have not been removed."""
     return [disk for disk in info.disks if disk.state != "removed"]
 
 
 def awaited_disks(info: SpaceInfo, config: Config) -> list[Disk]:
-    """The disks of a restored cluster that no host has brought back yet."""
+    """Return the disks of a restored cluster that no host has brought back online yet."""
     configured = {word for node in config.chunkd for word in (node.name, node.disk_id)}
     return [
         one for one in disks_in_use(info) if not one.address and configured.isdisjoint((one.node, one.disk_id.hex()))
@@ -42,16 +42,18 @@ def awaited_disks(info: SpaceInfo, config: Config) -> list[Disk]:
 
 
 def host_of_disk(disk: Disk) -> str:
-    """The host in the registered address of a disk; empty if only its own machine reaches it."""
-    with suppress(Refused):  # no address, or an invalid one
+    """Return the host in a disk's registered address, or an empty string if the disk is reachable only from its own
+    machine."""
+    with suppress(Refused):  # the disk has no address, or an invalid address
         return host_of(address(disk.address))
     return ""
 
 
 class SpaceView:
-    """A cache of the space, read again when it is older than `timings.space_age_s`.
+    """Caches the metadata's `SpaceInfo` (revision and disks), and refreshes it when it is older than
+    `timings.space_age_s`.
 
-    Concurrent readers share one query. Each reader has its own deadline, so that while there is no leader the first
+    Concurrent readers share one query. Each reader has its own deadline, so that while there is no leader, the first
     readers in the queue do not use up the time of the others.
     """
 
@@ -64,9 +66,11 @@ class SpaceView:
         self._lock = trio.Lock()
 
     async def read(self, *, since: float | None = None, deadline: float | None = None, trace_id: str = "") -> SpaceInfo:
-        """The space as of `since` (trio clock) or later; by default as of at most `space_age_s` ago.
+        """Return the `SpaceInfo` as of `since` (on trio's clock) or later. By default, it may be up to `space_age_s`
+        old.
 
-        Raises Unavailable when the metadata does not respond before `deadline` (default: that of a request made now).
+        Raises Unavailable if the metadata does not respond before `deadline`, which defaults to the deadline of a
+        request that starts now.
         """
         now = trio.current_time()
         oldest = now - self._timings.space_age_s if since is None else since
@@ -76,7 +80,8 @@ class SpaceView:
             return known
         with trio.move_on_at(deadline) as waiting:
             await self._lock.acquire()
-        if waiting.cancelled_caught:  # the client knows whether there is no quorum or the leader is busy
+        # Call anyway, so that the metadata client's error says why: no quorum, or a busy leader.
+        if waiting.cancelled_caught:
             return (await self._meta.read(GetSpace(), deadline=deadline, trace_id=trace_id)).space
         try:
             if (known := self._known(oldest)) is not None:
@@ -93,16 +98,19 @@ class SpaceView:
 
     @property
     def level(self) -> int:
-        """The feature level at the last read; 0 if it is unknown."""
+        """The cluster's feature level at the last read, or 0 if it is unknown."""
         return 0 if self._info is None else self._info.level
 
     async def is_paused(self) -> bool:
-        """Whether the cluster waits for `trilith resume`. A pause never returns, so this reads nothing after its end.
-        Raises Unavailable."""
+        """Return whether the cluster is paused and waits for `trilith resume`.
+
+        A resumed cluster never pauses again, so the metadata is not read after that. Raises Unavailable if the metadata
+        does not respond.
+        """
         return (self._info is None or self._info.paused) and (await self.read()).paused
 
     async def wait_resumed(self) -> None:
-        """Return once the cluster is known not to be paused."""
+        """Wait until the cluster is known not to be paused."""
         while True:
             with suppress(TrilithError):
                 if not await self.is_paused():
@@ -120,32 +128,32 @@ class SpaceView:
 
 
 def in_use(info: SpaceInfo, disk_id: bytes) -> bool:
-    """Whether the disk is registered, and was not removed or replaced."""
+    """Return whether a disk is registered and has not been removed or replaced."""
     return any(disk.disk_id == disk_id for disk in disks_in_use(info))
 
 
 def disks_of_node(info: SpaceInfo, node: str, first: bytes) -> list[Disk]:
-    """The daemon's disks in use.
+    """Return the disks in use that belong to a chunk daemon.
 
-    That is the configured disk `first` if it is in use, and otherwise the disks that are registered under the daemon's
-    name.
+    The result is the configured disk `first` if that disk is in use. Otherwise it is the disks that are registered
+    under the daemon's name.
     """
     used = disks_in_use(info)
     return [disk for disk in used if disk.disk_id == first] or [disk for disk in used if disk.node == node]
 
 
 def was_removed(info: SpaceInfo, node: str, first: bytes) -> bool:
-    """Whether the daemon's disk was removed without a replacement."""
+    """Return whether a daemon's disk was removed without a replacement."""
     return any(disk.disk_id == first for disk in info.disks) and not disks_of_node(info, node, first)
 
 
 def added_daemons(
     info: SpaceInfo, configured: Mapping[str, ChunkdConfig], returned: Mapping[str, ChunkdConfig]
 ) -> Iterator[ChunkdConfig]:
-    """The daemons that have a disk in use but are not `configured`, each name once.
+    """Yield the daemons that have a disk in use but are not `configured`, each name only once.
 
-    `returned` has the daemons that were configured and then removed. If one of them has a disk again, it keeps its
-    configured address unless the disk names another.
+    `returned` contains the daemons that were configured and later removed. If such a daemon has a disk again, it keeps
+    its configured address unless the disk specifies another address.
     """
     first = {bytes.fromhex(node.disk_id) for node in configured.values()}
     names = set(configured)
@@ -165,12 +173,13 @@ def added_daemons(
 
 
 def may_register(info: SpaceInfo, node: str, first: bytes, disk_id: bytes) -> bool:
-    """Whether an unknown disk can be registered without an operator, because it replaces no other."""
+    """Return whether an unknown disk may be registered without an operator, which is the case if it does not replace
+    another disk."""
     if any(disk.disk_id == first for disk in info.disks):
         return False
     return disk_id == first or not disks_of_node(info, node, first)
 
 
 def is_absent(disk: Disk, state_time_ms: int, absent_after_s: float) -> bool:
-    """Whether the disk's daemon has been down for so long that repair recreates its replicas elsewhere."""
+    """Return whether a disk's daemon has been down for so long that repair recreates its replicas on other disks."""
     return disk.down_since_ms is not None and disk.down_since_ms <= state_time_ms - absent_after_s * 1000

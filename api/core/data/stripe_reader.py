@@ -1,15 +1,16 @@
-"""Reads one range of one stripe: verified bytes in order, each once.
+"""Reads one range of one stripe. It delivers verified bytes in order, each exactly once.
 
 Rules:
-* The bytes come from their data fragments, each read like a chunk with replicas. Nothing is decoded then.
-  `api.core.data.stripes_ahead` may have fetched them already.
+
+* Normally the bytes come from their data fragments, each of which is read like a replicated chunk, and nothing is
+  decoded. `api.core.data.stripes_ahead` may have prefetched the fragments.
 * If a fragment is missing, corrupt or slow, the read continues at the exact offset from a *window*: the blocks at the
-  same offsets in k other fragments. The window spans only blocks that the range needs. It also serves the following
-  data fragments, so a read of a whole stripe transfers each fragment once.
-* Decoded blocks are verified against the chunk's id, by the hash list in a fragment's trailer.
-* If k fragments cannot be read, the holders are looked up again and the slow ones get unlimited time. After that the
-  read fails as in `api.core.data.replica_reader`.
-* A window is given up when the client pauses, because it holds much memory.
+  same offsets in k other fragments. The window spans only the blocks that the range needs. It also serves the following
+  data fragments, so a read of an entire stripe transfers each fragment only once.
+* Decoded blocks are verified against the chunk's id, using the block hashes in a fragment's trailer.
+* If fewer than k fragments can be read, their disks are looked up again, and slow disks are retried without the
+  timeout. After that, the read fails as described in `api.core.data.replica_reader`.
+* A window is released when the client pauses, because it holds a lot of memory.
 """
 
 from collections.abc import Awaitable, Callable
@@ -26,9 +27,9 @@ from cluster.limits import BLOCK_BYTES
 
 
 class StripeReader:
-    """Reads one segment of a stripe. `read` is called once.
+    """Reads one segment of an erasure-coded chunk. Call `read` only once.
 
-    `next_buffer` returns memory for the next pieces, once that is free.
+    `next_buffer` waits until a buffer is free, and returns it for the next pieces.
     """
 
     def __init__(
@@ -42,7 +43,8 @@ class StripeReader:
         ahead: StripesAhead,
         is_streaming: bool,
     ) -> None:
-        """`is_streaming`: the client takes large pieces, so a window may span whole fragments."""
+        """Create the reader. `is_streaming` means that the client accepts large pieces, so a decoding window may span
+        entire fragments."""
         self.offset = segment.offset
         self._end = segment.offset + segment.length
         self._segment = segment
@@ -54,10 +56,10 @@ class StripeReader:
         self._pool = pool
         self._window_bytes = self._shape.slice_bytes if is_streaming else 4 * BLOCK_BYTES
         self._window: Window | None = None
-        self._is_awaited = False  # whether the sink is known to wait for a piece
+        self._is_awaited = False  # whether the sink is known to be waiting for a piece
 
     async def read(self, sink: Sink) -> None:
-        """Pass all bytes to the sink."""
+        """Pass all bytes of the segment to the sink, decoding them from other fragments where necessary."""
         try:
             while self.offset < self._end:
                 index, at = divmod(self.offset, self._shape.slice_bytes)
@@ -84,21 +86,26 @@ class StripeReader:
         return fetched if fetched and await self._sources.check_id(index) else None
 
     async def _pass_prefetched(self, fetched: memoryview, sink: Sink) -> None:
-        """Pass one piece. It is copied, because the sink may change it and keep it for long."""
+        """Pass one piece of prefetched data to the sink. The piece is copied, because the sink may modify it and keep
+        it for a long time."""
         piece = (await self._next_buffer())[: len(fetched)]
-        if self._ahead.of(self._segment) is None:  # the client has paused meanwhile
-            await sink.ready()  # the other buffer has the next turn
+        if self._ahead.of(self._segment) is None:  # the prefetch was dropped because the client paused meanwhile
+            await sink.ready()  # wait for the sink, because the next piece uses the other buffer
             return
         piece[:] = fetched[: len(piece)]
         self.offset += len(piece)
         await sink.take(piece)
 
     async def _is_direct(self, index: int, at: int) -> bool:
-        """Whether to read from the data fragment. Not if a later one needs a window that has these bytes anyway."""
+        """Return whether to read directly from a data fragment instead of decoding.
+
+        Returns False if a later fragment needs a decoding window that would contain these bytes anyway.
+        """
         step, last = self._shape.slice_bytes, index
         if at == 0 and self._window_bytes == step:
             is_to_end = self._end == self._shape.length
-            last = max(index, (self._end - (1 if is_to_end else step)) // step)  # the last that is needed in full
+            # The last fragment that the read needs in full.
+            last = max(index, (self._end - (1 if is_to_end else step)) // step)
         if not all(map(self._sources.is_promising, range(index, last + 1))):
             return False
         return await self._sources.check_id(index)
@@ -129,7 +136,10 @@ class StripeReader:
             self._window = None
 
     async def _pass_from_window(self, window: Window, index: int, at: int, stop: int, sink: Sink) -> None:
-        """Pass one piece. It is copied out of the window, because the sink may change it and keep it for long."""
+        """Pass one verified piece from the decoding window to the sink.
+
+        The piece is copied out of the window, because the sink may modify it and keep it for a long time.
+        """
         is_verified = index in window.sources and not self._sources.distrust_row
         hashes = None if is_verified else await self._sources.hashes()
         if not self._is_awaited and not await sink.ready(LINGER_S):
@@ -147,7 +157,7 @@ class StripeReader:
             solve(self._shape.scheme.k, self._shape.scheme.m, sources, {index: blocks})
         first_block = (index * self._shape.slice_bytes + start) // BLOCK_BYTES
         if hashes is not None and (wrong := first_wrong(blocks, hashes, first_block)) is not None:
-            raise self._sources.mismatch(f"fragments {sorted(sources)} do not yield block {wrong}")
+            raise self._sources.mismatch(f"block {wrong}, decoded from fragments {sorted(sources)}, fails its checksum")
         piece = blocks[at - start : stop - start]
         self.offset += len(piece)
         await sink.take(piece)

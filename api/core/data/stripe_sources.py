@@ -1,6 +1,6 @@
-"""Fetches from whichever fragments of a stripe work: ranges, windows for decoding, and the hash list of the chunk.
+"""Fetches byte ranges, decoding windows and the chunk's block hashes from whichever fragments of a stripe are readable.
 
-`api.core.data.stripe_reader` has the rules.
+`api.core.data.stripe_reader` describes the rules.
 """
 
 from collections.abc import Awaitable, Callable
@@ -18,11 +18,14 @@ from cluster.limits import BLOCK_BYTES
 from metaraft.protocol.queries.stripes import ListedStripe
 
 _CONGESTED_SHARE = 1 / 8
-"""The share of `timings.slow_replica_s` that a piece may take before its holder counts as congested."""
+"""The fraction of `timings.slow_replica_s` that a piece may take before its disk counts as congested."""
 
 
 class Window:
-    """The verified bytes [start, stop) of k fragments, by index. A source is shorter if its payload ends earlier."""
+    """The verified bytes [start, stop) of k fragments, from which any other fragment can be decoded.
+
+    `sources` maps each fragment index to its bytes, which are fewer if the fragment's payload ends earlier.
+    """
 
     def __init__(self, buffer: Buffer, start: int, stop: int) -> None:
         self.buffer = buffer
@@ -32,10 +35,11 @@ class Window:
 
 
 class Sources:
-    """The fragments of a stripe as one read finds them. `suspects` have failed; the value says whether by silence.
+    """Reads the fragments of one stripe for one read, and tracks which fragments have failed.
 
-    `look_up` reads a stripe's row again. With `distrust_row` the ids of data fragments are checked against the chunk's
-    id, which costs a call: the seal of an encrypted part covers only the ids of its chunks.
+    `suspects` maps the index of each failed fragment to whether it failed by timing out. `look_up` reads the stripe's
+    metadata row again. If `distrust_row` is true, the ids of data fragments are checked against the chunk's id, which
+    costs an extra call. Encrypted parts need this check, because their seal covers only the ids of their chunks.
     """
 
     def __init__(
@@ -57,22 +61,24 @@ class Sources:
         self._faults: list[tuple[Fault, str]] = []
 
     def is_promising(self, index: int) -> bool:
-        """Whether a fragment has not failed, and has a holder that responds."""
+        """Return whether a fragment is likely to be readable: it has not failed, and one of its disks responds."""
         return index not in self.suspects and any(map(self._context.nodes.responds, self.stripe.holders[index]))
 
     def seems_congested(self, index: int) -> bool:
-        """Whether the last get from a holder of a fragment took so long that more gets at a time would be slow."""
+        """Return whether the last read from one of a fragment's disks took so long that more concurrent reads would be
+        slow."""
         took_s, most_s = self._context.nodes.first_piece_s, self._context.timings.slow_replica_s * _CONGESTED_SHARE
         return any(took_s.get(disk_id, 0.0) > most_s for disk_id in self.stripe.holders[index])
 
     def seems_cached(self, index: int, at: int) -> bool:
-        """Whether the page cache of this host has a fragment's byte at this offset."""
+        """Return whether this host's page cache contains the byte at offset `at` of a fragment."""
         context, fragment = self._context, self.stripe.fragments[index]
         files = (node.cached_files for node in context.nodes.for_get(fragment.holders))
         return any(one is not None and one.has(context.space, fragment.fragment_id, at) for one in files)
 
     async def fill(self, window: Window) -> None:
-        """Read k fragments into a window, or into as many of its first blocks as k fragments have in good order."""
+        """Read k fragments into a decoding window. If fewer than k fragments are intact to the window's end, shorten
+        the window."""
         k, width = self.stripe.scheme.k, window.stop - window.start
         slots = {number: window.buffer.view[number * width :][:width] for number in range(k)}
         reached: dict[int, int] = {}
@@ -103,7 +109,7 @@ class Sources:
         await self._persist(attempt)
 
     async def hashes(self) -> bytes:
-        """The verified hash list of the chunk, from any trailer."""
+        """Return the chunk's verified block hashes, read from the trailer of any fragment."""
 
         async def attempt(*, patient: bool) -> bool:
             for index in self._by_promise():
@@ -117,7 +123,11 @@ class Sources:
         return self._hashes
 
     async def check_id(self, index: int) -> bool:
-        """Whether a data fragment's id is trusted, or could be checked. Raises Corrupt (NoGoodCopy)."""
+        """Check that a data fragment's id belongs to the chunk, unless the metadata row is trusted.
+
+        Returns False if the bytes needed for the check cannot be read. Raises Corrupt (NoGoodCopy) if the id does not
+        belong to the chunk.
+        """
         if not self.distrust_row or index in self._checked:
             return True
         rest: bytes | None = b""
@@ -126,16 +136,23 @@ class Sources:
         if rest is None or self._hashes is None:
             return False
         if not is_data_fragment(self.shape, self._hashes, index, rest, self.stripe.fragments[index].fragment_id):
-            raise self.mismatch(f"fragment {index} has other bytes")
+            raise self.mismatch(f"fragment {index} does not match the chunk's data")
         self._checked.add(index)
         return True
 
     def mismatch(self, text: str) -> Corrupt:
-        """The error for fragments that match their own ids, but not the chunk's."""
-        return Corrupt("NoGoodCopy", f"the stripe of chunk {self.stripe.chunk_id.hex()} does not belong to it: {text}")
+        """Return the error for fragments that match their own ids but not the chunk's id."""
+        return Corrupt(
+            "NoGoodCopy",
+            f"the fragments recorded for chunk {self.stripe.chunk_id.hex()} do not belong to that chunk: {text}",
+        )
 
     def _by_promise(self, start: int | None = None) -> list[int]:
-        """All indexes, best first. Payloads that end before `start` need not be read, and data is in the page cache."""
+        """Return all fragment indexes in the order in which to try them.
+
+        Fragments whose payload ends before `start` come first, because they need no read. Data fragments precede
+        parity, because they are likely to be in the page cache.
+        """
 
         def doubt(index: int) -> tuple[bool, bool, bool]:
             is_needed = start is None or self.shape.payload_bytes(index) > start
@@ -144,7 +161,10 @@ class Sources:
         return sorted(range(self.stripe.scheme.disks), key=doubt)
 
     async def _persist(self, attempt: Callable[..., Awaitable[bool]]) -> None:
-        """Make an attempt, and a patient one with the present holders if it fails. Raises if that fails too."""
+        """Run an attempt. If it fails, look up the fragments' disks again and retry without the slow-disk timeout.
+
+        Raises Corrupt (NoGoodCopy) or Unavailable (NoCopyReached) if the retry fails too.
+        """
         if await attempt(patient=False):
             return
         self._faults.clear()
@@ -153,16 +173,19 @@ class Sources:
             self.suspects = {
                 i: slow for i, slow in self.suspects.items() if before.holders[i] == self.stripe.holders[i]
             }
-        except (Unavailable, OutcomeUnknown) as error:  # only the known holders are tried then
+        except (Unavailable, OutcomeUnknown) as error:  # continue with the disks that are already known
             if error.code == "ObjectGone":
                 raise
-            self._faults.append(("unreachable", f"holders: {error.message}"))
+            self._faults.append(("unreachable", f"could not look up the chunk's disks: {error.message}"))
         if not await attempt(patient=True):
             text = f"fewer than {self.stripe.scheme.k} fragments of chunk {self.stripe.chunk_id.hex()} could be read"
             raise unreadable(self.stripe.chunk_id, text, self._faults, self._context)
 
     async def _read_tail(self, index: int, *, patient: bool) -> bytes | None:
-        """Learn the hash list from a fragment. Returns what its payload has after the last whole block."""
+        """Read the chunk's block hashes from a fragment's trailer, and cache them.
+
+        Returns the part of the fragment's payload after its last full block, or None if the fragment cannot be read.
+        """
         blocks, rest = divmod(self.shape.payload_bytes(index), BLOCK_BYTES)
         length, tail = rest + self.shape.hashes_bytes, memoryview(bytearray(2 * BLOCK_BYTES))
         if await self.read(index, blocks * BLOCK_BYTES, length, tail, patient=patient) < length:
@@ -174,7 +197,8 @@ class Sources:
         return bytes(tail[:rest])
 
     async def read(self, index: int, start: int, length: int, into: memoryview, *, patient: bool) -> int:
-        """Read bytes of a fragment from the start of a block, from whichever holders work. Returns how many."""
+        """Read bytes of a fragment from whichever of its disks works, and return how many were read. `start` must be at
+        a block boundary."""
         context, fragment = self._context, self.stripe.fragments[index]
         nodes = context.nodes.for_get(fragment.holders)
         if len(nodes) < len(fragment.holders):
@@ -195,7 +219,8 @@ class Sources:
     async def _get(
         self, node: ChunkClient, fragment_id: bytes, start: int, into: memoryview, length: int, patient: bool
     ) -> tuple[int, tuple[Fault, str] | None]:
-        """Read into one buffer. Returns the number of verified bytes, and the fault if they are fewer."""
+        """Read bytes of a fragment from one daemon. Return the number of verified bytes, and the fault if the read is
+        incomplete."""
         context, got, began = self._context, 0, trio.current_time()
         silence_s = inf if patient else context.timings.slow_replica_s
         try:
@@ -217,4 +242,4 @@ class Sources:
                         patience.deadline = trio.current_time() + silence_s
         except TrilithError as error:
             return got, (fault_of(error), error.message)
-        return got, None if got == length else ("slow", f"no whole piece for {silence_s:g} s")
+        return got, None if got == length else ("slow", f"the disk sent too little data within {silence_s:g} s")

@@ -1,11 +1,12 @@
-"""Stores one chunk as a stripe. `api.core.data.coding.placement` chooses the disks.
+"""Stores one chunk as an erasure-coded stripe. `api.core.data.coding.placement` chooses the disks.
 
-On three zones a stripe needs every fragment, so a single silent disk would stall the write until its put times out.
-Therefore a put is *late* once k fragments are stored and none has followed for `timings.slow_replica_s`. The stripe is
-then completed on other disks as if the late ones had failed. A late put still counts if it succeeds.
+With three zones, a stripe needs every fragment, so a single unresponsive disk would stall the write until its put times
+out. Therefore a put counts as *late* once k fragments are stored and no other put has finished for
+`timings.slow_replica_s`. The stripe is then completed on other disks as if the late puts had failed. A late put still
+counts if it succeeds.
 
-The data fragments of a `cached` chunk stay in the page cache. Parity is read only after a fault, and is written
-past the cache.
+The data fragments of a `cached` chunk stay in the page cache. Parity is only read after a fault, so it bypasses the
+cache.
 """
 
 from collections.abc import Collection, Iterable
@@ -24,7 +25,10 @@ from metaraft.protocol.zones import Zones
 
 
 async def encoded(chunk: NamedChunk, scheme: Coded, threads: trio.CapacityLimiter) -> NamedChunk:
-    """The chunk with its fragments. The parity follows the data in the chunk's buffer, if it fits."""
+    """Erasure-code a chunk in a thread, and return the chunk with its fragments.
+
+    The parity is written after the data in the chunk's buffer, if it fits there.
+    """
     shape, view = Shape(scheme, chunk.size), chunk.buffer.view
     fits = shape.stripe_bytes <= len(view)
     parity = view[scheme.k * shape.slice_bytes :] if fits else memoryview(bytearray(scheme.m * shape.slice_bytes))
@@ -33,7 +37,7 @@ async def encoded(chunk: NamedChunk, scheme: Coded, threads: trio.CapacityLimite
 
 
 class StripeUpload(ChunkUpload):
-    """The upload of a chunk under a coded scheme."""
+    """The upload of a chunk that is stored as erasure-coded fragments."""
 
     _scheme: Coded
 
@@ -74,7 +78,10 @@ class StripeUpload(ChunkUpload):
 
     @override
     def _too_few(self, chosen: list[Put]) -> tuple[str, list[bytes]]:
-        text = f"a stripe needs {self._scheme.k} fragments that survive the loss of a zone, and too few disks take them"
+        text = (
+            f"an erasure-coded chunk needs {self._scheme.k} fragments that survive the loss of a zone, "
+            "but too few disks accept fragments"
+        )
         return text, [*self._usable]
 
     @override
@@ -100,7 +107,7 @@ class StripeUpload(ChunkUpload):
         return holders
 
     async def _watch(self) -> None:
-        """Replace late puts, until the outcome is decided."""
+        """Replace puts that take too long with puts to other disks, until the chunk is durable or has failed."""
         while True:
             since = self._quiet_since
             with trio.move_on_at(since + self._shared.config.timings.slow_replica_s):

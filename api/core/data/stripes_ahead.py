@@ -1,12 +1,14 @@
-"""Fetches data fragments before a read reaches them, for its present stripe and the next ones.
+"""Prefetches the data fragments of a read's current stripe and of the following stripes.
 
 Rules:
-* The fragments are fetched together, so a read does not wait for the network and for a disk once per fragment.
-* Fragments in the page cache of this host are not fetched ahead, which saves a copy.
-* A stripe is fetched only while memory is plentiful, and only if it needs no decoding.
-* A stripe with a congested holder is not fetched. More gets gain nothing on a full link, and starve other reads.
-* The memory is given back when the client pauses, and when another task waits for memory.
-* No read depends on this. `api.core.data.stripe_reader` reads whatever is missing here.
+
+* The fragments are fetched concurrently, so a read does not wait for the network and a disk once per fragment.
+* Fragments in this host's page cache are not prefetched, which saves a copy.
+* A stripe is prefetched only while memory is plentiful, and only if it needs no decoding.
+* A stripe with a congested disk is not prefetched. More requests gain nothing on a saturated link, and starve other
+  reads.
+* The memory is released when the client pauses, and when another task waits for memory.
+* Prefetching is optional. `api.core.data.stripe_reader` reads whatever was not prefetched.
 """
 
 from collections.abc import Callable, Iterable
@@ -26,14 +28,16 @@ from cluster.limits import CHUNK_BYTES
 from metaraft.protocol.queries.stripes import ListedStripe
 
 STRIPES_MAX = 3
-"""How many stripes a read may hold, including the stripe that it sends. A new read holds a stripe less."""
+"""The maximum number of stripes that a read may hold in memory, including the stripe being sent. A new read starts with
+one stripe less."""
 
 type Ranges = dict[int, tuple[int, int]]
-"""The start and the stop of whole blocks in data fragments, by index."""
+"""The block-aligned byte range (start, stop) to fetch from each data fragment, by fragment index."""
 
 
 class Prefetch:
-    """Ranges of one stripe, which a background task reads into a buffer. The owner calls `close`."""
+    """The prefetch of one stripe: a background task that reads ranges of its fragments into a buffer. The owner must
+    call `close`."""
 
     def __init__(self, nursery: trio.Nursery, sources: Sources, ranges: Ranges, buffer: Buffer) -> None:
         self.sources = sources
@@ -46,7 +50,10 @@ class Prefetch:
         nursery.start_soon(self._run, buffer.keep())
 
     async def bytes_from(self, index: int, at: int) -> memoryview:
-        """The verified bytes of a range from an offset on, valid until `close`. They end early after a fault."""
+        """Wait for the prefetch, and return the verified bytes of a fragment's range from offset `at` on.
+
+        The bytes are valid until `close`. They are incomplete if the fetch failed partway.
+        """
         if not self._ended.is_set():
             await self._ended.wait()
         if self._error is not None:
@@ -54,7 +61,7 @@ class Prefetch:
         return self._verified[index][at - self.ranges[index][0] :]
 
     def close(self) -> None:
-        """Stop fetching. The buffer returns to the pool once the task has ended."""
+        """Stop fetching. The buffer returns to the pool once the background task has finished."""
         self._scope.cancel()
         self._buffer.release()
 
@@ -63,7 +70,7 @@ class Prefetch:
             with self._scope:
                 await buffer.prepare()
                 await self._read_all(buffer.view)
-        except Exception as error:  # noqa: BLE001 - carried to the task of the read, which raises it
+        except Exception as error:  # noqa: BLE001 - passed to the reading task, which raises it
             self._error = error
         finally:
             self._ended.set()
@@ -74,7 +81,7 @@ class Prefetch:
             for index, (start, stop) in self.ranges.items():
                 nursery.start_soon(self._read, index, free[: stop - start])
                 free = free[stop - start :]
-            with suppress(Corrupt):  # the read repeats a check that has failed
+            with suppress(Corrupt):  # the reader repeats a failed check, and raises the error itself
                 for index in self.ranges:
                     await self.sources.check_id(index)
 
@@ -85,7 +92,7 @@ class Prefetch:
 
 
 class StripesAhead:
-    """The prefetches of one read, by segment. The owner calls `drop` at the end."""
+    """Manages the stripe prefetches of one read, by segment. The owner must call `drop` when the read finishes."""
 
     def __init__(self, nursery: trio.Nursery, pool: BufferPool, sources_of: Callable[[ListedStripe], Sources]) -> None:
         self._nursery = nursery
@@ -95,7 +102,8 @@ class StripesAhead:
         self._stripes_max = STRIPES_MAX - 1
 
     def expect(self, segments: Iterable[tuple[Segment, ListedStripe]]) -> None:
-        """Name the segment that is read now and the following ones. The prefetches of all others are closed."""
+        """Start prefetching for the segment being read and the following segments, and close the prefetches of all
+        other segments."""
         expected = dict(islice(segments, self._stripes_max))
         self._stripes_max = min(STRIPES_MAX, self._stripes_max + 1)
         for segment in self._prefetches.keys() - expected.keys():
@@ -108,7 +116,8 @@ class StripesAhead:
             if not all(map(sources.is_promising, ranges)) or any(map(sources.seems_congested, ranges)):
                 return
             if number == 0:
-                del ranges[min(ranges)]  # the read streams this fragment, so its first byte waits for no other
+                # The reader streams this fragment itself, so its first byte does not wait for others.
+                del ranges[min(ranges)]
             ranges = {index: one for index, one in ranges.items() if not sources.seems_cached(index, one[0])}
             if size := sum(stop - start for start, stop in ranges.values()):
                 buffer = self._pool.maybe_acquire_spare(PIECE_BYTES if size <= PIECE_BYTES else CHUNK_BYTES)
@@ -117,7 +126,8 @@ class StripesAhead:
                 self._prefetches[segment] = Prefetch(self._nursery, sources, ranges, buffer)
 
     def of(self, segment: Segment) -> Prefetch | None:
-        """The prefetch of a segment, valid until `expect`, `drop` or `pause` is called."""
+        """Return the prefetch of a segment, or None. The prefetch is valid until `expect`, `drop` or `pause` is
+        called."""
         return self._prefetches.get(segment)
 
     def drop(self) -> None:
@@ -126,20 +136,20 @@ class StripesAhead:
             self._prefetches.popitem()[1].close()
 
     def pause(self) -> None:
-        """Close all prefetches, and start none until the client has read a whole segment without a pause."""
+        """Close all prefetches, and start no new ones until the client has read an entire segment without pausing."""
         self._stripes_max = 0
         self.drop()
 
 
 class PauseWatch:
-    """A `Sink` in front of another. It calls `on_pause` when a wait for that sink lasts `LINGER_S`."""
+    """Wraps a `Sink`, and calls `on_pause` whenever a wait for that sink lasts `LINGER_S` or longer."""
 
     def __init__(self, sink: Sink, on_pause: Callable[[], None]) -> None:
         self._sink = sink
         self._on_pause = on_pause
 
     async def ready(self, linger_s: float = inf) -> bool:
-        """See `Sink`."""
+        """Wait until the wrapped sink is ready for another piece. Return False if that takes longer than `linger_s`."""
         if await self._sink.ready(min(linger_s, LINGER_S)):
             return True
         if linger_s >= LINGER_S:
@@ -147,7 +157,7 @@ class PauseWatch:
         return linger_s > LINGER_S and await self._sink.ready(linger_s - LINGER_S)
 
     async def take(self, piece: memoryview, linger_s: float = inf) -> bool:
-        """See `Sink`."""
+        """Pass a piece to the wrapped sink. Return False if the sink does not become ready within `linger_s`."""
         return await self.ready(linger_s) and await self._sink.take(piece)
 
 

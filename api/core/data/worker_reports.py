@@ -1,7 +1,7 @@
-"""Reads the workers of all processes.
+"""Collects the states of the workers of all processes.
 
-Each process sends its workers with each poll of a chunk daemon, which keeps the last report in memory
-(`chunkd.pollers`). So reports cost no write, and need neither a quorum nor clocks that agree.
+Each process sends its worker states with every poll of a chunk daemon, which keeps the last report in memory
+(`chunkd.pollers`). So reports cause no metadata write, and need neither a quorum nor synchronized clocks.
 """
 
 import time
@@ -20,17 +20,21 @@ from cluster.errors import UNDECODABLE, TrilithError
 from cluster.waits import Pressure
 
 ASKED_MAX = 3
-"""Daemons that are asked (each has the reports of all processes that reach it)."""
+"""The number of chunk daemons that are queried for worker reports. Each daemon has the reports of all processes that
+can reach it."""
 
 WAIT_S = 1.0
-"""How long a daemon may take to respond from its memory."""
+"""The timeout for sending or fetching worker reports. The daemon answers from memory."""
 
 
 @dataclass(frozen=True, slots=True)
 class ClusterWorkers:
-    """The workers by the name of their process, with Unix times on this host's clock. Nothing is known of a process
-    that is missing. `steward` is the process that works under the newest lease, if one is known, and `garbage` is
-    its backlog. `limited` and `restarts_stalled` are as in `WorkerStates`, for all processes."""
+    """The worker states of all processes, by process name. Times are Unix times on this host's clock.
+
+    A process that is missing has not reported, so its state is unknown. `steward` is the process that holds the newest
+    lease, if known, and `garbage` is its garbage collection backlog. `limited` and `restarts_stalled` combine the
+    `WorkerStates` fields of all processes.
+    """
 
     by_process: dict[str, list[WorkerState]]
     steward: str | None
@@ -38,20 +42,25 @@ class ClusterWorkers:
     limited: tuple[tuple[str, str], ...] = ()
     phases: dict[str, Phase] = field(default_factory=dict)
     restarts_stalled: bool = False
-    removed_disks: dict[str, str] = field(default_factory=dict)  # by chunk daemon, a steward of its host
-    lost: LostObjects | None = None  # as `steward` has found
-    started_s: dict[str, float] = field(default_factory=dict)  # each on the clock of its process
+    # Maps each removed chunk daemon to a steward on its host.
+    removed_disks: dict[str, str] = field(default_factory=dict)
+    lost: LostObjects | None = None  # the lost objects that the active steward has found
+    started_s: dict[str, float] = field(default_factory=dict)  # each process's start time, on its own clock
     pressures: dict[str, Pressure] = field(default_factory=dict)
-    joining: frozenset[str] = frozenset()  # hosts
+    joining: frozenset[str] = frozenset()  # the addresses of hosts that are joining the cluster
     alerts: dict[str, bytes] = field(default_factory=dict)
-    former_alerts: tuple[bytes, ...] = ()  # of processes that have gone or fallen silent
+    former_alerts: tuple[bytes, ...] = ()  # the alerts of processes that have exited or stopped reporting
     unknown_proxies: tuple[str, ...] = ()
     settings_checked_at: dict[str, float] = field(default_factory=dict)
     unsupervised: frozenset[str] = frozenset()
 
 
 async def read_workers(nodes: Nodes, *, is_command: bool = False) -> ClusterWorkers:
-    """The newest report of each process. A command has no report, and may use the name of a process. Raises nothing."""
+    """Fetch the newest worker report of each process from the chunk daemons. Never raises an error.
+
+    `is_command` means that the caller is a CLI command. A command may share its name with a process, so it adds no
+    report of its own.
+    """
     reports = [] if is_command or nodes.is_extra else [WorkerReport(nodes.me.name, 0.0, nodes.workers.encode())]
     now, age_s_max = time.time(), DOWN_S + nodes.polls.round_s(len(nodes.up()))
 
@@ -71,7 +80,7 @@ async def read_workers(nodes: Nodes, *, is_command: bool = False) -> ClusterWork
             elif report.process not in found:
                 found[report.process] = decode_workers(report.workers, now - report.age_s)
     epoch, steward = max(((one.epoch, name) for name, one in found.items()), default=(0, ""))
-    # A steward with an older epoch has been replaced, and has not noticed that yet.
+    # Skip stewards with an older epoch: they have been replaced, but have not noticed yet.
     by_process = {name: one.states for name, one in sorted(found.items()) if one.epoch in (0, epoch)}
     limited = tuple(sorted({each for one in found.values() for each in one.limited}))
     phases = {name: one.phase for name, one in found.items()}
@@ -102,8 +111,10 @@ async def read_workers(nodes: Nodes, *, is_command: bool = False) -> ClusterWork
 
 
 async def publish_workers(nodes: Nodes, *, is_last: bool = False) -> None:
-    """Give the daemons this process's report without waiting for the next poll. `is_last` says that the
-    process is being stopped in order. Raises nothing."""
+    """Send this process's worker report to the daemons without waiting for the next poll. Never raises an error.
+
+    `is_last` means that the process is shutting down gracefully.
+    """
 
     async def send(node: ChunkClient) -> None:
         with suppress(TrilithError):
@@ -115,7 +126,7 @@ async def publish_workers(nodes: Nodes, *, is_last: bool = False) -> None:
 
 
 def decode_workers(encoded: bytes, sent_at: float) -> WorkerStates:
-    """A report, with its times on the clock of `sent_at`."""
+    """Decode a worker report, and convert its times to the clock on which the report was sent at `sent_at`."""
     workers = msgspec.msgpack.decode(encoded, type=WorkerStates)
     for state in workers.states:
         for name in ("succeeded_at", "error_at", "failing_since", "due_at", "stuck_since"):

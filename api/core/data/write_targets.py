@@ -1,8 +1,9 @@
-"""Chooses the disks for a new chunk, and says why there are too few. Pure.
+"""Chooses the disks for a new chunk, and explains why a write fails if there are too few disks. Does no I/O.
 
 Rules:
-* Each replica goes to a zone with the fewest replicas of the chunk so far. That holds also for a replica that takes the
-  place of a failed one.
+
+* Each replica goes to a zone that has the fewest replicas of the chunk so far. This also applies to a replica that
+  replaces a failed replica.
 * Failing disks come last, as long as the chunk can become durable (`metaraft.protocol.zones`) without them.
 """
 
@@ -18,24 +19,26 @@ from metaraft.protocol.zones import Zones
 
 
 class WriteTargets:
-    """What follows from the registered disks alone, and so is computed once for many chunks."""
+    """The zones and placements for new chunks. They depend only on the registered disks, so they are computed once for
+    many chunks."""
 
     def __init__(self, disks: tuple[Disk, ...]) -> None:
         self.disks = disks
         self.zones = Zones.of(disks)
         self.both_zones = Zones(self.zones.by_disk, zones_min=2) if self.zones.count == 2 else None
-        """With two zones, the rule under which a chunk survives the loss of either."""
+        """In a cluster with exactly two zones, the durability rule under which a chunk survives the loss of either
+        zone. Otherwise None."""
         self._placements: dict[int, Placement[Disk]] = {}
         self._spread: dict[int, list[bytes]] = {}
 
     def placement(self, pool: int) -> Placement[Disk]:
-        """The placement on the disks of a pool that get new chunks."""
+        """Return the placement over the disks of a pool that accept new chunks."""
         if pool not in self._placements:
             self._placements[pool] = Placement(taking_disks(self.disks, pool))
         return self._placements[pool]
 
     def spread(self, pool: int) -> list[bytes]:
-        """The ids of those disks, with distinct zones first."""
+        """Return the ids of the pool's disks that accept new chunks, ordered so that distinct zones come first."""
         if pool not in self._spread:
             self._spread[pool] = [disk.disk_id for disk in self.placement(pool).order(b"")]
         return self._spread[pool]
@@ -44,8 +47,11 @@ class WriteTargets:
 def next_target(
     zones: Zones, scheme: Scheme, chosen: Collection[bytes], candidates: Sequence[bytes], failing: Set[bytes]
 ) -> bytes:
-    """The disk for the next replica. `chosen` have a replica or are receiving one; of equal `candidates` the first
-    wins."""
+    """Return the disk for the next replica of a chunk.
+
+    `chosen` are the disks that have a replica or are receiving one. Among equally good `candidates`, the first is
+    chosen.
+    """
     if failing:
         reliable = [disk_id for disk_id in candidates if disk_id not in failing]
         if reliable and zones.is_durable(scheme, {*chosen, *reliable} - failing):
@@ -57,7 +63,10 @@ def next_target(
 
 
 def too_few(zones: Zones, scheme: Scheme, states: Mapping[bytes, str]) -> Unavailable | None:
-    """Why no chunk can become durable, or None. `states` has the state of each disk that is up and gets chunks."""
+    """Return an error that explains why no chunk can become durable, or None if there are enough disks.
+
+    `states` maps each disk that is up and accepts new chunks to its state.
+    """
     ok = [disk_id for disk_id, state in states.items() if state == "ok"]
     if zones.is_durable(scheme, ok):
         return None
@@ -67,10 +76,14 @@ def too_few(zones: Zones, scheme: Scheme, states: Mapping[bytes, str]) -> Unavai
     up = plural(len(states), "disk is", "disks are")
     text = f"{up} up{bad and f', of them {bad}'}; a write needs {scheme.write_quorum}"
     if len(ok) >= scheme.write_quorum:
-        text += f" in more than one zone, and only zone {zones.by_disk[ok[0]]} takes chunks"
+        text += f" in more than one zone, but only zone {zones.by_disk[ok[0]]} accepts chunks"
     return refusal(text, with_space=zones.is_durable(scheme, ok + full))
 
 
 def refusal(text: str, *, with_space: bool) -> Unavailable:
-    """NoSpace if the write would succeed `with_space` on the full disks, and otherwise TooFewDisks."""
+    """Return the error for a write with too few disks.
+
+    The code is NoSpace if `with_space` is true, which means that the write would succeed if the full disks had free
+    space. Otherwise the code is TooFewDisks.
+    """
     return Unavailable("NoSpace" if with_space else "TooFewDisks", text, retry_after_s=1.0)

@@ -1,14 +1,16 @@
-"""Writes: cuts a body into chunks, stores each as replicas or as a stripe, and digests the whole.
+"""The write path: cuts a body into chunks, stores each chunk as replicas or as a stripe, and computes the body's
+digests.
 
 Rules:
-* A body of up to `limits.inline_bytes` becomes part of the metadata and needs no chunk daemon.
+
+* A body of up to `limits.inline_bytes` is stored in the metadata, and needs no chunk daemon.
 * A larger body passes through a bounded number of buffers from the process's pool, however large it is and however slow
-  the client or the disks are. While one chunk is stored, only the next one is received.
-* An upload is refused before a byte is read if the disks that are up cannot make a chunk durable.
-* Digests are compared before anything can be visible.
-* The chunks are renewed until the commit. The last replicas may arrive after the commit, and are then reported to the
-  metadata. A chunk that ends with too few replicas is reported to the steward.
-* A body that ends early, is too long, or breaks off leaves nothing but unreferenced chunks.
+  the client or the disks are. While one chunk is being stored, only the next chunk is received.
+* An upload is refused before any byte is read if the available disks cannot make a chunk durable.
+* Digests are checked before anything becomes visible.
+* The chunks are renewed until the commit. The last replicas may be acknowledged after the commit, and are then added to
+  the metadata. A chunk that remains under-replicated is reported to the steward.
+* A body that is too short, too long or interrupted leaves only unreferenced chunks behind.
 """
 
 import os
@@ -40,17 +42,18 @@ from metaraft.protocol.commands.chunks import StoredChunk
 from metaraft.protocol.model import Body, Bucket, Checksum, ChecksumAlgorithm, Inline, Part, Parts, Scheme, is_storable
 
 _FINISH_SHARE = 0.05
-"""The share of `timings.shutdown_s` for each of the four waits in `Writer.finish`."""
+"""The fraction of `timings.shutdown_s` that each of the four waits in `Writer.finish` may take."""
 
 _CHECK_S = 0.5
-"""How often running uploads are checked."""
+"""How often running uploads are checked for chunks to renew and for buffers that they have held too long."""
 
 
 class Stored:
-    """A body that is stored and not yet committed: as a `body` of its own, or as a `part` of an upload.
+    """A body that is stored but not committed yet. It can be committed as an object's `body`, or as a `part` of a
+    multipart upload.
 
-    `etag` is the S3 ETag without quotes. `checksums` are in the order in which they were requested. With
-    `attempt` the body is encrypted; `checksums` then have their values even if its rows do not.
+    `etag` is the S3 ETag without quotes. `checksums` are in the order in which they were requested. If `attempt` is
+    given, the body is encrypted. `checksums` then still contain their values, even if the metadata rows hide them.
     """
 
     def __init__(
@@ -78,35 +81,36 @@ class Stored:
 
     @property
     def body(self) -> Body:
-        """Where the bytes are, as part of a version."""
+        """The body as an object version records it: either inline bytes or a list of chunks."""
         return Parts((self.part,)) if self._inline is None else Inline(self._inline, self._seal)
 
     @property
     def part(self) -> Part:
-        """The chunks, as a part of an upload has them. Only for a body that is not inline."""
-        assert self._inline is None, "this body is not in chunks"
+        """The body's chunks as a part of a multipart upload. Must not be used for an inline body."""
+        assert self._inline is None, "an inline body cannot be used as a part"
         return Part(self.size, self._md5, self._refs, self._scheme, self._row_checksums, self._seal, self._compressed)
 
     def chunks(self) -> tuple[StoredChunk, ...]:
-        """The chunks with all acknowledgements so far: call it each time a command is built."""
+        """Return the chunks with all acknowledgements so far. Call this again for each commit command that is built."""
         return self.pending.for_commit()
 
     async def put_again(self) -> None:
-        """Renew all chunks under the present revision, after a commit was refused with PutAgain; then call `chunks`
-        again.
+        """Renew all chunks with the current revision after a commit was refused with PutAgain. Call `chunks` again
+        afterwards.
 
-        Raises Unavailable (PutAgain) if some chunks are gone. Only the client could send them again.
+        Raises Unavailable (PutAgain) if some chunks have been deleted. Only the client could send their bytes again.
         """
         await self.pending.put_again()
 
     def committed(self) -> None:
-        """Note that the command built from the last `chunks()` is committed. Later replicas are reported separately."""
+        """Record that the command built from the last `chunks()` has been committed. Later replicas are reported
+        separately."""
         self.is_committed = True
         self.pending.committed()
 
 
 class Writer:
-    """The writer of one API process. `run` must be running."""
+    """Stores the uploaded bodies of one API process. `run` must be running."""
 
     def __init__(
         self,
@@ -116,7 +120,8 @@ class Writer:
         config: Config,
         inline_bytes: Callable[[], int] | None = None,
     ) -> None:
-        """`inline_bytes` returns the limit that takes the place of `limits.inline_bytes`."""
+        """Create the writer. If `inline_bytes` is given, it returns the size limit to use instead of
+        `limits.inline_bytes`."""
         self._inline_bytes = inline_bytes or (lambda: config.limits.inline_bytes)
         self._nodes = nodes
         self._buffers = buffers
@@ -138,7 +143,8 @@ class Writer:
                 self._nodes,
                 self._buffers,
                 self._config,
-                trio.CapacityLimiter(memory_budget.count(8 * CHUNK_BYTES, cores)),  # compression copies a chunk
+                # Limited by memory, because compression copies a chunk.
+                trio.CapacityLimiter(memory_budget.count(8 * CHUNK_BYTES, cores)),
                 trio.CapacityLimiter(cores - 1),
                 nursery,
                 self._late_acks,
@@ -159,7 +165,10 @@ class Writer:
                 self._shared = None
 
     async def finish(self) -> None:
-        """Report late and missing replicas. Call it after the last upload, while the nodes are connected."""
+        """At shutdown, report late acknowledgements and under-replicated chunks.
+
+        Call this after the last upload, while the chunk daemons are still connected.
+        """
         wait_s = _FINISH_SHARE * self._config.timings.shutdown_s
         with move_on_after_running(wait_s):
             await self._short.wait_sent()
@@ -167,11 +176,15 @@ class Writer:
         await self._short.finish(wait_s)
 
     def note_crash(self) -> None:
-        """Have the steward count all chunks, because a process has died with its last transfers and their reports."""
+        """Make the steward scan all chunks, because a process has crashed and may have lost transfers and their
+        reports."""
         self._short.note_dropped()
 
     async def class_scheme(self, name: str) -> Scheme | None:
-        """The scheme of a storage class; None for the empty name of STANDARD. Raises Refused (InvalidStorageClass)."""
+        """Return the storage scheme of a storage class, or None for the empty name, which means STANDARD.
+
+        Raises Refused (InvalidStorageClass) if the class is not defined.
+        """
         if not name:
             return None
         info = await self._nodes.space.read()
@@ -196,23 +209,27 @@ class Writer:
         number: int = 1,
         scheme: Scheme | None = None,
     ) -> AsyncIterator[Stored]:
-        """Read the whole body and store it; the result can be committed while the context is open.
+        """Read and store the entire body, and yield the result, which can be committed while the context is open.
 
-        The expected digests, and the late ones that follow the body, are compared when all of it was read. If `inline`
-        is false, even a small body is stored in chunks, as parts of multipart uploads must be. Raises Refused
-        (BadDigest, IncompleteBody, EntityTooLarge), Unavailable (NoSpace, TooFewDisks, SlowDown, what the metadata
-        raises), and whatever the body raises. If the context is left without `committed`, all transfers in flight are
-        cancelled.
+        The expected digests, including those in trailers, are checked after the entire body has been read. If `inline`
+        is false, even a small body is stored in chunks, as the parts of multipart uploads must be. If the context exits
+        without a call of `committed`, all transfers in flight are cancelled.
 
-        With a `key` the body is encrypted, as the part `number` of that key's object. A `scheme` takes the place of the
-        bucket's. The bucket decides whether the body is compressed.
+        If `key` is given, the body is encrypted as part `number` of that key's object. `scheme` overrides the bucket's
+        scheme. The bucket's setting decides whether the body is compressed.
+
+        Raises Refused if the body is invalid (BadDigest, IncompleteBody, EntityTooLarge), and Unavailable if disks or
+        memory are lacking (NoSpace, TooFewDisks, SlowDown). Passes on the errors of the metadata client and of `body`.
         """
         if self._shared is None:
-            raise Unavailable("ShuttingDown", "this process takes no uploads now", retry_after_s=1.0)
+            raise Unavailable(
+                "ShuttingDown", "this API process is shutting down and does not accept uploads", retry_after_s=1.0
+            )
         scheme = scheme or bucket.scheme
         if not is_storable(scheme):
             raise Refused(
-                "UnknownScheme", f"bucket {bucket.name!r} has the scheme {scheme!r}, which this release lacks"
+                "UnknownScheme",
+                f"bucket {bucket.name!r} uses the storage scheme {scheme!r}, which this release does not support",
             )
         check_size(self._config.limits, size or 0)
         chunks = PendingChunks(self._shared, scheme, space=bucket.space, trace_id=trace_id)
@@ -227,7 +244,7 @@ class Writer:
             algorithms=expected.needed(),
             key=None if attempt is None else attempt.key,
             compressed=bucket.compression.covers(is_encrypted=key is not None),
-            cached=inline,  # nobody can read a part before its whole object is complete
+            cached=inline,  # skips the page cache for parts, which nobody can read until the upload is completed
         )
         stored: Stored | None = None
         is_refused = False
@@ -250,10 +267,15 @@ class Writer:
 
     @asynccontextmanager
     async def pending(self, scheme: Scheme, space: int) -> AsyncIterator[PendingChunks]:
-        """Chunks that the caller names and stores. They count as committed if the context is left without an error.
-        Raises Unavailable as `store`."""
+        """Yield a `PendingChunks` for chunks that the caller hashes and stores itself.
+
+        The chunks count as committed if the context exits without an error. Raises Unavailable if too few disks are
+        available, the metadata does not respond, or the process is shutting down.
+        """
         if self._shared is None:
-            raise Unavailable("ShuttingDown", "this process takes no uploads now", retry_after_s=1.0)
+            raise Unavailable(
+                "ShuttingDown", "this API process is shutting down and does not accept uploads", retry_after_s=1.0
+            )
         chunks = PendingChunks(self._shared, scheme, space=space, trace_id="")
         try:
             await chunks.check_disks()
@@ -269,7 +291,8 @@ class Writer:
             await self._buffers.trim()
 
     def _free_memory(self, waiting: int = 1) -> None:
-        """Free a buffer for each waiting transfer: end the oldest stragglers, or cut slowly filling chunks short."""
+        """Free one buffer for each waiting transfer, by cancelling the oldest stragglers or by cutting slowly filling
+        chunks early."""
         for straggler in list(islice(self._stragglers, waiting)):
             del self._stragglers[straggler]
             straggler.hurry()

@@ -1,4 +1,5 @@
-"""The encryption that a request asks for, and the encryption that a new object gets. Pure."""
+"""Combines the encryption that a request asks for with the bucket's default, to decide how a new object is encrypted.
+Does no I/O."""
 
 import hashlib
 from dataclasses import field
@@ -13,10 +14,10 @@ _PLAIN = BucketEncryption()
 
 @record
 class Choice:
-    """Encryption in the terms of a client, in a request or a response.
+    """The server-side encryption parameters of a request or a response.
 
-    A `mode` or `bucket_key` of None leaves the choice to the bucket. `key_id`, `context` and `bucket_key` belong to the
-    mode `kms`, and `customer_key` to the mode `customer`.
+    If `mode` or `bucket_key` is None, the bucket's default applies. `key_id`, `context` and `bucket_key` apply to the
+    mode `kms`. `customer_key` applies to the mode `customer`.
     """
 
     mode: EncryptionMode | None
@@ -26,14 +27,16 @@ class Choice:
     customer_key: bytes | None = field(default=None, repr=False)
 
     def fingerprint(self) -> tuple[object, ...]:
-        """What the choice adds to an idempotency key."""
+        """Return the values that these encryption parameters contribute to an idempotency key."""
         return self.mode, self.key_id, self.context, hashlib.sha256(self.customer_key or b"").digest()
 
 
 def chosen(asked: Choice | None, bucket: Bucket) -> Choice | None:
-    """The encryption of a new object in a bucket; None if it stays plain.
+    """Return the encryption for a new object, given the request's parameters and the bucket's default. Return None for
+    no encryption.
 
-    Raises Refused: AccessDenied if the bucket blocks clients' keys, InvalidArgument.
+    Raises Refused (AccessDenied) if the bucket blocks customer-provided keys, and Refused (InvalidArgument) for an
+    encryption context without SSE-KMS.
     """
     if asked is None and bucket.encryption is None:
         return None
@@ -45,5 +48,7 @@ def chosen(asked: Choice | None, bucket: Bucket) -> Choice | None:
     if asked.context:
         raise Refused("InvalidArgument", "An encryption context needs x-amz-server-side-encryption: aws:kms")
     if mode == "customer" and default.blocks_customer_keys:
-        raise Refused("AccessDenied", "This bucket has blocked uploads that are encrypted with a client's key (SSE-C)")
+        raise Refused(
+            "AccessDenied", "This bucket does not allow uploads that are encrypted with a customer-provided key (SSE-C)"
+        )
     return None if mode is None else Choice(mode, customer_key=asked.customer_key)

@@ -1,11 +1,13 @@
-"""The cipher of an object's content (docs/internals/encryption-format.md). Pure, except that it draws random keys.
+"""Encrypts and authenticates an object's content (docs/internals/encryption-format.md). Does no I/O, but generates
+random keys.
 
-* Each attempt to write a part has a random key, which encrypts with AES-256-CTR. Sizes and offsets do not change.
-* A compressed chunk is encrypted from the offset of its content on. It is shorter than that content, so no position of
-  the cipher is used twice.
-* CTR authenticates nothing. The part's seal covers its chunk ids, and a reader verifies each block against these ids
-  before it decrypts the block.
-* A seal does not show that a part is missing or repeated. So a tag covers the list of all parts.
+* Each attempt to write a part has its own random key, and is encrypted with AES-256-CTR. Sizes and offsets do not
+  change.
+* A compressed chunk uses the keystream from the offset of its content on. The compressed chunk is shorter than that
+  content, so no keystream position is used twice.
+* CTR provides no authentication. Instead, the part's seal (its key, encrypted with authentication) covers the part's
+  chunk ids, and a reader verifies each block against these ids before decrypting the block.
+* A seal cannot reveal that a part is missing or repeated. So an authentication tag covers the list of all parts.
 """
 
 import hmac
@@ -31,7 +33,7 @@ from metaraft.protocol.model import (
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives import ciphers, hashes
     from cryptography.hazmat.primitives import hmac as macs
-else:  # many clusters encrypt nothing
+else:  # imported lazily, because many clusters do not use encryption
     ciphers = import_lazily("cryptography.hazmat.primitives.ciphers")
     hashes = import_lazily("cryptography.hazmat.primitives.hashes")
     macs = import_lazily("cryptography.hazmat.primitives.hmac")
@@ -42,7 +44,7 @@ type PartList = Sequence[tuple[int, int]]
 """The number and size of each part of an object, in order."""
 
 type Where = bytes | Sequence[ChunkRef]
-"""The ciphertext of an inline body, or the chunks of a part."""
+"""The stored content that a part's seal covers: the ciphertext of an inline body, or the part's chunk references."""
 
 _AES_BLOCK_BYTES = 16
 _MD5_BYTES = 16
@@ -53,7 +55,7 @@ _FRAMES = struct.Struct(">QI")
 
 
 class PartKey:
-    """The key of one attempt to write a part. Encrypting and decrypting are the same operation."""
+    """The AES-CTR key of one attempt to write a part. Encrypting and decrypting are the same operation."""
 
     __slots__ = ("secret",)
 
@@ -65,11 +67,12 @@ class PartKey:
         return self.stream_at(offset).update(data)
 
     def apply_into(self, offset: int, data: memoryview, into: memoryview) -> None:
-        """As `apply`, into memory of the same length, which may be `data` itself."""
+        """Encrypt or decrypt the bytes that begin at `offset` into `into`, which has the same length and may be `data`
+        itself."""
         self.stream_at(offset).update_into(data, into)
 
     def stream_at(self, offset: int) -> "ciphers.CipherContext":
-        """The cipher for the bytes from `offset` on, in order."""
+        """Return a cipher context that encrypts or decrypts the part's bytes sequentially from `offset` on."""
         block, skipped = divmod(offset, _AES_BLOCK_BYTES)
         counter = ciphers.modes.CTR(block.to_bytes(_AES_BLOCK_BYTES))
         stream = ciphers.Cipher(ciphers.algorithms.AES(self.secret), counter).encryptor()
@@ -79,7 +82,7 @@ class PartKey:
 
 
 class PartSecret(NamedTuple):
-    """What the seal of a part contains: its key, and the digests of its plain content."""
+    """The decrypted contents of a part's seal: the part's key, and the digests of its plaintext."""
 
     key: PartKey
     md5: bytes
@@ -87,13 +90,17 @@ class PartSecret(NamedTuple):
 
     @property
     def checksums(self) -> Mapping[str, bytes]:
-        """The values by algorithm. Few reads need them."""
+        """The checksum values by algorithm. They are parsed on demand, because few reads need them."""
         return parse_pairs(self.checksum_pairs)
 
 
 class ObjectKey:
-    """The key of one object or upload; a random one by default. With `hides_digests`, rows get a keyed hash instead of
-    the MD5, and checksums without their values. Methods that open a seal raise Corrupt (BadSeal, WrongKey)."""
+    """The encryption key of one object or multipart upload. It is random unless `secret` is given.
+
+    If `hides_digests` is true, metadata rows get a keyed hash instead of the MD5, and checksums without their values.
+    The methods that decrypt a seal raise Corrupt (BadSeal) if the seal was modified, and Corrupt (WrongKey) if another
+    key made it.
+    """
 
     __slots__ = ("_opened", "hides_digests", "secret")
 
@@ -103,7 +110,8 @@ class ObjectKey:
         self._opened: dict[str, tuple[bytes, bytes, bytes]] = {}
 
     def _unseal(self, purpose: str, sealed: bytes, associated: bytes) -> bytes:
-        """`unseal`. The last result for each purpose serves again if all inputs are equal."""
+        """Decrypt a seal with this key. The last result for each purpose is cached, and reused if the inputs are the
+        same."""
         last = self._opened.get(purpose)
         if last is None or last[0] != sealed or last[1] != associated:
             last = self._opened[purpose] = sealed, associated, unseal(self.secret, purpose, sealed, associated)
@@ -112,15 +120,19 @@ class ObjectKey:
     # ---- parts
 
     def seal_part(self, number: int, size: int, where: Where, part: PartSecret) -> bytes:
-        """The seal of a part, which opens only for this number and size, and these bytes."""
+        """Encrypt a part's key and digests. The resulting seal can only be opened with the same part number, size and
+        stored content."""
         plain = part.key.secret + part.md5 + part.checksum_pairs
         return _NUMBER.pack(number) + seal(self.secret, "part key", plain, _associated(number, size, where))
 
     def open_part(self, number: int, size: int, where: Where, sealed: bytes) -> PartSecret:
-        """The inverse of `seal_part`. `number` and `size` must come from a list of parts whose tag was checked."""
+        """Decrypt a seal made by `seal_part`, and return the part's key and digests.
+
+        `number` and `size` must come from a list of parts whose tag has been verified.
+        """
         stored = len(where) if isinstance(where, bytes) else sum(ref.length for ref in where)
         if not sealed.startswith(_NUMBER.pack(number)) or stored != size:
-            raise bad_seal(f"part {number} has another number or size")
+            raise bad_seal(f"the number or the size of part {number} does not match its authenticated key")
         plain = self._unseal("part key", sealed[_NUMBER.size :], _associated(number, size, where))
         digests = plain[KEY_BYTES:]
         return PartSecret(PartKey(plain[:KEY_BYTES]), digests[:_MD5_BYTES], digests[_MD5_BYTES:])
@@ -129,41 +141,45 @@ class ObjectKey:
 
     @property
     def list_key(self) -> bytes:
-        """The key of `list_tag`. It opens no content and no digest."""
+        """The key that authenticates the object's list of parts (`list_tag`). It cannot decrypt any content or
+        digest."""
         return derive(self.secret, "list")
 
     def check_list(self, version: Version) -> None:
-        """Raises Corrupt (BadSeal) unless an encrypted version has the parts that it was written with."""
+        """Check that an encrypted version still has the parts that it was written with. Raises Corrupt (BadSeal)
+        otherwise."""
         assert version.encryption is not None
         parts, size = _packed_list(version.body)
         is_tagged = hmac.compare_digest(mac(self.list_key, parts), version.encryption.list_tag)
         if not is_tagged or size != version.size:
-            raise bad_seal("its list of parts does not match")
+            raise bad_seal("the object's list of parts does not match its authentication tag")
 
     # ---- digests
 
     def shown_md5(self, number: int, md5: bytes) -> bytes:
-        """What a part's row and ETag have for the MD5 of its plain content."""
+        """Return the value that a part's metadata row and ETag contain: the MD5 of the plaintext, or a keyed hash if
+        digests are hidden."""
         return self.keyed("etag", _NUMBER.pack(number) + md5)[:_MD5_BYTES] if self.hides_digests else md5
 
     def shown_checksums(self, checksums: Checksums) -> Checksums:
-        """What a row has for these checksums."""
+        """Return the checksums to store in a metadata row. Their values are removed if digests are hidden."""
         if not self.hides_digests:
             return checksums
         return {algorithm: Checksum(b"", checksum.type) for algorithm, checksum in checksums.items()}
 
     def keyed(self, purpose: str, data: bytes) -> bytes:
-        """A hash of the data that only a holder of this key can compute."""
+        """Return a hash of the data that can only be computed with this key."""
         return mac(derive(self.secret, purpose), data)
 
     def seal_checksums(self, checksums: Checksums, parts: PartList) -> bytes:
-        """The seal with the values that `shown_checksums` leaves out of an object's row; empty if there are none."""
+        """Encrypt the checksum values that are hidden from an object's metadata row. Return empty bytes if no values
+        are hidden."""
         if not (self.hides_digests and checksums):
             return b""
         return seal(self.secret, "checksums", pairs(values_of(checksums)), pack_parts(parts))
 
     def open_checksums(self, version: Version) -> Checksums:
-        """The checksums of an encrypted version, with their values."""
+        """Return the checksums of an encrypted version, with any hidden values decrypted."""
         assert version.encryption is not None
         if not has_sealed(version.checksums):
             return version.checksums
@@ -173,7 +189,8 @@ class ObjectKey:
 
 
 class PartAttempt:
-    """One attempt to write the part `number` of an object. `key` is new, and encrypts one content only."""
+    """One attempt to write part `number` of an encrypted object. `key` is freshly generated, and must encrypt only this
+    attempt's content."""
 
     def __init__(self, object_key: ObjectKey, number: int) -> None:
         self._object_key = object_key
@@ -181,19 +198,20 @@ class PartAttempt:
         self.key = PartKey()
 
     def finish(self, size: int, where: Where, md5: bytes, checksums: Checksums) -> tuple[bytes, Checksums, bytes]:
-        """The MD5, the checksums and the seal for the part's row, from the digests of its plain content."""
+        """Return the MD5, the checksums and the seal to store in the part's metadata row, given the digests of the
+        part's plaintext."""
         key = self._object_key
         sealed = key.seal_part(self._number, size, where, PartSecret(self.key, md5, pairs(values_of(checksums))))
         return key.shown_md5(self._number, md5), key.shown_checksums(checksums), sealed
 
 
 def list_tag(list_key: bytes, parts: PartList) -> bytes:
-    """The tag that shows that an object has these parts and no others."""
+    """Return the authentication tag that proves that an object has exactly these parts."""
     return mac(list_key, pack_parts(parts))
 
 
 def parts_of(body: Body) -> PartList:
-    """The list of parts that an encrypted body claims to have."""
+    """Return the number and size of each part of an encrypted body, as the unverified metadata records them."""
     match body:
         case Inline():
             return ((int.from_bytes(body.seal[: _NUMBER.size]), len(body.data)),)
@@ -206,22 +224,22 @@ def parts_of(body: Body) -> PartList:
 
 
 def has_sealed(checksums: Checksums) -> bool:
-    """Whether the value of a checksum is stored only in a seal."""
+    """Return whether any checksum's value is hidden from the metadata row and stored only in encrypted form."""
     return not all(checksum.value for checksum in checksums.values())
 
 
 def values_of(checksums: Checksums) -> dict[str, bytes]:
-    """The values by algorithm, as a seal has them."""
+    """Return the checksum values by algorithm, in the form in which a seal stores them."""
     return {algorithm: checksum.value for algorithm, checksum in checksums.items()}
 
 
 def with_values(checksums: Checksums, values: Mapping[str, bytes]) -> Checksums:
-    """The checksums of a row, with the values from its seal."""
+    """Return a row's checksums with their hidden values filled in from the decrypted `values`."""
     return {name: Checksum(values[name], checksum.type) for name, checksum in checksums.items() if name in values}
 
 
 def mac(key: bytes, data: bytes) -> bytes:
-    """HMAC-SHA256."""
+    """Return the HMAC-SHA256 of the data."""
     running = macs.HMAC(key, hashes.SHA256())
     running.update(data)
     return running.finalize()
@@ -243,7 +261,7 @@ def _encode_frames(ref: ChunkRef) -> bytes:
 
 
 def _packed_list(body: Body) -> tuple[bytes, int]:
-    """The packed list of a body's parts, and the sum of their sizes."""
+    """Return the serialized list of a body's parts, and the sum of their sizes."""
     if isinstance(body, Assembled):
         return body.packed_parts, body.starts[-1]
     parts = parts_of(body)

@@ -1,5 +1,8 @@
-"""Decrypts the verified bytes of a version. A seal that is missing or unexpected is an error, so that a reader never
-returns ciphertext as content."""
+"""Decrypts the verified bytes of an object version.
+
+A missing or unexpected seal (the encrypted key of a part) is an error, so that a reader never returns ciphertext as
+content.
+"""
 
 from bisect import bisect_right
 from collections.abc import Callable, Sequence
@@ -18,7 +21,8 @@ if TYPE_CHECKING:
 
 
 class _Run(NamedTuple):
-    """The bytes of the object up to `stop`, in chunks of one part that all have frames or all have none."""
+    """A range of the object, ending at `stop`, whose chunks belong to one part and are either all compressed or all
+    uncompressed."""
 
     stop: int
     part_start: int
@@ -27,38 +31,53 @@ class _Run(NamedTuple):
 
 
 class Decryption:
-    """The keys of the parts that one read has reached. `key` is None for a plain version, and otherwise has checked the
-    version's list of parts."""
+    """Decrypts the data of one read, and holds the keys of the parts that the read has reached.
+
+    `key` is None for an unencrypted version. Otherwise, the version's list of parts must already have been verified
+    with `key`.
+    """
 
     def __init__(self, version: Version, key: ObjectKey | None) -> None:
-        assert (key is None) == (version.encryption is None), "an encrypted version is read with its key"
+        assert (key is None) == (version.encryption is None), (
+            "a key must be given if and only if the version is encrypted"
+        )
         self._key = key
         self._runs: list[_Run] = []
-        # The cipher of the last piece is kept for the next, because making one is slow in a cold CPU cache.
+        # The cipher context of the last piece is reused for the next piece, because creating one is slow with a cold
+        # CPU cache.
         self._stream: CipherContext | None = None
-        self._at = self._stop = 0  # the bytes of the object that it can still decrypt
+        self._at = self._stop = 0  # the range of the object that `_stream` can still decrypt
 
     def open_part(self, start: int, number: int, size: int, chunks: Sequence[ChunkRef], seal: bytes) -> None:
-        """Open the next part, which begins at the byte `start` of the object. Raises Corrupt."""
+        """Decrypt and store the key of the next part, which begins at byte `start` of the object.
+
+        Raises Corrupt if the part's seal is invalid or unexpected.
+        """
         if self._key is not None:
             key, stop = self._key.open_part(number, size, chunks, seal).key, start
             for has_frames, refs in groupby(chunks, lambda ref: ref.frames is not None):
                 stop += sum(ref.length for ref in refs)
                 self._runs.append(_Run(stop, start, key, has_frames))
         elif seal:
-            raise bad_seal(f"part {number} has a seal, but its object has no key")
+            raise bad_seal(f"part {number} has an encryption key, but its object has none")
 
     def of_frames(self, start: int, offset: int) -> Callable[[memoryview], bytes] | None:
-        """The function that decrypts a compressed chunk in order from its stored byte `offset` on, or None for a plain
-        version. The content of the chunk begins at the byte `start` of the object."""
+        """Return a function that decrypts a compressed chunk sequentially from its stored byte `offset` on, or None if
+        the version is unencrypted.
+
+        The chunk's content begins at byte `start` of the object.
+        """
         if self._key is None:
             return None
         run = self._run_at(start)
         return run.key.stream_at(start - run.part_start + offset).update
 
     def plain(self, offset: int, piece: memoryview) -> memoryview:
-        """The content for bytes that begin at `offset` in the object. A writable piece is decrypted in place. Bytes
-        from compressed chunks stay as they are, because they were decrypted before they were decompressed."""
+        """Return the plaintext of a piece that begins at `offset` in the object. A writable piece is decrypted in
+        place.
+
+        Bytes from compressed chunks are returned unchanged, because they were decrypted before they were decompressed.
+        """
         if self._key is None:
             return piece
         if piece.readonly:
@@ -77,23 +96,29 @@ class Decryption:
 
     def _run_at(self, offset: int) -> _Run:
         run = self._runs[bisect_right(self._runs, offset, key=lambda run: run.stop)]
-        assert run.part_start <= offset, "a part is opened before its bytes are read"
+        assert run.part_start <= offset, "open_part() must be called before the part's bytes are decrypted"
         return run
 
 
 def inline_content(version: Version, body: Inline, key: ObjectKey | None) -> bytes:
-    """The content of an inline body. `key` is as in `Decryption`. Raises Corrupt."""
-    assert (key is None) == (version.encryption is None), "an encrypted version is read with its key"
+    """Return the plaintext of an inline body. `key` is the object's key, or None if the version is unencrypted.
+
+    Raises Corrupt if the body's seal is invalid or unexpected.
+    """
+    assert (key is None) == (version.encryption is None), "a key must be given if and only if the version is encrypted"
     if key is None:
         if body.seal:
-            raise bad_seal("its content has a seal, but it has no key")
+            raise bad_seal("the object's content has an encryption key, but the object has none")
         return body.data
     ((number, size),) = parts_of(body)
     return key.open_part(number, size, body.data, body.seal).key.apply(0, body.data)
 
 
 def opened_head(part: UploadedPart, key: ObjectKey | None) -> PartHead:
-    """The head of a part. With a `key` its checksums have their values. Raises Corrupt."""
+    """Return the metadata of a part. If `key` is given, its hidden checksum values are decrypted.
+
+    Raises Corrupt if the part's seal is invalid.
+    """
     head = part.head
     if key is None or not has_sealed(head.checksums):
         return head
@@ -102,7 +127,8 @@ def opened_head(part: UploadedPart, key: ObjectKey | None) -> PartHead:
 
 
 def opened_heads(listed: PartsListed, key: ObjectKey | None) -> tuple[PartHead, ...]:
-    """`opened_head` for a page of the parts of an upload."""
+    """Return the metadata of each part in a page of a multipart upload, with hidden checksum values decrypted if `key`
+    is given."""
     if key is None:
         return listed.parts
     return tuple(opened_head(UploadedPart(head, listed.chunks.get(head.number, ())), key) for head in listed.parts)

@@ -1,7 +1,7 @@
-"""The headers of server-side encryption, which both dialects share. Pure.
+"""Parses and writes the headers of server-side encryption, for both the S3 API and the REST API. Does no I/O.
 
-The messages are those of S3. An error never repeats a client's key or its MD5. Source: S3 User Guide, 'Protecting data
-with server-side encryption'.
+The error messages match Amazon S3. An error never contains a client's key or its MD5. Source: S3 User Guide,
+'Protecting data with server-side encryption'.
 """
 
 import base64
@@ -28,14 +28,16 @@ BUCKET_KEY = f"{SSE}-bucket-key-enabled"
 
 CUSTOMER = f"{SSE}-customer-"
 SOURCE_CUSTOMER = "x-amz-copy-source-server-side-encryption-customer-"
-"""Prefixes of the three headers with a client's key: for the object itself, and for the source of a copy."""
+"""The prefixes of the three SSE-C headers: `CUSTOMER` is for the object itself, and `SOURCE_CUSTOMER` for the source of
+a copy."""
 
 CUSTOMER_FIELDS = ("algorithm", "key", "key-md5")
 
 ALGORITHMS: dict[EncryptionMode, str] = {"s3": "AES256", "kms": "aws:kms"}
 
 CONTEXT_BYTES_MAX = 2 * KIB
-"""Size of an encryption context as JSON (the limit of user metadata, which is in the same row)."""
+"""The maximum size of an encryption context as JSON. It equals the limit for user metadata, which is stored in the same
+row."""
 
 _KEY_BYTES = 32
 _KEY_IN_TEXT = re.compile(r'(-customer-key(?:-md5)?(?:[:=]|"[,:] "))[^\n&"]*', re.IGNORECASE)
@@ -43,9 +45,10 @@ _CUSTOMER_REQUESTS = "Requests specifying Server Side Encryption with Customer p
 
 
 def parse_choice(request: Request, headers: Mapping[str, str] | None = None) -> Choice | None:
-    """The encryption that a write asks for, in its headers or in the `headers` of its form; None if it says nothing.
+    """Return the encryption that a write requests, or None if the write has no encryption headers.
 
-    Raises Refused (InvalidArgument, NotImplemented, and as `parse_customer_key`).
+    `headers` replaces the request's headers for a form upload. Raises Refused (InvalidArgument,
+    InvalidEncryptionAlgorithmError) for invalid headers, and Refused (NotImplemented) for dual-layer encryption.
     """
     headers = request.headers if headers is None else headers
     if SSE not in " ".join(headers):
@@ -66,7 +69,10 @@ def parse_choice(request: Request, headers: Mapping[str, str] | None = None) -> 
 
 
 def parse_algorithm(text: str) -> EncryptionMode:
-    """The mode that S3 calls `AES256` or `aws:kms`. Raises Refused (InvalidArgument, NotImplemented)."""
+    """Return the encryption mode for the S3 algorithm name `AES256` or `aws:kms`.
+
+    Raises Refused (NotImplemented) for `aws:kms:dsse`, and Refused (InvalidArgument) for any other name.
+    """
     for mode, algorithm in ALGORITHMS.items():
         if text == algorithm:
             return mode
@@ -78,9 +84,10 @@ def parse_algorithm(text: str) -> EncryptionMode:
 def parse_customer_key(
     request: Request, prefix: str = CUSTOMER, headers: Mapping[str, str] | None = None
 ) -> bytes | None:
-    """The client's key in the headers with this prefix, if any.
+    """Return the customer-provided key (SSE-C) in the headers with this prefix, or None if there are no such headers.
 
-    Raises Refused (InvalidArgument, InvalidEncryptionAlgorithmError).
+    Raises Refused (InvalidEncryptionAlgorithmError) for an unsupported algorithm, and Refused (InvalidArgument) if the
+    headers are incomplete or invalid, or the connection is not secure.
     """
     headers = request.headers if headers is None else headers
     if prefix not in " ".join(headers):
@@ -106,7 +113,10 @@ def parse_customer_key(
 
 
 def encryption_headers(shown: Choice | None, *, with_context: bool = False) -> list[tuple[str, str]]:
-    """The headers of a response about an object or upload. Only the response that creates one has the context."""
+    """Return the response headers that describe the encryption of an object or upload.
+
+    Only the response that creates the object or upload should include the encryption context.
+    """
     if shown is None or shown.mode is None:
         return []
     if shown.mode == "customer":
@@ -123,12 +133,16 @@ def encryption_headers(shown: Choice | None, *, with_context: bool = False) -> l
 
 
 def without_keys(text: str) -> str:
-    """A canonical request or a condition of a form's policy, with `...` for each client's key and its MD5."""
+    """Replace each customer-provided key and its MD5 with `...` in a canonical request or a condition of a form's
+    policy."""
     return _KEY_IN_TEXT.sub(r"\1...", text)
 
 
 def _is_private(request: Request) -> bool:
-    """Whether no network has carried the request in plain text. Behind a trusted proxy these facts are the client's."""
+    """Return whether the request used TLS or came from loopback, so that it never crossed a network in plain text.
+
+    Behind a trusted proxy, the scheme and the address of the original client are used.
+    """
     if request.scheme == "https":
         return True
     try:
@@ -152,7 +166,10 @@ def _parse_context(text: str) -> dict[str, str]:
 
 
 def _text_map(entries: list[tuple[str, Any]]) -> dict[str, str]:
-    """Raises ValueError for a repeated name, a value that is no text, and a lone surrogate."""
+    """Convert the entries of a JSON object to a dictionary of strings.
+
+    Raises ValueError for a repeated name, a value that is not a string, or a lone surrogate.
+    """
     found = unique_fields(entries)
     if not all(isinstance(value, str) for value in found.values()):
         raise ValueError
@@ -161,7 +178,7 @@ def _text_map(entries: list[tuple[str, Any]]) -> dict[str, str]:
 
 
 def _decode(text: str) -> bytes:
-    """Empty for text that is not base64."""
+    """Decode Base64 text. Return empty bytes if the text is invalid."""
     try:
         return base64.b64decode(text, validate=True)
     except (binascii.Error, ValueError):

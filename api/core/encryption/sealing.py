@@ -1,7 +1,9 @@
-"""Authenticated encryption of keys and digests, and the encoding of its inputs (docs/internals/encryption-format.md).
+"""Seals keys and digests with authenticated encryption, and encodes the inputs for sealing
+(docs/internals/encryption-format.md).
 
 Every seal has its own AES-256-GCM key, which HKDF derives from a random salt. So no pair of key and nonce repeats,
-however much one key seals. A seal also commits to its key, which tells a wrong key from a damaged seal.
+however many seals one key makes. A seal also commits to its key, so a wrong key can be distinguished from a corrupt
+seal.
 """
 
 import hmac
@@ -18,7 +20,7 @@ if TYPE_CHECKING:
     from cryptography.hazmat.primitives import hashes
     from cryptography.hazmat.primitives.ciphers import aead
     from cryptography.hazmat.primitives.kdf import hkdf
-else:  # many clusters encrypt nothing
+else:  # imported lazily, because many clusters do not use encryption
     exceptions = import_lazily("cryptography.exceptions")
     hashes = import_lazily("cryptography.hazmat.primitives.hashes")
     aead = import_lazily("cryptography.hazmat.primitives.ciphers.aead")
@@ -32,44 +34,52 @@ _SEAL_BYTES_MIN = 81
 
 
 def seal(key: bytes, purpose: str, plain: bytes, associated: bytes) -> bytes:
-    """Encrypt `plain`, and authenticate it together with `associated`. The result differs at each call."""
+    """Encrypt `plain`, and authenticate it together with `associated`. Each call returns a different result."""
     salt = os.urandom(KEY_BYTES)
     derived = _kdf(key, salt, purpose, 2 * KEY_BYTES)
     return _FORMAT + salt + derived[KEY_BYTES:] + aead.AESGCM(derived[:KEY_BYTES]).encrypt(_NONCE, plain, associated)
 
 
 def unseal(key: bytes, purpose: str, sealed: bytes, associated: bytes) -> bytes:
-    """The inverse of `seal`. Raises Corrupt: WrongKey if another key made the seal, else BadSeal."""
+    """Verify and decrypt the output of `seal`.
+
+    Raises Corrupt (WrongKey) if the seal was made with another key, and Corrupt (BadSeal) if the seal or `associated`
+    was modified.
+    """
     if len(sealed) < _SEAL_BYTES_MIN or not sealed.startswith(_FORMAT):
-        raise bad_seal(f"the seal of the {purpose} is missing or has an unknown format")
+        raise bad_seal(f"the encrypted value of the {purpose} is missing or has an unknown format")
     derived = _kdf(key, sealed[1:33], purpose, 2 * KEY_BYTES)
     if not hmac.compare_digest(derived[KEY_BYTES:], sealed[33:65]):
-        raise Corrupt("WrongKey", f"the {purpose} of an encrypted object was sealed with another key")
+        raise Corrupt(
+            "WrongKey",
+            f"the {purpose} of an encrypted object cannot be decrypted, because a different key was used to encrypt it",
+        )
     try:
         return aead.AESGCM(derived[:KEY_BYTES]).decrypt(_NONCE, sealed[65:], associated)
     except exceptions.InvalidTag:
-        raise bad_seal(f"the seal of the {purpose} does not match") from None
+        raise bad_seal(f"the encrypted value of the {purpose} fails its integrity check") from None
 
 
 def derive(key: bytes, purpose: str) -> bytes:
-    """A key for one purpose, which reveals nothing about `key`."""
+    """Derive a subkey for one purpose. The subkey reveals nothing about `key`."""
     return _kdf(key, bytes(KEY_BYTES), purpose, KEY_BYTES)
 
 
 def binding(mode: EncryptionMode, key_id: str, context: Mapping[str, str]) -> bytes:
-    """The associated data of a wrapped object key."""
+    """Return the associated data that binds a wrapped object key to its encryption mode, key id and context."""
     entries = pairs({name: value.encode() for name, value in context.items()}) if context else b""
     return _MODE_FIELDS[mode] + _field(key_id.encode()) + len(context).to_bytes(4) + entries
 
 
 def pairs(entries: Mapping[str, bytes]) -> bytes:
-    """A map as bytes, which are equal for equal maps."""
-    # UTF-8 keeps the order of code points, so the names are sorted by their bytes.
+    """Serialize a mapping canonically, so that equal mappings produce equal bytes."""
+    # UTF-8 preserves the order of code points, so this also sorts the names by their bytes.
     return b"".join([_field(name.encode()) + _field(entries[name]) for name in sorted(entries)])
 
 
 def parse_pairs(data: bytes) -> dict[str, bytes]:
-    """The inverse of `pairs`, for bytes from an opened seal."""
+    """Parse the output of `pairs` into a dictionary. The input must be trusted, such as the contents of a verified
+    seal."""
     fields, at = [], 0
     while at < len(data):
         start = at + 4
@@ -79,7 +89,7 @@ def parse_pairs(data: bytes) -> dict[str, bytes]:
 
 
 def bad_seal(why: str) -> Corrupt:
-    """The error for metadata of an encrypted object that is not as it was written."""
+    """Return the error for an encrypted object whose metadata was modified after it was written."""
     return Corrupt("BadSeal", f"the metadata of an encrypted object was changed: {why}")
 
 

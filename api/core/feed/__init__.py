@@ -1,1 +1,2 @@
-"""Readers of change feeds: the wait for changes, and the follower that hands them to the handler of a subscription."""
+"""Consumers of change feeds: waiting for changes, and the follower that passes changes to the handler of a
+subscription."""

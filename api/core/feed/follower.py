@@ -1,8 +1,9 @@
-"""Hands the changes of one subscription to its handler: at least once, each key in order, different keys in parallel.
+"""Delivers the changes of one subscription to its handler: at least once, in order for each key, and in parallel across
+keys.
 
-The cursor is committed at most once a second, so a new follower repeats what was finished since. A follower that cannot
-reach the metadata stops its attempts, because another steward may have taken over. `api.core.feed.window` has the
-order.
+The cursor is committed at most once a second, so a new follower repeats the changes that were finished since the last
+commit. A follower that cannot reach the metadata stops delivering, because another steward may have taken over.
+`api.core.feed.window` decides the order of deliveries.
 """
 
 import math
@@ -28,34 +29,35 @@ from metaraft.protocol.queries.feeds import ReadChanges
 from metaraft.protocol.results import MESSAGE_CHARACTERS_MAX
 
 REPORT_S = 1.0
-"""The least time between two commits of a cursor."""
+"""The minimum time between two commits of a subscription's cursor."""
 
 _log = get_logger("steward")
 
 
 class Handler(Protocol):
-    """Delivers the changes of a subscription. It limits the time of each call itself."""
+    """Delivers the changes of a subscription to their target. The handler must enforce its own timeout on each call."""
 
     @property
     def parallel(self) -> int:
-        """How many calls of `handle` may run at once."""
+        """The maximum number of concurrent calls of `handle`."""
 
     def wants(self, change: Change) -> bool:
-        """Whether to handle a change. Other changes count as finished."""
+        """Return whether a change should be delivered. Other changes count as finished without a delivery."""
 
     async def handle(self, change: Change) -> None:
-        """Deliver a change. After an error the change is attempted again."""
+        """Deliver a change. If this raises an error, the change is retried."""
 
     async def handle_gap(self, gap: Gap) -> None:
-        """Deal with missed changes. It is called before `handle`, and again after an error."""
+        """Handle changes that the subscription has missed. This is called before any call of `handle`, and is retried
+        after an error."""
 
 
 type OpenHandler = Callable[[Feed, Subscription], AbstractAsyncContextManager[Handler]]
-"""Gives the handler for one generation of a subscription. After an error it is called again."""
+"""A function that opens the handler for one generation of a subscription. It is called again after an error."""
 
 
 class _Signal:
-    """Wakes one task. A `set` before the wait is not lost."""
+    """A reusable event that wakes one task. A call of `set` before the wait is not lost."""
 
     def __init__(self) -> None:
         self._event = trio.Event()
@@ -70,7 +72,8 @@ class _Signal:
 
 
 class Follower:
-    """The follower of one generation of a subscription, for the steward of one epoch."""
+    """Reads a change feed and delivers its changes for one generation of a subscription, on behalf of the steward of
+    one lease epoch."""
 
     def __init__(
         self,
@@ -93,17 +96,17 @@ class Follower:
         self._window = Window(subscription.progress.cursor, 1)
         self._delivered, self._failures = subscription.progress.delivered, subscription.progress.failures
         self._error = subscription.progress.error, subscription.progress.error_ms
-        self._is_broken = False  # the handler cannot be opened, or has failed at the gap
+        self._is_broken = False  # true while the handler cannot be opened, or fails to handle missed changes
         self._logged = ""
         self._work, self._room, self._progressed = _Signal(), _Signal(), _Signal()
 
     def skip(self, cursor: int) -> None:
-        """Note the cursor that the metadata has, which an operator may have moved forward."""
+        """Skip the changes up to the cursor stored in the metadata, which an operator may have moved forward."""
         self._window.skip(cursor)
         self._note_progress()
 
     async def run(self, open_handler: OpenHandler) -> None:
-        """Follow until cancelled."""
+        """Read and deliver changes, and commit the progress, until cancelled."""
         while True:
             try:
                 async with open_tasks() as nursery:
@@ -123,7 +126,7 @@ class Follower:
                         await handler.handle_gap(self._gap)
                     self._gap, self._is_broken = None, False
                     await self._follow(handler)
-            except Exception as error:  # noqa: BLE001 - a fault in one target's library must not end the steward
+            except Exception as error:  # noqa: BLE001 - a bug in one target's client library must not stop the steward
                 failures, self._is_broken = failures + 1, True
                 self._note_failure(error)
             await trio.sleep(BACKOFF.after(failures))
@@ -162,7 +165,7 @@ class Follower:
     async def _attempt(self, handler: Handler, change: Change) -> None:
         try:
             await handler.handle(change)
-        except Exception as error:  # noqa: BLE001 - as in `_keep_handling`
+        except Exception as error:  # noqa: BLE001 - a bug in one target's client library must not stop the steward
             self._window.fail(change, trio.current_time())
             self._note_failure(error)
         else:
@@ -171,7 +174,8 @@ class Follower:
             self._note_progress()
 
     async def _keep_reporting(self) -> None:
-        """Raises the errors of the metadata client."""
+        """Commit the subscription's progress whenever it changes, until cancelled. Raises the errors of the metadata
+        client."""
         while True:
             window, gap = self._window, self._gap
             failing = window.failing or int(self._is_broken)
@@ -198,7 +202,8 @@ class Follower:
         self._note_progress()
 
     def _note_metadata_error(self, event: str, error: TrilithError) -> None:
-        if error.code != "SubscriptionChanged":  # the steward is about to replace this follower
+        # SubscriptionChanged only means that the steward is about to replace this follower.
+        if error.code != "SubscriptionChanged":
             self._log_once(event, error)
             note_error(error, f"bucket {self._feed.bucket}")
 
@@ -210,7 +215,7 @@ class Follower:
 
 
 def _describe(error: Exception) -> tuple[str, str]:
-    """The code and the reason of an error, or of the first one in a group."""
+    """Return the code and the message of an error, or of the first error in an exception group."""
     while isinstance(error, ExceptionGroup):
         error = error.exceptions[0]
     code = error.code if isinstance(error, TrilithError) else type(error).__name__

@@ -11,13 +11,13 @@ from metaraft.protocol.queries.feeds import FeedState, ListFeeds, WatchFeeds
 from metaraft.protocol.retry import ATTEMPT_S
 
 PAUSE_S = 0.02
-"""The least time between two queries, so that a busy feed is read in batches."""
+"""The minimum time between two queries for feed changes, so that a busy feed is read in batches."""
 
 SUBSCRIPTIONS = 0
-"""In place of a bucket's id: any subscription was added, changed or removed."""
+"""A pseudo bucket id for waiting until any subscription is added, changed or removed."""
 
 ANY_FEED = -1
-"""In place of a bucket's id: any feed has changed."""
+"""A pseudo bucket id for waiting until any feed changes."""
 
 _RETRY_S = 0.2
 
@@ -25,28 +25,31 @@ _REMEMBERED_MAX = 10_000
 
 
 class FeedWatch:
-    """What a process knows of the latest changes. It has no task of its own: one of the waiting tasks asks."""
+    """Lets the tasks of a process wait for changes in feeds. It needs no background task, because one of the waiting
+    tasks runs the query."""
 
     def __init__(self, meta: Metadata, read_s: float) -> None:
-        """`read_s` is the time that one query gets."""
+        """Create the watch. `read_s` is the timeout of one query."""
         self._meta = meta
         self._read_s = read_s
         self._revision = 0
         self._floor = 0  # any feed may have changed up to this revision
-        self._changed: dict[int, int] = {}  # by bucket: its feed has no change between this revision and `_revision`
+        # By bucket id: the revision after which its feed is unchanged, as of `_revision`.
+        self._changed: dict[int, int] = {}
         self._waiting: dict[trio.Event, int] = {}
         self._is_asking = False
         self._next_at = -math.inf
 
     async def wait(self, bucket_id: int, cursor: int) -> None:
-        """Return once the feed of a bucket may have changed after a cursor. Waits on while the metadata is down."""
+        """Wait until a bucket's feed may have a change after `cursor`. Keeps waiting while the metadata is
+        unavailable."""
         await trio.lowlevel.checkpoint()
         try:
             while max(self._floor, self._changed.get(bucket_id, 0)) <= cursor:
                 await (self._sleep(bucket_id) if self._is_asking else self._ask())
         finally:
             if self._waiting and not self._is_asking:
-                next(iter(self._waiting)).set()  # that task asks next
+                next(iter(self._waiting)).set()  # wakes one waiting task to run the next query
 
     async def _sleep(self, bucket_id: int) -> None:
         woken = trio.Event()
@@ -80,5 +83,6 @@ class FeedWatch:
 
 
 async def read_feeds(meta: MetaCalls) -> list[FeedState]:
-    """All feeds; none below level 3. Raises Unavailable."""
+    """Return the states of all feeds. There are none below feature level 3. Raises Unavailable if the metadata does not
+    respond."""
     return [feed for page in await meta.all_pages(ListFeeds()) for feed in page.feeds]

@@ -1,12 +1,15 @@
-"""The unfinished changes that a follower has in memory, and which of them to attempt next. Pure.
+"""Tracks the unfinished changes that a feed follower has in memory, and decides which change to deliver next. Does no
+I/O.
 
 Rules:
+
 * A change is attempted only after all earlier changes of its key are finished.
-* A key whose change has failed waits with backoff, and holds back no other key. Repeated attempts take at most half of
-  the parallel places.
-* After `DOWN_AFTER` first attempts in a row have failed, the target counts as down: one attempt is made at a time, with
-  pauses, until one succeeds.
-* The cursor is before the oldest unfinished change. Finished changes take no memory, however far they are ahead.
+* A key whose change has failed is retried with backoff, and does not delay other keys. Retries use at most half of the
+  concurrent deliveries.
+* After `DOWN_AFTER` consecutive first attempts have failed, the target counts as down. Only one attempt is then made at
+  a time, with pauses, until an attempt succeeds.
+* The cursor stays before the oldest unfinished change. Finished changes use no memory, however far ahead of the cursor
+  they are.
 """
 
 import heapq
@@ -18,42 +21,46 @@ from cluster.backoff import Backoff
 from metaraft.protocol.feed import Change
 
 CHANGES_MAX = 10_000
-"""No more changes are read while this many are unfinished: some 6 MB with keys of 100 bytes."""
+"""The number of unfinished changes at which the follower stops reading more. They use about 6 MB with keys of 100
+bytes."""
 
 READY_MAX = 500
-"""No more changes are read while this many keys wait for their first attempt."""
+"""The number of keys waiting for their first delivery attempt at which the follower stops reading more changes."""
 
 DOWN_AFTER = 8
 
 BACKOFF = Backoff(0.1, 5.0)
 
 PROBE_S_MAX = 1.0
-"""The longest pause between attempts at a target that is down."""
+"""The longest pause between delivery attempts while the target is down."""
 
 RETRIES_PER_S_MAX = 50
-"""With many failing keys, their backoff grows beyond `BACKOFF.longest_s` to keep about this rate."""
+"""The approximate maximum rate of retries. If many keys are failing, their backoff grows beyond `BACKOFF.longest_s` to
+stay at this rate."""
 
 
 class Window:
-    """The changes of one subscription between its cursor and the last one that was read."""
+    """The delivery queue of one subscription, which covers the changes from its cursor to the last change that was
+    read."""
 
     def __init__(self, cursor: int, parallel: int) -> None:
         self._parallel = parallel
-        self._skipped = cursor  # changes up to here are given up
+        self._skipped = cursor  # changes up to this revision are skipped
         self._last: Change | None = None
-        self._unfinished: OrderedDict[int, int] = OrderedDict()  # the number of each change, by its revision
-        self._keys: dict[str, deque[Change]] = {}  # each key is in one of the next three
+        # The sequence number of each unfinished change, by revision.
+        self._unfinished: OrderedDict[int, int] = OrderedDict()
+        self._keys: dict[str, deque[Change]] = {}  # each key is in exactly one of `_ready`, `_retries` and `_running`
         self._ready: deque[str] = deque()
-        self._retries: list[tuple[float, str]] = []  # a heap, by the time of the next attempt
+        self._retries: list[tuple[float, str]] = []  # a heap, ordered by the time of the next attempt
         self._running: set[str] = set()
-        self._failures: dict[str, int] = {}  # of the first change of a key
+        self._failures: dict[str, int] = {}  # by key, how often its oldest unfinished change has failed
         self._retrying = 0
         self._streak = 0
         self._probe_at = 0.0
 
     @property
     def cursor(self) -> int:
-        """All changes up to this revision are finished."""
+        """The revision up to which all changes are finished."""
         if self._unfinished:
             return max(self._skipped, next(iter(self._unfinished)) - 1)
         return max(self._skipped, 0 if self._last is None else self._last.revision)
@@ -76,7 +83,7 @@ class Window:
 
     @property
     def next_attempt_at(self) -> float:
-        """When `take` has a change, unless something else happens before."""
+        """The time at which `take` will return a change, unless the state changes before then."""
         if self._streak >= DOWN_AFTER:
             return self._probe_at if self._keys and not self._running else math.inf
         if len(self._running) >= self._parallel:
@@ -88,7 +95,7 @@ class Window:
         return self._retries[0][0] if self._retries and self._retrying < max(1, self._parallel // 2) else math.inf
 
     def add(self, changes: Iterable[Change], wants: Callable[[Change], bool]) -> None:
-        """Add the next changes of the feed. Those that are not wanted are finished at once."""
+        """Add the next changes of the feed. Changes for which `wants` returns false count as finished immediately."""
         for change in changes:
             self._last = change
             if change.revision > self._skipped and wants(change):
@@ -99,11 +106,11 @@ class Window:
                 self._keys[change.key].append(change)
 
     def take(self, now: float) -> Change | None:
-        """A change to attempt now. `finish` or `fail` must follow."""
+        """Return a change to deliver now, or None if none is due. The caller must then call `finish` or `fail`."""
         if self.next_attempt_at > now:
             return None
         if self._streak >= DOWN_AFTER and self._ready:
-            key = self._ready.pop()  # the newest, in case that the target only rejects a run of keys
+            key = self._ready.pop()  # tries the newest key, in case the target only rejects a run of older keys
         elif self._streak >= DOWN_AFTER or self._retry_at <= now:
             _, key = heapq.heappop(self._retries)
             self._retrying += 1
@@ -113,7 +120,7 @@ class Window:
         return self._keys[key][0]
 
     def finish(self, change: Change) -> None:
-        """Note that an attempt has succeeded."""
+        """Record that a change was delivered."""
         self._end_attempt(change)
         self._streak = 0
         self._unfinished.pop(change.revision, None)
@@ -121,7 +128,7 @@ class Window:
         self._go_on(change.key)
 
     def fail(self, change: Change, now: float) -> None:
-        """Note that an attempt has failed."""
+        """Record that the delivery of a change has failed, and schedule a retry."""
         key = change.key
         self._end_attempt(change)
         if key not in self._failures or self._streak >= DOWN_AFTER:
@@ -135,7 +142,7 @@ class Window:
         heapq.heappush(self._retries, (now + Backoff(BACKOFF.first_s, longest_s).after(failures), key))
 
     def skip(self, cursor: int) -> None:
-        """Give up the changes up to a cursor."""
+        """Discard the unfinished changes up to a cursor without delivering them."""
         if cursor <= self.cursor:
             return
         self._skipped = cursor
@@ -154,7 +161,7 @@ class Window:
         self._retrying -= change.key in self._failures
 
     def _go_on(self, key: str) -> None:
-        """Let the next change of a key that is not skipped have its first attempt."""
+        """Queue the next change of a key for its first attempt, after dropping any skipped changes."""
         self._failures.pop(key, None)
         changes = self._keys[key]
         while changes and changes[0].revision <= self._skipped:

@@ -1,6 +1,6 @@
-"""Bounds the memory of bodies that are read whole.
+"""Limits the memory used by request bodies that are read entirely into memory, such as XML and JSON documents.
 
-Each body counts only the bytes that have arrived, so a slow client takes little from others.
+Only the bytes that have arrived count towards the limit, so a slow client uses little of the memory that others need.
 """
 
 from collections.abc import Iterator
@@ -13,14 +13,15 @@ from cluster.limits import MIB
 from cluster.memory import memory_budget
 
 DOCUMENTS_BYTES_MAX = 64 * MIB
-"""Of all documents that a process is reading (8 of the largest)."""
+"""The limit on the total size of the documents that a process is reading. It allows 8 documents of the maximum size."""
 
 _BYTES_MIN = 9 * MIB
-"""One caller's share of this has room for the largest document."""
+"""The lower bound of the memory limit for documents. One caller's share of it still fits the largest document."""
 
 
 class DocumentMemory:
-    """Buffers for documents, with at most `most` bytes together, or fewer within a small memory budget."""
+    """Provides buffers for request documents, and limits their total size to `most` bytes, or less under a small memory
+    budget."""
 
     def __init__(self, most: int, small_bytes: int = 0) -> None:
         """A document of up to `small_bytes` is never refused."""
@@ -31,12 +32,12 @@ class DocumentMemory:
 
     @property
     def most(self) -> int:
-        """The bytes that all buffers may have."""
+        """The limit on the total size of all buffers, in bytes."""
         return memory_budget.size(1 / 4, self._most, min(self._most, _BYTES_MIN))
 
     @contextmanager
     def buffer(self) -> Iterator[bytearray]:
-        """An empty buffer, to be filled by `append`. Its bytes are counted until the context ends."""
+        """Yield an empty buffer to fill with `append`. Its bytes count towards the limit until the context exits."""
         data = bytearray()
         try:
             yield data
@@ -46,14 +47,17 @@ class DocumentMemory:
                 self._held[caller] = left
 
     def append(self, data: bytearray, piece: bytes) -> None:
-        """Append bytes to a buffer. Raises Unavailable (SlowDown)."""
+        """Append bytes to a buffer.
+
+        Raises Unavailable (SlowDown) if the memory limit or the caller's share of it is exhausted.
+        """
         caller, free = current_caller.get(), self.most - self._bytes
         held = self._held.get(caller, 0)
         is_large = len(data) + len(piece) > self._small_bytes
         if is_large and (len(piece) > free or not is_within_share(caller, held, free)):
             raise Unavailable(
                 "SlowDown",
-                f"documents that are being read have {self._bytes} bytes; try again",
+                f"the server is busy reading {self._bytes} bytes of other request bodies; try again",
                 limit={"documents_bytes_max": self.most},
                 retry_after_s=1,
             )
@@ -63,4 +67,4 @@ class DocumentMemory:
 
 
 document_memory = DocumentMemory(DOCUMENTS_BYTES_MAX, LARGE_BYTES)
-"""For the XML and JSON documents of this process."""
+"""The memory limit shared by all XML and JSON request bodies of this process."""

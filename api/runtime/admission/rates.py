@@ -1,8 +1,9 @@
-"""Enforces the limits of requests and bytes a second, of users and of buckets.
+"""Enforces the rate limits of users and buckets, in requests per second and bytes per second.
 
-Each limit is a token bucket that saves up to `BURST_S` of its rate, and may be in debt. Every API process has the whole
-limit, and subtracts what the other processes report as spent. So the limit holds for their sum, however the requests
-are spread. A process exchanges reports only while it has limited traffic.
+Each limit is a token bucket that holds up to `BURST_S` seconds of its rate, and whose balance may be negative. Every
+API process starts with the entire limit, and subtracts the usage that the other processes report. So the limit applies
+to the sum of all processes, however the requests are distributed. A process exchanges reports only while it has
+rate-limited traffic.
 """
 
 import math
@@ -20,27 +21,33 @@ from metaraft.protocol.iam.rates import Rates
 BURST_S = 1.0
 
 BACKLOG_S_MAX = 10.0
-"""A new transfer is refused if others already wait this long for their bytes (clients wait for a minute)."""
+"""The longest backlog of a bandwidth limit. A new transfer is refused if other transfers are already delayed for this
+long. Clients time out after about a minute."""
 
 REPORT_S = 0.25
 
 _KEPT_S = 10.0
-"""How long a process follows a limit after its own last use."""
+"""How long a process keeps tracking a rate limit after it last served a request under that limit."""
 
 _REACHED_MAX = 20
 
 type Limited = tuple[str, str]
-"""`user` or `bucket`, and its name."""
+"""The subject of a rate limit: its kind (`user` or `bucket`) and its name."""
 
 type ExchangeReports = Callable[[bytes], Awaitable[Iterable[bytes]]]
-"""Sends the report of this process unless it is empty, and returns the new reports of the others."""
+"""A function that sends this process's usage report, unless it is empty, and returns the new reports of the other
+processes."""
 
 _decode = msgspec.msgpack.Decoder(list[tuple[str, str, int, int]]).decode
 
 
 @dataclass(slots=True)
 class _Meter:
-    """A token bucket is kept as the time at which it is empty. That time is in the future while it is in debt."""
+    """The token buckets of one user or bucket, for requests and for bytes.
+
+    Each token bucket is stored as the time at which its balance is zero. That time is in the future while the balance
+    is negative.
+    """
 
     rates: Rates
     used_at: float = -math.inf
@@ -58,8 +65,11 @@ class _Meter:
 
 
 class RateLimiter:
-    """The limits in use by one process. `refused` counts requests by kind, name and limit, and `delayed_s` has the
-    seconds that transfers have waited, by kind and name. `reached` has some of the limits that have just refused."""
+    """Applies the rate limits of users and buckets within one process.
+
+    `refused` counts the refused requests by kind, name and limit. `delayed_s` sums the seconds that transfers were
+    delayed, by kind and name. `reached` lists some of the users and buckets whose requests were refused recently.
+    """
 
     def __init__(self) -> None:
         self._meters: dict[Limited, _Meter] = {}
@@ -69,24 +79,31 @@ class RateLimiter:
         self.delayed_s: dict[Limited, float] = {}
 
     def count_request(self, limited: Limited, rates: Rates) -> None:
-        """Count a request under the limits in force. Raises Unavailable (SlowDown)."""
+        """Count a request against the current rate limit of a user or bucket.
+
+        Raises Unavailable (SlowDown) if the limit is exceeded.
+        """
         now = trio.current_time()
         meter = self._meter(limited, rates, now)
         if meter.rates != rates:
             meter = self._meters[limited] = _Meter(rates, now)
-        if (rate := rates.requests_per_s) and (early_s := meter.requests_at + 1 / rate - now) > 1e-6:  # not by rounding
+        # The tolerance ignores rounding errors.
+        if (rate := rates.requests_per_s) and (early_s := meter.requests_at + 1 / rate - now) > 1e-6:
             raise self._refusal(limited, "requests", rate, early_s)
         meter.spend(1, 0, now)
         meter.unreported_requests += 1
 
     def check_backlog(self, limited: Limited) -> None:
-        """Raises Unavailable (SlowDown) if a new transfer would wait for too long."""
+        """Check that a new transfer would not be delayed for too long by the bandwidth limit.
+
+        Raises Unavailable (SlowDown) otherwise.
+        """
         meter = self._meters.get(limited)
         if meter is not None and (early_s := meter.bytes_at - trio.current_time() - BACKLOG_S_MAX) > 0:
             raise self._refusal(limited, "bytes", meter.rates.bytes_per_s, early_s)
 
     def count_bytes(self, limited: Limited, rates: Rates, size: int) -> float:
-        """Count bytes of a body, and return the seconds that they must wait."""
+        """Count `size` bytes of a body against the bandwidth limit, and return how many seconds to delay them."""
         now = trio.current_time()
         meter = self._meter(limited, rates, now)
         meter.spend(0, size, now)
@@ -96,11 +113,12 @@ class RateLimiter:
         return wait_s
 
     async def run(self, exchange: ExchangeReports) -> None:
-        """Exchange reports with the other processes until cancelled."""
+        """Exchange usage reports with the other API processes until cancelled."""
         while True:
             await self._in_use.wait()
             await trio.sleep(REPORT_S)
-            with suppress(TrilithError, *UNDECODABLE):  # meanwhile this process limits only its own requests
+            # While the exchange fails, this process counts only its own requests.
+            with suppress(TrilithError, *UNDECODABLE):
                 for report in await exchange(self._report()):
                     for kind, name, requests, size in _decode(report):
                         if (meter := self._meters.get((kind, name))) is not None:
@@ -130,5 +148,5 @@ class RateLimiter:
         kind, name = limited
         self._meters[limited].refused_at = trio.current_time()
         self.refused[kind, name, f"{unit}_per_s"] += 1
-        message = f"the {kind} {name!r} has reached its limit of {unit} a second, which is {rate}; try again"
+        message = f"the {kind} {name!r} has reached its rate limit of {rate} {unit} per second; try again"
         return Unavailable("SlowDown", message, limit={f"{unit}_per_s": rate}, retry_after_s=math.ceil(early_s))

@@ -1,9 +1,11 @@
-"""Gives each request a place among the requests in progress, by the rules of `cluster.fairness`.
+"""Limits the concurrent requests of a port. Each request needs a slot, and `cluster.fairness` divides the slots among
+callers.
 
-A request counts for a user only after it has proved that user's secret. Every other request counts for its address.
-So a request with credentials takes its place in the authentication, which does not wait if the key is cached. If the
-authentication fails or the body is read first, the request takes a place of its address. Credentials that
-are not cached need a query before that, and `look_up_place` limits these queries.
+A request counts towards a user's share only after it has authenticated as that user. Every other request counts towards
+the share of its client address. So a request with credentials acquires its slot during authentication, which does not
+wait if the key is cached. If authentication fails or the body is read first, the request acquires a slot for its
+address. Credentials that are not cached need a metadata query before the request has a slot, and `look_up_place` limits
+these queries.
 """
 
 import math
@@ -26,29 +28,31 @@ from cluster.memory import memory_budget
 from metaraft.protocol.iam.rates import Rates
 
 WAIT_S = 5.0
-"""How long a request to the object port waits while the queue for places stands still (as for memory)."""
+"""How long a request to the object port waits for a slot while the queue makes no progress. The timeout for memory is
+the same."""
 
 LOOK_UP_WAIT_S = 1.0
-"""How long a request waits until its credentials may be looked up."""
+"""How long a request waits for its turn to look up its credentials."""
 
 SHARED_S = 10.0
-"""Callers take turns for this long after a port has had two of them."""
+"""How long a port keeps time-sharing the event loop among callers after it has seen two different callers."""
 
 FREE_BYTES = 64 * KIB
-"""The turn that begins a request also covers this much of each body."""
+"""The number of bytes of each body that a request may transfer without waiting for another time-sharing turn."""
 
 LARGE_BYTES = 16 * KIB
-"""A request that holds a larger document in memory needs `take_large_place`."""
+"""The size above which a request that keeps a document in memory must call `take_large_place`."""
 
 LARGE_WAIT_S = 20.0
-"""How long a request waits for such a place."""
+"""How long a request waits for a slot for large documents."""
 
 _CALLERS_MAX = 4096
-"""Above this number, the turns of idle callers are forgotten."""
+"""The number of tracked callers at which the time-sharing state of idle callers is discarded."""
 
 
 class Proven(Protocol):
-    """An authenticated caller: `api.core.access.principal.Principal`."""
+    """The attributes of an authenticated caller that admission needs. `api.core.access.principal.Principal` implements
+    them."""
 
     @property
     def sender(self) -> str: ...
@@ -61,9 +65,10 @@ class Proven(Protocol):
 
 
 class Places:
-    """The places of one port. `most` and `idle` are as for `FairSlots`, and `connections` are the open ones.
+    """The slots for the concurrent requests of one port.
 
-    Without `wait_s` a request takes a place of its address on arrival, or is refused at once.
+    `most` and `idle` are passed to `FairSlots`. `connections` is the set of the port's open connections. If `wait_s` is
+    0, a request acquires a slot for its client address on arrival, or is refused immediately.
     """
 
     def __init__(
@@ -90,7 +95,7 @@ class Places:
         self._turns: dict[str, Turns] = {}
 
     def turns_of(self, caller: str) -> Turns:
-        """The turns of a caller."""
+        """Return the time-sharing state of a caller, and create the state if the caller is new."""
         if caller not in self._turns:
             if len(self._turns) >= _CALLERS_MAX:
                 self._turns = {name: turns for name, turns in self._turns.items() if not turns.is_idle}
@@ -99,9 +104,11 @@ class Places:
 
 
 class Ticket(msgspec.Struct):
-    """The admission of one request, which arrived at `began`. If it `has_place`, the port releases that at its end.
+    """The admission state of one request: its slots, its caller and its rate limits.
 
-    `claim` counts the request's connection for a caller, and `limits` has the rate limits that apply.
+    `began` is the arrival time of the request. If `has_place` is true, the request holds a slot, which the port
+    releases when the request finishes. `claim` counts the request's connection towards a caller's share. `limits`
+    contains the rate limits that apply to the request.
     """
 
     places: Places
@@ -112,24 +119,26 @@ class Ticket(msgspec.Struct):
     has_place: bool = False
     limits: dict[Limited, Rates] | None = None
     paced_until: float = -math.inf
-    large_caller: str | None = None  # for whom it has a place for large documents
+    large_caller: str | None = None  # the caller charged with this request's slot for large documents, if it holds one
     responds: bool = False
 
     async def enter(self, request: Request | None = None, proven: Proven | None = None) -> None:
-        """Take a place of an authenticated user, or else of the address, unless the request has asked for one before.
+        """Acquire a request slot for the authenticated user, or for the client address if there is no user.
 
-        The wait postpones the deadline of `request`. Raises Unavailable (SlowDown).
+        Only the first call for a request acquires a slot. The time spent waiting extends the deadline of `request`.
+        Raises Unavailable (SlowDown) if no slot becomes free in time, or a rate limit is exceeded.
         """
         user = "" if proven is None else proven.sender
         if request is not None and proven is not None:
-            request.notes.user = proven.display_name  # for the log of a refusal
-            request.notes.login = "" if " " in user else user  # only the name of a user has no space
+            request.notes.user = proven.display_name  # so that a refusal is logged with the user
+            request.notes.login = "" if " " in user else user  # senders other than users have a space in their name
         if not self.caller:
             places, slots = self.places, self.places.slots
             caller = self.caller = f"user {user}" if user else network_of(self.client)
             current_caller.set(caller)
             has_others = len(slots.held) > (caller in slots.held) or places.last_caller not in ("", caller)
-            # With many connections, the first request of a second caller would already wait for long rounds.
+            # Also start time sharing if there are many connections. Otherwise the first request of a second caller
+            # would wait for long rounds of the event loop.
             if has_others or len(places.connections) > places.highest:
                 places.shared_until = self.began + SHARED_S
             places.last_caller = caller
@@ -137,7 +146,8 @@ class Ticket(msgspec.Struct):
             if places.is_shared:
                 await places.turns_of(caller).take()
             self.claim(caller)
-            # An overload lowers the number of places, but a user without any has not caused that overload.
+            # An overload lowers the number of slots. A user who holds no slot has not caused the overload, so the
+            # configured maximum applies to that user.
             if not slots.take_nowait(caller, places.highest if user and caller not in slots.held else None):
                 may_have_waited = True
                 if not await slots.take(caller, trio.current_time() + places.wait_s, follows_queue=True):
@@ -152,23 +162,30 @@ class Ticket(msgspec.Struct):
         return self.large_caller is None and not self.responds
 
     def leave_large_place(self) -> None:
-        """Undo `take_large_place`, because the response begins and its client may be slow."""
+        """Release the slot for large documents, if the request holds one.
+
+        This is called when the response begins, so that a slow client does not keep the slot.
+        """
         self.responds = True
         if self.large_caller is not None and self.places.large is not None:
             self.places.large.release(self.large_caller)
             self.large_caller = None
 
     def limit(self, limited: Limited, rates: Rates) -> None:
-        """Count the request once against the limits of a user or a bucket. Raises Unavailable (SlowDown)."""
+        """Count the request against the rate limit of a user or a bucket, unless it is already counted.
+
+        Raises Unavailable (SlowDown) if the limit is exceeded.
+        """
         if limited not in (limits := self.limits or {}):
             self.places.rates.count_request(limited, rates)
             self.limits = limits | {limited: rates}
 
     async def pace(self, size: int, before: int, *, may_refuse: bool, may_wait: bool = True) -> None:
-        """Wait until `size` bytes of a body may pass, after `before` others.
+        """Wait until the rate limits and time sharing allow the next `size` bytes of a body. `before` is the number of
+        bytes already transferred.
 
-        With `may_refuse` the first bytes raise Unavailable (SlowDown) in place of a long wait. Without `may_wait` the
-        next call waits for the rate limits.
+        If `may_refuse` is true, raises Unavailable (SlowDown) for the first bytes instead of waiting for a long time.
+        If `may_wait` is false, the wait for the rate limits is deferred to the next call.
         """
         if self.limits:
             rates, now = self.places.rates, trio.current_time()
@@ -183,13 +200,17 @@ class Ticket(msgspec.Struct):
 
 
 current_ticket = ContextVar[Ticket | None]("ticket", default=None)
-"""The ticket of the request that this task serves. Requests that the console makes on its behalf share it."""
+"""The admission ticket of the request that this task serves. Internal requests that the console makes for that request
+share the ticket."""
 
 
 @asynccontextmanager
 async def look_up_place(owner: str = "") -> AsyncIterator[None]:
-    """Limit the look-ups of credentials by requests that have no place yet. A look-up counts for the `owner` of the
-    credentials, or for the address if that is empty. Raises Unavailable (SlowDown)."""
+    """Hold a slot for a credential lookup, to limit the lookups by requests that are not admitted yet.
+
+    The lookup counts towards the share of `owner`, the owner of the credentials, or of the client address if `owner` is
+    empty. Raises Unavailable (SlowDown) if no slot becomes free in time.
+    """
     ticket = current_ticket.get()
     if ticket is None or ticket.has_place:
         yield
@@ -204,19 +225,25 @@ async def look_up_place(owner: str = "") -> AsyncIterator[None]:
 
 
 async def take_large_place() -> float:
-    """Within a small memory budget, limit the requests that hold a large document or a page of a listing. Decoded, each
-    may take megabytes. The request keeps the place until its response begins.
+    """Acquire a slot for keeping a large document or a page of a listing in memory, and return the seconds spent
+    waiting.
 
-    Returns the seconds waited, which must not count against the deadline. Raises Unavailable (SlowDown).
+    These slots are only limited under a small memory budget, because each decoded document may use megabytes. The
+    request keeps the slot until its response begins. The time spent waiting must not count against the request's
+    deadline. Raises Unavailable (SlowDown) if no slot becomes free in time.
     """
     ticket = current_ticket.get()
     if ticket is None or (slots := ticket.places.large) is None or not ticket.needs_large_place():
         return 0.0
     caller, began = ticket.caller or network_of(ticket.client), trio.current_time()
     if not slots.take_nowait(caller) and not await slots.take(caller, began + LARGE_WAIT_S):
-        message = f"the memory limit allows {slots.most()} listings or large documents at a time; try again"
+        message = (
+            f"the server's memory limit allows only {slots.most()} concurrent listings or large request bodies; "
+            "try again"
+        )
         raise Unavailable("SlowDown", message, retry_after_s=1)
-    if not ticket.needs_large_place():  # a request may have several tasks
+    # Another task of this request has acquired a slot or begun the response meanwhile.
+    if not ticket.needs_large_place():
         slots.release(caller)
     else:
         ticket.large_caller = caller
@@ -224,5 +251,8 @@ async def take_large_place() -> float:
 
 
 def _too_many(most: int, held: int) -> Unavailable:
-    message = f"this caller has {held} requests in progress, and can get no more of the {most} places; try again"
+    message = (
+        f"this caller has {held} requests in progress, which is its share of the server's limit of {most} concurrent "
+        "requests; try again"
+    )
     return Unavailable("SlowDown", message, limit={"requests_in_flight_max": most}, retry_after_s=1)

@@ -1,19 +1,25 @@
-"""Divides the time of the event loop among callers.
+"""Shares the time of the event loop fairly among callers.
 
-In each round the loop runs every task that is ready. So beside a caller with 500 ready tasks, each step of another
-caller's request waits for 500 steps. Therefore a caller needs a turn to begin a request or to move a piece of a body,
-and gets only a few turns in each round. The rounds of an idle loop take no time, so turns limit neither the throughput
-nor the number of requests that wait for disks and clients.
+In each round, the event loop runs every task that is ready. So if one caller has 500 ready tasks, each step of another
+caller's request waits for 500 steps. To prevent this, a caller needs a turn to begin a request or to transfer a piece
+of a body, and gets only a few turns in each round. The rounds of an idle loop take no time, so turns limit neither the
+throughput nor the number of requests that wait for disks and clients.
 """
 
 import trio
 
 TURNS_PER_ROUND = 4
-"""More turns make the rounds longer, and fewer make the batches of reads and commits smaller."""
+"""The number of turns that each caller gets in one round of the event loop.
+
+More turns make the rounds longer. Fewer turns make the batches of metadata reads and commits smaller.
+"""
 
 
 class Turns:
-    """The turns of one caller. It has no task of its own: in each round, one of the waiting tasks wakes the next."""
+    """Limits how many tasks of one caller proceed in each round of the event loop.
+
+    No background task is needed: in each round, one of the waiting tasks wakes the tasks for the next round.
+    """
 
     def __init__(self) -> None:
         self._left = TURNS_PER_ROUND
@@ -22,11 +28,11 @@ class Turns:
 
     @property
     def is_idle(self) -> bool:
-        """Whether no task waits."""
+        """Whether no task is waiting for a turn."""
         return self._waker is None
 
     async def take(self) -> None:
-        """Take a turn. This only yields if the caller has none left."""
+        """Use one of the caller's turns. Yields to the event loop only if the caller has no turn left in this round."""
         if self._left:
             self._left -= 1
             return

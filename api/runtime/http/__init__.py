@@ -1,1 +1,1 @@
-"""Requests and responses of HTTP as values: conditions, digests, ranges, times."""
+"""Types and parsers for HTTP requests and responses: conditions, digests, ranges and timestamps."""

@@ -1,4 +1,5 @@
-"""The directives of Cache-Control (RFC 9111 5.2), and how long a shared cache may keep a response. Pure."""
+"""Parses Cache-Control directives (RFC 9111 5.2), and computes how long a shared cache may keep a response. Does no
+I/O."""
 
 import re
 from collections.abc import Mapping
@@ -17,25 +18,34 @@ _FOR_SHARED = ("public", "private", "s-maxage", "proxy-revalidate")
 
 
 class Lifetime(NamedTuple):
-    """A response is fresh up to the age `fresh_s`. Up to the age `bridging_s`, it may stand in for an error."""
+    """How long a cached response may be used.
+
+    The response is fresh up to the age `fresh_s`. Up to the age `bridging_s`, it may be served stale if the origin
+    fails.
+    """
 
     fresh_s: int
     bridging_s: int
 
 
 def parse_directives(value: str) -> dict[str, str]:
-    """The arguments of the directives by name; empty for a directive without one. The first of two counts."""
+    """Return the arguments of the Cache-Control directives by name.
+
+    A directive without an argument maps to an empty string. If a directive is repeated, the first occurrence wins.
+    """
     return {name.lower(): argument.strip('"') for name, argument in reversed(_DIRECTIVE.findall(value))}
 
 
 def parse_seconds(argument: str) -> int:
-    """The argument of a directive such as max-age. An invalid one counts as 0 (RFC 9111 4.2.1)."""
+    """Parse the seconds of a directive such as max-age. Return 0 for an invalid value (RFC 9111 4.2.1)."""
     return min(int(argument[:11]), _SECONDS_MAX) if argument.isascii() and argument.isdigit() else 0
 
 
 def shared_lifetime(headers: Mapping[str, str], now_s: float) -> Lifetime | None:
-    """How long a shared cache may use a new response without the origin; None if not at all. There is no heuristic
-    lifetime. `now_s` is Unix time."""
+    """Return how long a shared cache may serve a new response without contacting the origin, or None if it may not.
+
+    Heuristic freshness is not used. `now_s` is Unix time.
+    """
     found = parse_directives(headers.get("cache-control", ""))
     if not found.keys().isdisjoint(("no-store", "no-cache", "private")):
         return None
@@ -49,21 +59,26 @@ def shared_lifetime(headers: Mapping[str, str], now_s: float) -> Lifetime | None
 
 
 def made_private(value: str) -> str:
-    """The same directives for the client's own cache alone."""
+    """Return a Cache-Control value with `private` added and the directives for shared caches removed."""
     kept = (found[0] for found in _DIRECTIVE.finditer(value) if found[1].lower() not in _FOR_SHARED)
     return ", ".join(("private", *kept))
 
 
 def check_cache_control(value: str) -> None:
-    """Raises Refused (InvalidArgument) unless the value is empty or a valid list of directives."""
+    """Check that a Cache-Control value is empty or a valid list of directives.
+
+    Raises Refused (InvalidArgument) otherwise.
+    """
     example = "public, max-age=3600"
     if value and not _LIST.fullmatch(value):
-        raise Refused("InvalidArgument", f"{value[:80]!r} is not a Cache-Control such as {example!r}")
+        raise Refused(
+            "InvalidArgument", f"{value[:80]!r} is not a valid Cache-Control value; use a value such as {example!r}"
+        )
     for name, argument in parse_directives(value).items():
         if name in _WITH_SECONDS and not argument.isdigit():
             raise Refused("InvalidArgument", f"{name} needs a number of seconds, as in {example!r}")
 
 
 def forbids_storing(headers: Mapping[str, str]) -> bool:
-    """Whether a request says that no cache may store any part of its response (RFC 9111 5.2.1.5)."""
+    """Return whether a request forbids caches to store any part of its response (RFC 9111 5.2.1.5)."""
     return "cache-control" in headers and "no-store" in parse_directives(headers["cache-control"])

@@ -1,9 +1,9 @@
-"""Conditional requests (RFC 9110 13). Pure.
+"""Parses and evaluates conditional requests (RFC 9110 13). Does no I/O.
 
-Conditions are read from headers into the metadata's `Condition`: entity tags without quotes, dates in
-milliseconds. On a write they travel with the command and are decided at its place in the log; here a write is only
-refused early when it can no longer succeed. Tags without quotes are accepted, because S3 clients send them. A malformed
-tag matches nothing, as in S3. An invalid date is ignored, as the RFC demands.
+The headers are parsed into the metadata's `Condition`, which has entity tags without quotes and dates in milliseconds.
+The conditions of a write are sent with the command, and evaluated when the command is applied from the Raft log. This
+module only refuses a write early if the write cannot succeed. Entity tags without quotes are accepted, because S3
+clients send them. A malformed tag matches nothing, as in S3. An invalid date is ignored, as the RFC requires.
 """
 
 import calendar
@@ -30,7 +30,8 @@ _DATE_FORMATS = ("%a, %d %b %Y %H:%M:%S GMT", "%A, %d-%b-%y %H:%M:%S GMT", "%a %
 
 
 def parse_conditions(headers: Mapping[str, str], prefix: str = "") -> Condition:
-    """The conditions of a request; `prefix` is put before each header's name (for a copy's source)."""
+    """Return the conditions in a request's headers. `prefix` is prepended to each header name, to read the conditions
+    on the source of a copy."""
     if headers.keys().isdisjoint([prefix + name for name in CONDITION_HEADERS] if prefix else CONDITION_HEADERS):
         return NO_CONDITION
     return Condition(
@@ -42,9 +43,9 @@ def parse_conditions(headers: Mapping[str, str], prefix: str = "") -> Condition:
 
 
 def parse_tags(value: str | None, *, weak: bool) -> tuple[str, ...] | None:
-    """The well-formed entity tags of a list; `("*",)` for any.
+    """Return the well-formed entity tags in a header value, or `("*",)` for the wildcard.
 
-    Not `weak`: weak tags are left out, as the strong comparison demands.
+    If `weak` is false, weak tags are omitted, as strong comparison requires.
     """
     if value is None:
         return None
@@ -56,7 +57,8 @@ def parse_tags(value: str | None, *, weak: bool) -> tuple[str, ...] | None:
 
 
 def parse_date_ms(value: str | None) -> int | None:
-    """An HTTP date (RFC 9110 5.6.7, all three forms) in milliseconds, None if it is invalid."""
+    """Parse an HTTP date in any of its three forms (RFC 9110 5.6.7). Return Unix milliseconds, or None if the date is
+    invalid."""
     if value is None:
         return None
     for form in _DATE_FORMATS:
@@ -69,13 +71,14 @@ def parse_date_ms(value: str | None) -> int | None:
 
 
 def parse_shown_ms(text: str) -> int | None:
-    """A time as responses show it, in a header or in a body, in milliseconds; None if it is invalid."""
+    """Parse a time that is either an HTTP date or in ISO 8601. Return Unix milliseconds, or None if the time is
+    invalid."""
     found = parse_date_ms(text)
     return parse_iso_ms(text) if found is None else found
 
 
 def http_date(time_ms: int) -> str:
-    """A time as IMF-fixdate, whatever the locale."""
+    """Format Unix milliseconds as an HTTP date (IMF-fixdate), independently of the locale."""
     return _imf_fixdate(time_ms // 1000)
 
 
@@ -85,7 +88,7 @@ def _imf_fixdate(seconds: int) -> str:
 
 
 def decide_read(condition: Condition, etag: str, created_ms: int) -> Verdict:
-    """How a GET or HEAD of this version ends, by the precedence of RFC 9110 13.2.2."""
+    """Evaluate the conditions of a GET or HEAD against an object version, with the precedence of RFC 9110 13.2.2."""
     seconds = created_ms // 1000
     if condition.if_match is not None:
         if not _matches(condition.if_match, etag):
@@ -101,8 +104,10 @@ def decide_read(condition: Condition, etag: str, created_ms: int) -> Verdict:
 
 
 def write_must_fail(condition: Condition, version: tuple[str, int] | None) -> str | None:
-    """The header because of which the commit of a write to this version (ETag and time; None: no version) would be
-    refused, None if it would not."""
+    """Return the name of the conditional header that would make a write fail, or None if the conditions hold.
+
+    `version` is the ETag and creation time of the current version, or None if the key has no object.
+    """
     if version is None:
         return None if condition.if_match is None else "If-Match"
     verdict = decide_read(condition, *version)
@@ -112,27 +117,28 @@ def write_must_fail(condition: Condition, version: tuple[str, int] | None) -> st
 
 
 def decided_by(condition: Condition, verdict: Verdict) -> str:
-    """The header that led to a verdict of `decide_read` other than `go`."""
+    """Return the name of the header that caused `decide_read` to return a verdict other than `go`."""
     if verdict == "failed":
         return "If-Unmodified-Since" if condition.if_match is None else "If-Match"
     return "If-Modified-Since" if condition.if_none_match is None else "If-None-Match"
 
 
 def precondition_failed(key: str, header: str, *, missing: bool = False, of_source: bool = False) -> Refused:
-    """The refusal of a condition that does not hold. `missing`: there is no object."""
-    message = f"{header} does not hold for {key[:200]!r} as it is now"
+    """Return the PreconditionFailed error for a conditional header. `missing` means that the object does not exist."""
+    message = f"the {header} condition is not met by the current state of {key[:200]!r}"
     return Refused("PreconditionFailed", message, detail=_detail(header, missing=missing, of_source=of_source))
 
 
 def with_header(error: Refused) -> Refused:
-    """A command's refusal with the header of the condition that failed, which the log names only in its message.
+    """Add the name of the failed conditional header to the details of an error from the state machine.
 
-    The new message has neither the ETag nor the size of the object, because the caller may lack the right to read it.
+    The state machine identifies the header only in its message. The new message omits the ETag and the size of the
+    object, because the caller may lack permission to read the object.
     """
     for beginning, header, missing in _REASONS:
         if error.message.startswith(beginning):
             key = error.message.partition(": ")[2]
-            message = error.message if missing else f"{header} does not hold for {key} as it is now"
+            message = error.message if missing else f"the {header} condition is not met by the current state of {key}"
             return Refused(error.code, message, detail={**(error.detail or {}), **_detail(header, missing=missing)})
     return error
 
@@ -147,8 +153,11 @@ _REASONS = (
     ("it was not last modified", "If-Match-Last-Mod-Time", False),
     ("it has ", "If-Match-Size", False),
 )
-"""How `metaraft.protocol.conditions` begins the message of a refusal, the header it is for (S3's names), and whether
-there was no object. These messages are replicated results, and so the same at all members and in all versions."""
+"""Maps the errors of `metaraft.protocol.conditions` to headers.
+
+Each row has the beginning of an error message, the S3 name of the header, and whether the object was missing. The
+messages are replicated results, so they are the same on all members and in all releases.
+"""
 
 
 def _detail(header: str, *, missing: bool, of_source: bool = False) -> dict[str, str]:
@@ -156,7 +165,10 @@ def _detail(header: str, *, missing: bool, of_source: bool = False) -> dict[str,
 
 
 def range_applies(if_range: str | None, etag: str, created_ms: int) -> bool:
-    """Whether If-Range lets a Range stand (RFC 9110 13.1.5: strong comparison, or the exact date)."""
+    """Return whether the Range header should be honored, given If-Range.
+
+    If-Range must match by strong comparison or by the exact date (RFC 9110 13.1.5).
+    """
     if if_range is None:
         return True
     text = if_range.strip()

@@ -1,17 +1,19 @@
-"""The headers by which a client learns, without a download, that the cluster cannot read an object. Other stores and
-earlier releases ignore the request's header."""
+"""Defines the headers with which a client can check, without a download, whether the cluster can read an object's data.
+
+Other object stores and earlier releases ignore the request header.
+"""
 
 from collections.abc import Mapping
 
 _CHECK = "trilith-check-content"
 
 CHECK_CONTENT = {_CHECK: "true"}
-"""The header of the request."""
+"""The request header that asks the server to check whether an object's data is readable."""
 
 UNREADABLE = "trilith-unreadable"
-"""The header in the response to HeadObject."""
+"""The header in a HeadObject response that marks the object's data as unreadable."""
 
 
 def checks_content(headers: Mapping[str, str]) -> bool:
-    """Whether a request asks for the check."""
+    """Return whether a request asks the server to check that the object's data is readable."""
     return headers.get(_CHECK) == "true"

@@ -10,14 +10,15 @@ type Row[T] = tuple[str, str, Callable[[T], float | None]]
 """The definition of a metric: its name, its help text, and a function that returns an item's value or None."""
 
 DURATIONS_S = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0, 60.0, 300.0)
-"""Upper bounds of a histogram's buckets, without the last, infinite one."""
+"""The upper bounds of the duration histogram's buckets, excluding the final infinite bucket."""
 
 UNKNOWN = "unknown"
-"""Operation of a request that was refused before its operation was known."""
+"""The operation label for a request that was refused before its operation was identified."""
 
 
 class Histogram:
-    """Durations: `counts` per bucket (not cumulative), and their sum."""
+    """A histogram of durations. `counts` has the count of each bucket (not cumulative), and `seconds` is the sum of all
+    durations."""
 
     __slots__ = ("counts", "seconds")
 
@@ -32,9 +33,10 @@ class Histogram:
 
 
 class RequestCounters:
-    """The counters of one process. `requests` is by operation, status and error code; the histograms are by operation.
+    """The request counters of one process.
 
-    Operations and codes are constants of the program, never text of a client, so their number is bounded.
+    `requests` is keyed by operation, status and error code. The histograms are keyed by operation. Operations and error
+    codes are constants in the code and never come from a client, so the number of keys is bounded.
     """
 
     __slots__ = ("durations", "first_bytes", "received_bytes", "requests", "sent_bytes")
@@ -47,8 +49,10 @@ class RequestCounters:
         self.sent_bytes = 0
 
     def ended(self, operation: str, status: int, code: str, first_byte_s: float | None, seconds: float) -> None:
-        """Count a request: the time to the first byte of its response, if there was one, and to its end. A `status` of
-        0 means that the server ended it without a response."""
+        """Count a finished request, its total duration, and its time to first byte if a response was started.
+
+        A `status` of 0 means that the server aborted the request without a response.
+        """
         operation = operation or UNKNOWN
         key = (operation, status or 599, code)
         self.requests[key] = self.requests.get(key, 0) + 1

@@ -1,12 +1,13 @@
-"""Digests of an object's whole content: MD5 (the ETag), BLAKE3 (as b3sum prints it), and the checksums asked for.
+"""Computes the digests of an object's entire content: MD5 (the ETag), BLAKE3 (as b3sum prints it), and the requested
+checksums.
 
-Each piece goes in once, in order. One of more than INLINE_BYTES is digested in a thread, because the hash functions
-release the interpreter's lock; a smaller one on the event loop, because a hop to a thread costs 35-70 us. Only the
-needed digests are computed. What the client expects is compared before the object becomes visible.
+Each piece of the content is hashed once, in order. A piece larger than INLINE_BYTES is hashed in a thread, because the
+hash functions release the GIL. A smaller piece is hashed on the event loop, because a switch to a thread costs 35-70
+us. Only the needed digests are computed. They are compared with the client's values before the object becomes visible.
 
-CRCs and XXHash are kept as S3 shows them, big endian. The checksum of an object made of parts is either FULL_OBJECT, a
-CRC of all its bytes made of its parts' CRCs without reading them, or COMPOSITE, the checksum of its parts' checksums
-(S3: Checking object integrity).
+CRCs and XXHash values are stored big-endian, as S3 returns them. The checksum of a multipart object has one of two
+types (S3: Checking object integrity). FULL_OBJECT is the CRC of all bytes, computed from the CRCs of the parts without
+reading the parts. COMPOSITE is the checksum of the parts' checksums.
 """
 
 import hashlib
@@ -26,22 +27,26 @@ from cluster.limits import KIB
 from metaraft.protocol.model import Checksum, ChecksumAlgorithm, ChecksumType
 
 INLINE_BYTES = 64 * KIB
-"""Digesting this much takes about 130 us, as long as a hop to a thread and the task that waits for it."""
+"""The largest piece that is hashed on the event loop instead of in a thread.
+
+Hashing this much takes about 130 us, which is also the cost of a switch to a thread and of the task that waits for the
+thread.
+"""
 
 NATIVE: tuple[ChecksumAlgorithm, ...] = ("CRC64NVME", "SHA256", "BLAKE3")
-"""The checksums kept by default; S3 clients see the first one."""
+"""The checksums that are stored by default. S3 clients see the first one."""
 
 _ALWAYS: tuple[ChecksumAlgorithm, ...] = ("MD5", "BLAKE3")
 
 
 class Running(Protocol):
-    """A hash object of hashlib."""
+    """The interface of an incremental hash, as in hashlib."""
 
     def update(self, piece: Buffer, /) -> object:
-        """Add bytes."""
+        """Add bytes to the hash."""
 
     def digest(self) -> bytes:
-        """The digest of all bytes so far."""
+        """Return the digest of all bytes added so far."""
 
 
 class _Crc:
@@ -61,11 +66,11 @@ class _Crc:
 
 @dataclass(frozen=True, slots=True)
 class Algorithm:
-    """One algorithm: the size of its digests in bytes, and how to begin one.
+    """A checksum algorithm. `size` is the size of its digests in bytes, and `begin` creates a new hash object.
 
-    `types` are the types of checksum that S3 allows for an object made of parts, the default first; empty if S3 does
-    not know the algorithm. `combine` computes the CRC of two concatenated contents from the CRC of each and the size of
-    the second.
+    `types` lists the checksum types that S3 allows for a multipart object, with the default first. It is empty if S3
+    does not support the algorithm. `combine` computes the CRC of two concatenated byte strings from their two CRCs and
+    the size of the second string.
     """
 
     size: int
@@ -83,21 +88,23 @@ DIGESTS: dict[ChecksumAlgorithm, Algorithm] = {
     "SHA1": Algorithm(20, partial(hashlib.sha1, usedforsecurity=False)),
     "SHA256": Algorithm(32, hashlib.sha256),
     "SHA512": Algorithm(64, hashlib.sha512),
-    # awscrt has XXHash too, and keeps the interpreter's lock while it computes
+    # awscrt also implements XXHash, but holds the GIL while it computes
     "XXHASH64": Algorithm(8, xxh64),
     "XXHASH3": Algorithm(8, xxh3_64),
     "XXHASH128": Algorithm(16, xxh3_128),
 }
-"""All supported algorithms: the headers, trailers, elements and refusals of S3 are derived from this table."""
+"""All supported checksum algorithms. The S3 API derives its headers, trailers, XML elements and errors from this
+table."""
 
 
 @record
 class ExpectedDigests:
-    """The digests that the client declares for its content, as raw bytes by algorithm, and those to keep.
+    """The digests that the client declares for an upload, and the checksums to store with the object.
 
-    `algorithms` are computed and kept in this order. `late` is called once the whole content was read, and returns what
-    trailers declare: its algorithms must be among those needed already. `sha256_code` is the error code of a SHA-256
-    mismatch: S3 has a code of its own for the digest that the signature covers.
+    `values` has the declared digests as raw bytes. `algorithms` lists the checksums to compute and store, in order.
+    `late` is called after the entire content has been read, and returns the digests declared in trailers; their
+    algorithms must already be among those that `needed` returns. `sha256_code` is the error code for a SHA-256
+    mismatch, because S3 has a separate code for the digest that the signature covers.
     """
 
     values: Mapping[ChecksumAlgorithm, bytes] = field(default_factory=dict)
@@ -106,13 +113,13 @@ class ExpectedDigests:
     sha256_code: str = "BadDigest"
 
     def needed(self) -> tuple[ChecksumAlgorithm, ...]:
-        """The algorithms to compute besides those that always are."""
+        """Return the algorithms to compute in addition to MD5 and BLAKE3, which are always computed."""
         return tuple(dict.fromkeys((*self.algorithms, *self.values)))
 
 
 @record
 class ContentDigests:
-    """The digests of a whole content by algorithm, as raw bytes. MD5 and BLAKE3 are always among them."""
+    """The digests of an upload's entire content, as raw bytes by algorithm. They always include MD5 and BLAKE3."""
 
     values: dict[ChecksumAlgorithm, bytes]
 
@@ -127,38 +134,44 @@ class ContentDigests:
         return self.values["BLAKE3"]
 
     def checksums(self, algorithms: Iterable[ChecksumAlgorithm]) -> dict[ChecksumAlgorithm, Checksum]:
-        """The checksums that a version keeps: these in their order, and BLAKE3."""
+        """Return the checksums to store with an object version: the given algorithms in order, followed by BLAKE3."""
         return {algorithm: Checksum(self.values[algorithm]) for algorithm in dict.fromkeys((*algorithms, "BLAKE3"))}
 
     def check(self, expected: ExpectedDigests) -> None:
-        """Raises Refused (BadDigest, or the code for SHA-256) for the first digest that differs."""
+        """Check that the computed digests match the digests that the client declared.
+
+        Raises Refused for the first mismatch. The code is BadDigest, or `expected.sha256_code` for SHA-256.
+        """
         for algorithm, declared in expected.values.items():
             found = self.values[algorithm]
             if declared != found:
                 code = expected.sha256_code if algorithm == "SHA256" else "BadDigest"
                 raise Refused(
-                    code, f"the content's {algorithm} is {found.hex()}, the request declares {declared.hex()}"
+                    code,
+                    f"the uploaded content has the {algorithm} checksum {found.hex()}, "
+                    f"but the request declares {declared.hex()}",
                 )
 
 
 class Digester:
-    """Incremental digests: MD5, BLAKE3 and those of `algorithms`. Not thread-safe, but not bound to one thread."""
+    """Computes MD5, BLAKE3 and the given `algorithms` incrementally. It may be used from any thread, but not
+    concurrently."""
 
     def __init__(self, algorithms: Iterable[ChecksumAlgorithm] = NATIVE) -> None:
         self._running = {algorithm: DIGESTS[algorithm].begin() for algorithm in dict.fromkeys((*_ALWAYS, *algorithms))}
 
     def update(self, piece: Buffer) -> None:
-        """Add bytes."""
+        """Add bytes to all hashes."""
         for running in self._running.values():
             running.update(piece)
 
     def digests(self) -> ContentDigests:
-        """The digests of all bytes so far."""
+        """Return the digests of all bytes added so far."""
         return ContentDigests({algorithm: running.digest() for algorithm, running in self._running.items()})
 
 
 def whole_crc(algorithm: ChecksumAlgorithm, parts: Iterable[tuple[bytes, int]]) -> bytes:
-    """The FULL_OBJECT checksum of a content, from the CRC and size of each of its parts in order."""
+    """Return the FULL_OBJECT checksum of a multipart object, given the CRC and the size of each part in order."""
     known = DIGESTS[algorithm]
     assert known.combine is not None, "only CRCs are of type FULL_OBJECT"
     total = 0
@@ -168,7 +181,8 @@ def whole_crc(algorithm: ChecksumAlgorithm, parts: Iterable[tuple[bytes, int]]) 
 
 
 def composite(algorithm: ChecksumAlgorithm, values: Sequence[bytes]) -> bytes:
-    """The COMPOSITE checksum of an object, from the checksums of its parts; S3 appends `-N` to it."""
+    """Return the COMPOSITE checksum of an object, given the checksums of its parts. S3 displays it with the suffix
+    `-N`."""
     running = DIGESTS[algorithm].begin()
     running.update(b"".join(values))
     return running.digest()

@@ -1,12 +1,12 @@
-"""Requests and responses as values, independent of the server.
+"""Defines the `Request` and `Response` types, which are independent of the HTTP server.
 
-A handler knows no framework: `async def handler(Request) -> Response`. A request's body is an async iterator of
-bytes, pulled by the handler, so a slow handler slows the client. A response's body is bytes, or a stream that is
-opened before the head is sent (an error at the first byte can still be sent as an error response) and pulled as the
-client reads.
+A handler does not depend on a framework: `async def handler(Request) -> Response`. A request's body is an async
+iterator of bytes that the handler reads, so a slow handler slows the client down. A response's body is either bytes or
+a stream. A stream is opened before the headers are sent, so an error at the first byte can still become an error
+response. The stream is then read as fast as the client receives it.
 
-Paths and queries are percent-decoded here and nowhere else, exactly once (`urllib.parse.unquote_to_bytes`): `a//b`,
-`../x` and `%2F` are bytes of a name, and nothing normalises them.
+Paths and queries are percent-decoded only here, and exactly once (`urllib.parse.unquote_to_bytes`). `a//b`, `../x` and
+`%2F` are ordinary bytes of a name, and are never normalized.
 """
 
 import re
@@ -43,31 +43,37 @@ SINGLE_HEADERS = frozenset(
         "x-copy-source",
     }
 )
-"""Headers that are not lists: a repeated one is ambiguous and refused (RFC 9110 5.3)."""
+"""The headers that may appear only once, because they are not lists. A request that repeats one is ambiguous, and is
+refused (RFC 9110 5.3)."""
 
 POLLS = frozenset(
     {"minio:metrics", *(f"operator:{subject}" for subject in ("events", "metrics", "status", "trace", "traffic"))}
 )
-"""The operations that monitors and the console repeat constantly."""
+"""The operations that monitoring tools and the console poll continuously."""
 
 _READ = re.compile(
     "amz-sdk-.*|authorization|cache-control|content-.*|date|.*digest|expect|expires|host|idempotency-key|if-.*|origin"
     "|range|transfer-encoding|x-forwarded-proto|x-(?:amz|copy|metadata|minio)-.*|x-trilith-replica"
     "|x-trilith-batch|x-trilith-original|x-trilith-keeps-originals|x-trilith-quiet|trilith-check-content"
 )
-"""Headers that are interpreted, whose values must be text."""
+"""Matches the names of the headers that Trilith interprets. Their values must be valid UTF-8."""
 
 
 class RequestBody(Protocol):
-    """A body that is read once. `close_delimited` bodies do not exist for requests (RFC 9112 6.3)."""
+    """A request body, which can be read only once. A request body is never delimited by closing the connection (RFC
+    9112 6.3)."""
 
     def __aiter__(self) -> AsyncIterator[bytes]:
-        """Pieces in order; raises Refused (RequestTimeout, IncompleteBody)."""
+        """Yield the pieces of the body in order.
+
+        Raises Refused (RequestTimeout) if the client is too slow, and Refused (IncompleteBody) if the connection closes
+        early.
+        """
         ...
 
 
 class WholeBody:
-    """A body that is known already."""
+    """A request body that is already entirely in memory."""
 
     def __init__(self, body: bytes) -> None:
         self._body = body
@@ -90,19 +96,19 @@ NO_BODY: RequestBody = _NoBody()
 
 @runtime_checkable
 class Returnable(Protocol):
-    """An iterator of a response's body that can take unsent bytes back, so that a client that does not read holds no
-    buffers."""
+    """An iterator over a response body that can take unsent bytes back, so that a stalled client holds no buffers."""
 
     def take_back(self, unsent: int) -> int:
-        """Take back the last `unsent` bytes of the last piece; they come again with the next one.
+        """Take back the last `unsent` bytes of the most recent piece, and yield them again with the next piece.
 
-        The caller no longer uses the piece. Returns roughly how much memory stays in use.
+        The caller must stop using the piece. Returns the approximate number of bytes of memory that stay in use.
         """
 
 
 @record
 class ObjectNote:
-    """The outcome for one object of a request that names several. `code` is empty for success."""
+    """The outcome for one object in a request that affects several objects. `code` is the error code, or empty on
+    success."""
 
     key: str
     version_id: str
@@ -111,8 +117,12 @@ class ObjectNote:
 
 
 class Notes(msgspec.Struct):
-    """What logs and metrics say about a request, its caller and the decision about it; noted while it is handled.
-    `operation` is one of the program's constants. `decision` is only converted to text for a log."""
+    """The fields that logs and metrics record about a request: its caller, its operation and the authorization
+    decision.
+
+    Handlers fill them in while they process the request. `operation` is always a constant from the code. `decision` is
+    only converted to text when it is logged.
+    """
 
     user: str = ""
     access_key: str = ""
@@ -123,18 +133,22 @@ class Notes(msgspec.Struct):
     operation: str = ""
     objects: list[ObjectNote] | None = None
     cache_tags: tuple[int, ...] = ()
-    """The tags under which an edge may keep the response; none if it may not."""
+    """The cache tags under which an edge may cache the response. Empty if the response must not be cached."""
     login: str = ""
-    """The name of the user whose key is behind the request. `user` may be a display name, or a role's session."""
+    """The name of the user who owns the request's access key. In contrast, `user` may be a display name or a role
+    session."""
 
     def attempt(self, action: str, resource: str) -> None:
-        """Note what the request is about. The first call counts: later ones are for additional permissions that it
-        needs."""
+        """Record the action and the resource of the request.
+
+        Only the first call has an effect, because later calls are for additional permissions that the request needs.
+        """
         if not self.resource:
             self.action, self.resource = action, resource
 
     def decide(self, action: str, resource: str, decision: object, *, allowed: bool) -> None:
-        """Note a decision. One about an additional right only counts if it refuses the request."""
+        """Record an authorization decision. A decision about an additional permission is only recorded if it denies the
+        request."""
         self.attempt(action, resource)
         if action == self.action and resource == self.resource:
             self.decision = decision
@@ -142,15 +156,17 @@ class Notes(msgspec.Struct):
             self.decision = f"{decision} ({action} on {resource})"
 
     def refuse(self, reason: str) -> None:
-        """Note a refusal by something other than policies and ACLs. The reason must not contain secrets."""
+        """Record that the request was denied by something other than a policy or an ACL. The reason must not contain
+        secrets."""
         self.decision = f"denied: {reason}"
 
 
 class Request(msgspec.Struct):
-    """One request. `path` and `query` are raw; header names are in lower case; `scheme` is `http` or `https`.
+    """An HTTP request. `path` and `query` are not percent-decoded. Header names are lowercase. `scheme` is `http` or
+    `https`.
 
-    `length` is Content-Length, None when the body is chunked (0 when there is none). `deadline` is trio's clock.
-    Only `deadline` changes, after a wait for a place.
+    `length` is the Content-Length: None for a chunked body, and 0 if there is no body. `deadline` is a time on trio's
+    clock. It is the only field that changes, and is extended by the time spent waiting for a request slot.
     """
 
     method: str
@@ -165,19 +181,21 @@ class Request(msgspec.Struct):
     scheme: str = "http"
     notes: Notes = msgspec.field(default_factory=Notes)
     tls_version: str = ""
-    """Such as `1.3`, if the client's own connection has TLS; behind a proxy it is not known."""
+    """The TLS version of the client's connection, such as `1.3`. Empty without TLS, and behind a proxy, where it is
+    unknown."""
     edge: str = ""
-    """The name of the authenticated edge that has sent the request."""
+    """The name of the authenticated edge that forwarded the request, or empty."""
     claimed: tuple[str, ...] = ()
-    """Additional addresses that the client may have, by headers that cannot be trusted
-    (`api.runtime.server.forwarded`)."""
+    """Other possible addresses of the client, taken from untrusted proxy headers (see
+    `api.runtime.server.forwarded`)."""
 
 
 class Response(msgspec.Struct, frozen=True):
-    """One response. `length` is the size of `stream`, None if unknown.
+    """An HTTP response. `length` is the size of `stream`, or None if the size is unknown.
 
-    The `length` of a HEAD is that of the GET. `late_headers` are produced one by one while the head is sent, before
-    the first piece of the stream is read; a server that cannot send a head in pieces omits them.
+    For a HEAD request, `length` is the size that a GET would return. `late_headers` yields more headers while the head
+    is being sent, before the first piece of the stream is read. A server that cannot send a head incrementally omits
+    these headers.
     """
 
     status: int
@@ -188,24 +206,25 @@ class Response(msgspec.Struct, frozen=True):
     error_code: str = ""
     late_headers: Callable[[], AsyncGenerator[Headers]] | None = None
     request_id: str = ""
-    """Set by an edge to the id under which the origin has logged the request."""
+    """The request id under which the origin logged the request. Only an edge sets this field."""
 
     def with_headers(self, added: Headers) -> "Response":
-        """The same response with additional headers."""
+        """Return a copy of the response with additional headers."""
         return msgspec.structs.replace(self, headers=self.headers + added)
 
 
 def parse_headers(raw: Iterable[tuple[bytes, bytes]]) -> dict[str, str]:
-    """Headers by lower-case name; a repeated list header is joined by commas.
+    """Return the headers as a dictionary with lowercase names. The values of a repeated header are joined with commas.
 
-    Raises Refused (InvalidHeader) when an interpreted value is not UTF-8, or a header of SINGLE_HEADERS is repeated.
+    Raises Refused (InvalidHeader) if a header that Trilith interprets is not UTF-8, or a header in SINGLE_HEADERS is
+    repeated.
     """
     fields = list(map(_decoded, raw))
     headers = dict(fields)
     return headers if len(headers) == len(fields) else _joined(fields)
 
 
-@lru_cache(maxsize=32)  # a client sends most of its headers with each request
+@lru_cache(maxsize=32)  # a client repeats most of its headers in every request
 def _decoded(header: tuple[bytes, bytes]) -> tuple[str, str]:
     name = header[0].decode("latin-1")
     try:
@@ -213,7 +232,7 @@ def _decoded(header: tuple[bytes, bytes]) -> tuple[str, str]:
     except UnicodeDecodeError:
         if _READ.fullmatch(name) is not None:
             raise Refused("InvalidHeader", f"the value of header {name!r} is not UTF-8") from None
-        return name, header[1].decode("latin-1")  # a browser's or proxy's own: opaque (RFC 9110 5.5)
+        return name, header[1].decode("latin-1")  # other headers are opaque bytes (RFC 9110 5.5)
 
 
 def _joined(fields: list[tuple[str, str]]) -> dict[str, str]:
@@ -222,13 +241,14 @@ def _joined(fields: list[tuple[str, str]]) -> dict[str, str]:
         if name in values and name in SINGLE_HEADERS:
             raise Refused("InvalidHeader", f"header {name!r} is given more than once; at most once is allowed")
         values.setdefault(name, []).append(value)
-    return {name: ",".join(each) for name, each in values.items()}  # as S3 joins and signs them
+    # S3 joins repeated headers in the same way for signing.
+    return {name: ",".join(each) for name, each in values.items()}
 
 
 def parse_query(raw: bytes) -> dict[str, str]:
-    """Parameters of a query string; `+` is a space, as forms have it, and a name alone has the value ''.
+    """Return the parameters of a query string. `+` means a space, as in forms. A name without a value maps to ''.
 
-    Raises Refused (InvalidArgument) when one is given twice or is not UTF-8.
+    Raises Refused (InvalidArgument) if a parameter is repeated or is not UTF-8.
     """
     parameters: dict[str, str] = {}
     if not raw:

@@ -4,7 +4,7 @@ import ipaddress
 from functools import lru_cache
 
 CLIENT_HEADERS = ("x-forwarded-for", "x-real-ip", "forwarded")
-"""The headers in which proxies name their client, the most usual first."""
+"""The headers in which proxies pass on the client's address, with the most common header first."""
 
 _INNER = "10.0.0.0/8 100.64.0.0/10 127.0.0.0/8 169.254.0.0/16 172.16.0.0/12 192.168.0.0/16 ::1 fc00::/7 fe80::/10"
 _INNER_NETWORKS = tuple(map(ipaddress.ip_network, _INNER.split()))
@@ -12,7 +12,7 @@ _INNER_NETWORKS = tuple(map(ipaddress.ip_network, _INNER.split()))
 
 @lru_cache(maxsize=64)
 def is_public(client: str) -> bool:
-    """Whether this is an address outside the loopback, private, shared and link-local networks."""
+    """Return whether an IP address is outside the loopback, private, shared and link-local networks."""
     try:
         address = ipaddress.ip_address(client)
     except ValueError:
@@ -22,7 +22,11 @@ def is_public(client: str) -> bool:
 
 @lru_cache(maxsize=1024)
 def network_of(client: str) -> str:
-    """The address, or for IPv6 the network of 64 bits that a single client usually has. Never empty."""
+    """Return the key that identifies a client: its IPv4 address, or its IPv6 /64 network. Never returns an empty
+    string.
+
+    A single IPv6 client usually has an entire /64 network.
+    """
     try:
         address = ipaddress.IPv6Address(client.partition("%")[0])
     except ValueError:

@@ -1,4 +1,5 @@
-"""The document in which each port of an API process names the other one, so that a client needs only one URL."""
+"""Defines the discovery document that lists both ports of an API process, so that a client needs the URL of only one
+port."""
 
 from typing import Literal
 
@@ -10,7 +11,7 @@ type PortName = Literal["object", "operator"]
 
 
 class PortsDocument(msgspec.Struct, frozen=True):
-    """The port that `serves` this response, and the numbers at which the process listens."""
+    """The port numbers of an API process. `serves` says which of the ports returned this document."""
 
     cluster_id: str
     serves: PortName

@@ -1,8 +1,9 @@
-"""One byte range of an object (RFC 9110 14). Pure.
+"""Parses a Range header with a single byte range (RFC 9110 14). Does no I/O.
 
-A range that the RFC calls invalid is ignored, as are other units, and several ranges in one header: the answer is the
-whole object (14.2). A range that is valid and has no byte of the object is refused. Of an empty object that is every
-range but the last N bytes, which are the whole of it, and no Content-Range can say that (14.1.2; S3 does the same).
+An invalid range, a unit other than bytes, and a header with several ranges are ignored, so the response contains the
+entire object (14.2). A valid range that contains no byte of the object is refused. For an empty object, this applies to
+every range except a suffix range (the last N bytes). A suffix range selects the entire empty object, which a
+Content-Range cannot express (14.1.2; S3 behaves the same way).
 """
 
 import re
@@ -10,22 +11,24 @@ from typing import NamedTuple
 
 from cluster.errors import Refused
 
-_OFFSET_MAX = 1 << 62  # beyond any object, and msgpack can encode it
+_OFFSET_MAX = 1 << 62  # larger than any object, and small enough for msgpack
 _RANGE = re.compile(r"bytes=([0-9]{0,4000})-([0-9]{0,4000})", re.IGNORECASE | re.ASCII)
-"""Up to 4,000 digits, because Python parses integers of up to 4,300."""
+"""Matches a single byte range. Each number may have up to 4,000 digits, because Python parses integers of up to 4,300
+digits."""
 
 
 class Span(NamedTuple):
-    """Bytes `start` up to `stop`, `stop` not among them."""
+    """A byte range from `start` (inclusive) to `stop` (exclusive)."""
 
     start: int
     stop: int
 
 
 def parse_range(header: str | None, size: int) -> Span | None:
-    """The requested span, None for the whole object. Raises Refused (InvalidRange), which becomes a 416.
+    """Return the byte range that a Range header selects from an object of `size` bytes, or None for the entire object.
 
-    `size` is the object's. A span is never empty and ends at most at `size`.
+    The range is never empty, and ends at or before `size`. Raises Refused (InvalidRange, status 416) if the range
+    contains no byte of the object.
     """
     requested = _one_range(header)
     if header is None or requested is None:
@@ -33,15 +36,18 @@ def parse_range(header: str | None, size: int) -> Span | None:
     first, last = requested
     if first is None:
         if last == 0:
-            raise _refused(header, size, "it has no byte")
+            raise _refused(header, size, "the range is empty")
         return Span(max(0, size - last), size) if size else None
     if first >= size:
-        raise _refused(header, size, "it begins after the end")
+        raise _refused(header, size, "the range starts after the end of the object")
     return Span(first, min(last + 1, size))
 
 
 def range_hint(header: str | None) -> tuple[int, int | None]:
-    """Start and greatest length of the requested span without knowing the size. A negative start is from the end."""
+    """Return the start and the maximum length of the requested range, for use before the object's size is known.
+
+    A negative start is relative to the end of the object.
+    """
     if (requested := _one_range(header)) is None:
         return 0, None
     first, last = requested
@@ -51,12 +57,15 @@ def range_hint(header: str | None) -> tuple[int, int | None]:
 
 
 def content_range(span: Span, size: int) -> str:
-    """The value of Content-Range for a 206."""
+    """Return the value of the Content-Range header for a 206 response."""
     return f"bytes {span.start}-{span.stop - 1}/{size}"
 
 
 def _one_range(header: str | None) -> tuple[int | None, int] | None:
-    """First and last byte of a header's single valid range; (None, n) for the last n bytes."""
+    """Return the first and last byte of a header's range, or (None, n) for the last n bytes.
+
+    Returns None unless the header contains exactly one valid range.
+    """
     match = None if header is None else _RANGE.fullmatch(header)
     if match is None or match[1] == match[2] == "":
         return None
@@ -70,6 +79,6 @@ def _one_range(header: str | None) -> tuple[int | None, int] | None:
 def _refused(header: str, size: int, why: str) -> Refused:
     return Refused(
         "InvalidRange",
-        f"range {header[:80]!r} cannot be served from {size} bytes: {why}",
+        f"the range {header[:80]!r} is not valid for an object of {size} bytes: {why}",
         detail={"content_range": f"bytes */{size}"},
     )

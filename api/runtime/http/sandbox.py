@@ -1,4 +1,5 @@
-"""Gives a stored page an origin of its own, in which its scripts reach no cookie, storage or page of its host."""
+"""Sandboxes stored HTML pages in a unique origin, so that their scripts cannot access the cookies, storage or pages of
+their host."""
 
 import re
 from collections.abc import Iterable
@@ -8,9 +9,11 @@ from api.runtime.http.messages import Headers
 _SANDBOX = (("content-security-policy", "sandbox allow-downloads allow-forms allow-modals allow-popups allow-scripts"),)
 
 _PASSIVE = re.compile(r"application/pdf|(audio|video)/[a-z0-9.-]+")
-"""Browsers show these types in viewers of their own, which may fail in a sandbox."""
+"""Matches the content types that are served without a sandbox. Browsers open them in built-in viewers, which may fail
+in a sandbox."""
 
 
 def sandbox_for(headers: Iterable[tuple[str, str]]) -> Headers:
-    """The additional headers of a response that has these headers."""
+    """Return the Content-Security-Policy header that sandboxes a response with these headers, or nothing for PDF, audio
+    and video."""
     return () if _PASSIVE.fullmatch(dict(headers).get("content-type", "")) else _SANDBOX

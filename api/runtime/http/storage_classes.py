@@ -1,4 +1,4 @@
-"""The header that names the storage class of an object, in S3 and in the REST API."""
+"""Reads and writes the header that specifies an object's storage class, in the S3 API and the REST API."""
 
 from collections.abc import Mapping
 
@@ -9,11 +9,12 @@ STORAGE_CLASS = "x-amz-storage-class"
 
 
 def requested_class(headers: Mapping[str, str]) -> str:
-    """The name of the class that a write asks for, which may not exist. It is empty for STANDARD."""
+    """Return the name of the storage class that a write requests, or an empty string for STANDARD. The class may not
+    exist."""
     name = headers.get(STORAGE_CLASS, "")
     return "" if name == STANDARD else name
 
 
 def class_headers(version: Version) -> list[tuple[str, str]]:
-    """The response header with the class of a version. S3 omits it for STANDARD."""
+    """Return the response header with the storage class of a version, or no header for STANDARD, as in S3."""
     return [] if version.storage_class is None else [(STORAGE_CLASS, version.storage_class.name)]

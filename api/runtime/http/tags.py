@@ -1,7 +1,7 @@
-"""Valid tags of buckets and objects. Pure.
+"""Validates the tags of buckets and objects. Does no I/O.
 
-Source: S3, 'Categorizing your objects using tags' and 'Tag naming and usage conventions'. Any violation is InvalidTag,
-also too many tags (for which S3's own code differs between operations).
+Source: S3, 'Categorizing your objects using tags' and 'Tag naming and usage conventions'. Every violation raises
+InvalidTag. That includes too many tags, for which S3's own error code differs between operations.
 """
 
 import unicodedata
@@ -15,13 +15,16 @@ VALUE_CHARACTERS_MAX = 256
 
 _PUNCTUATION = frozenset("+-=._:/@")
 _CATEGORIES = frozenset("LZN")
-"""Letters, separators (spaces) and numbers of any script."""
+"""The Unicode categories that are allowed in tags: letters, separators (spaces) and numbers of any script."""
 
 _RESERVED = "aws:"
 
 
 def check_tags(tags: dict[str, str], most: int) -> dict[str, str]:
-    """The tags, if S3 allows them and there are at most `most`. Raises Refused (InvalidTag)."""
+    """Check that S3 allows the tags and that there are at most `most` of them, and return them.
+
+    Raises Refused (InvalidTag) otherwise.
+    """
     if len(tags) > most:
         raise Refused("InvalidTag", f"There are {len(tags)} tags; at most {most} are allowed")
     for key, value in tags.items():

@@ -1,4 +1,5 @@
-"""The ids of versions in requests and responses. `metaraft.protocol.originals` describes their forms. Pure."""
+"""Formats and parses the version ids in requests and responses. `metaraft.protocol.originals` describes their formats.
+Does no I/O."""
 
 from copy import replace
 from typing import Any, Protocol
@@ -11,7 +12,7 @@ __all__ = ["NULL", "id_of", "in_commit_key", "parse_version", "which_id"]
 
 
 class Identified(Protocol):
-    """A version, or a value that describes a version."""
+    """An object version, or any value with the fields from which a version id is built."""
 
     @property
     def revision(self) -> int: ...
@@ -22,25 +23,28 @@ class Identified(Protocol):
 
 
 def id_of(one: Identified) -> str:
-    """The id of a version."""
+    """Return the version id that clients see for an object version."""
     return version_id(one.revision, one.null, one.stored_id)
 
 
 def parse_version(text: str) -> Which:
-    """The version of an id. Raises Refused (InvalidArgument)."""
+    """Parse a version id into a selector for that version. Raises Refused (InvalidArgument) if the id is malformed."""
     if not is_version_id(text):
         raise Refused("InvalidArgument", "Invalid version id specified")
     return Which.of(text)
 
 
 def which_id(which: Which) -> str:
-    """The id of a version that a request named."""
+    """Return the version id for a version selector that was parsed from a request."""
     return version_id(which.revision or 0, which.revision is None, which.version_id)
 
 
 def in_commit_key(value: Any) -> object:
-    """A `Which`, or a value that names versions, as part of an idempotency key. An id that releases below level 5 know
-    gets the form that it has there, so that a retry during an upgrade finds its first result."""
+    """Normalize the version selectors (`Which`) in a value, for use in an idempotency key.
+
+    A version id that releases below feature level 5 support gets the form that it has in those releases. So a retry
+    during an upgrade still finds the result of the first attempt.
+    """
     if isinstance(value, Which):
         return value if value.revision == 0 else (value.revision,)
     names = [name for name in ("which", "version", "name", "source") if hasattr(value, name)]

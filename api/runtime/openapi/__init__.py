@@ -1,1 +1,1 @@
-"""OpenAPI documents of the REST API and the operator API, made from their routes and types."""
+"""Generates the OpenAPI documents of the REST API and the operator API from their routes and types."""

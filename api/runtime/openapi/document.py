@@ -1,4 +1,5 @@
-"""Builds an OpenAPI 3.1 document from described routes. Pure. Source: OpenAPI Specification 3.1.0."""
+"""Builds an OpenAPI 3.1 document from routes with `@described` handlers. Does no I/O. Source: OpenAPI Specification
+3.1.0."""
 
 import re
 from collections.abc import Iterable, Sequence
@@ -25,14 +26,15 @@ _SECURITY = {
     "basic": {
         "type": "http",
         "scheme": "basic",
-        "description": "Access key and secret key.",
+        "description": "Use the access key as the user name and the secret key as the password.",
     },
     "bearer": {"type": "http", "scheme": "bearer", "description": "The token is `ACCESS_KEY:SECRET_KEY`."},
 }
 
 
 class Route(NamedTuple):
-    """A method on a path such as `/users/{name}`. `tag` groups routes, and `needs` says who may call this one."""
+    """An HTTP method on a path such as `/users/{name}`. `tag` groups routes, and `needs` describes the permission that
+    the route requires."""
 
     method: str
     path: str
@@ -42,12 +44,12 @@ class Route(NamedTuple):
 
 
 def document(title: str, text: str, routes: Sequence[Route], error: type) -> Json:
-    """The document of an API. `error` is the type of the body of every error."""
+    """Return the OpenAPI document of an API. `error` is the type of the body of every error response."""
     used = (shape for route in routes for shape in (_body(route.operation)[0], *route.operation.returns))
     shapes = [shape for shape in dict.fromkeys((error, *used)) if shape is not None and shape not in _NOT_JSON]
     schemas, components = msgspec.json.schema_components(shapes, ref_template=_COMPONENTS + "{name}")
     named = {_short(name): schema for name, schema in components.items()}
-    assert len(named) == len(components), "two types of one subject have the same name"
+    assert len(named) == len(components), "two types in the OpenAPI document have the same short name"
     content = _NOT_JSON | {
         shape: {"application/json": {"schema": _portable(schema)}}
         for shape, schema in zip(shapes, schemas, strict=True)
@@ -61,7 +63,7 @@ def document(title: str, text: str, routes: Sequence[Route], error: type) -> Jso
         "security": [{name: []} for name in _SECURITY],
         "paths": dict(sorted(paths.items())),
         "components": {
-            # Generators name their classes by the titles, which are not unique.
+            # Client generators name their classes after the titles, and the default titles are not unique.
             "schemas": {name: _portable(schema) | {"title": name} for name, schema in sorted(named.items())},
             "securitySchemes": _SECURITY,
         },
@@ -69,8 +71,11 @@ def document(title: str, text: str, routes: Sequence[Route], error: type) -> Jso
 
 
 def _portable(schema: Any) -> Any:
-    """A schema with short names, and without the `"items": false` of tuples, which generators cannot read and
-    `maxItems` implies."""
+    """Return a schema that client generators can read.
+
+    References get short names. The `"items": false` of tuples is removed, because generators cannot read it and
+    `maxItems` implies it.
+    """
     match schema:
         case dict():
             return {name: _portable(value) for name, value in schema.items() if (name, value) != ("items", False)}
@@ -83,7 +88,10 @@ def _portable(schema: Any) -> Any:
 
 
 def _short(name: str) -> str:
-    """msgspec puts the module before a name that two types have: `lifecycle.configuration.Rule` is `LifecycleRule`."""
+    """Shorten a schema name, for example `lifecycle.configuration.Rule` to `LifecycleRule`.
+
+    msgspec prefixes a name with its module if two types have that name.
+    """
     *module, last = name.split(".")
     subjects = [part.removesuffix("_schema") for part in module if part not in ("configuration", "schema")]
     return "".join(subjects[-1:]).title().replace("_", "") + last
@@ -111,7 +119,12 @@ def _operation(route: Route, content: dict[object, Json], error: type) -> Json:
             *(_parameter(each, "query") for each in operation.query),
             *(_parameter(each, "header") for each in operation.headers),
         ],
-        "responses": responses | {"default": response("An error. `X-Error-Code` repeats its code.", (error,))},
+        "responses": responses
+        | {
+            "default": response(
+                "The request failed. The `X-Error-Code` header repeats the error code from the body.", (error,)
+            )
+        },
     }
     body, is_required = _body(operation)
     if body is not None:
@@ -120,7 +133,7 @@ def _operation(route: Route, content: dict[object, Json], error: type) -> Json:
 
 
 def _body(operation: Operation) -> tuple[object, bool]:
-    """The type of the request's body, and whether the request needs one."""
+    """Return the type of the request body, and whether the body is required."""
     match get_args(operation.body):
         case (shape, optional) if optional is NoneType:
             return shape, False

@@ -1,6 +1,7 @@
-"""`@described`: what a handler takes and returns, for the OpenAPI document, and who may call it on the operator port.
+"""Provides the `@described` decorator, which declares a handler's request and response types for the OpenAPI document.
 
-A body or a response is a msgspec type for JSON, `bytes` for content, or `str` for text.
+On the operator port, the decorator also declares the permission that the handler requires. The type of a body or a
+response is a msgspec type for JSON, `bytes` for binary content, or `str` for text.
 """
 
 from collections.abc import Callable
@@ -8,7 +9,7 @@ from dataclasses import dataclass, replace
 from inspect import getdoc
 
 ANY_KEY = "any key"
-"""In place of an action: every valid key may call the route."""
+"""The value of `action` for a route that any valid access key may call."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,13 +36,14 @@ def described[F: Callable[..., object]](
     query: tuple[str, ...] = (),
     headers: tuple[str, ...] = (),
 ) -> Callable[[F], F]:
-    """Describe a handler.
+    """Return a decorator that attaches an OpenAPI description to a handler.
 
-    `name` is the name of the operation in generated clients, by default that of the function. `action` is the one of
-    `CLUSTER_ACTIONS` that an operator route needs; without one, only the root key may call it. `body` may be
-    `Type | None` if it is optional. `returns` may be a tuple of alternatives. `status` is by default 200, or 204 if
-    nothing is returned. `query` and `headers` have names, which `api.runtime.openapi.parameters` explains. The REST API
-    takes action and query from its table of routes.
+    `name` is the name of the operation in generated clients, and defaults to the function's name. `action` is the entry
+    of `CLUSTER_ACTIONS` that an operator route requires; without an action, only the root key may call the route.
+    `body` may be `Type | None` if the body is optional. `returns` may be a tuple of alternatives. `status` defaults to
+    200, or to 204 if nothing is returned. `query` and `headers` list parameter names, which
+    `api.runtime.openapi.parameters` documents. The REST API gets the action and the query parameters from its route
+    table instead.
     """
     alternatives = returns if isinstance(returns, tuple) else () if returns is None else (returns,)
     statuses = (status,) if isinstance(status, int) else status or (200 if alternatives else 204,)
@@ -55,6 +57,6 @@ def described[F: Callable[..., object]](
 
 
 def operation_of(handler: object) -> Operation | None:
-    """The description of a handler, if it has one."""
+    """Return the description that `@described` attached to a handler, or None."""
     found: Operation | None = getattr(handler, "operation", None)
     return found

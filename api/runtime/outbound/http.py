@@ -1,10 +1,10 @@
-"""HTTP calls to Vault, OpenID Connect issuers and the audit webhook. All of them keep these rules:
+"""Makes HTTP requests to Vault, OpenID Connect issuers and the audit webhook. All requests follow these rules:
 
-* The authorities are those of `cluster.outside_tls`.
-* The proxy is that of `cluster.outside_proxy`.
-* A redirect is never followed, because it would take secrets to another address. No cookie is kept.
-* The silence of the server, the time of the whole call and the size of the response are limited.
-* An error shows neither the URL nor a header nor the server's bytes, any of which may have a secret.
+* The trusted CAs come from `cluster.outside_tls`.
+* The proxy comes from `cluster.outside_proxy`.
+* Redirects are never followed, because they would send secrets to another address. Cookies are not stored.
+* The server's idle time, the total duration and the size of the response are limited.
+* An error never contains the URL, a header or the server's response, because any of them may contain a secret.
 """
 
 import ssl
@@ -28,19 +28,21 @@ else:
     httpx2 = import_lazily("httpx2")
 
 CALL_S_MAX = 120.0
-"""The time for a call to a server that is never silent for long (the largest audit batch at 0.5 MB/s)."""
+"""The timeout for an entire request, even if the server keeps making progress. It allows for the largest audit batch at
+0.5 MB/s."""
 
 RESPONSE_BYTES_MAX = 256 * KIB
-"""The size of a response's body (the key set of an issuer is the largest)."""
+"""The maximum size of a response body. The largest expected body is the key set of an OpenID Connect issuer."""
 
 CONNECTIONS_MAX = 32
-"""Connections of one `Service`."""
+"""The maximum number of connections that one `Service` opens."""
 
 
 class Service(trio.abc.AsyncResource):
-    """The connections to one server. `tls` makes their context, in a thread, at the first call.
+    """An HTTP client with a connection pool for one external server.
 
-    `uses_proxy` obeys the variables http_proxy, https_proxy and no_proxy, unless `[outbound]` has a proxy.
+    `tls` creates the TLS context, and is called in a thread at the first request. If `uses_proxy` is true, the client
+    honors the variables http_proxy, https_proxy and no_proxy, unless `[outbound]` configures a proxy.
     """
 
     def __init__(
@@ -52,15 +54,18 @@ class Service(trio.abc.AsyncResource):
         self._opening = trio.Lock()
 
     async def call(self, url: str, headers: Mapping[str, str], body: bytes | None = None) -> tuple[int, bytes]:
-        """Status and body of the response to a GET, or to the POST of `body`. A user and a password in the URL are sent
-        by Basic authentication. Raises OSError, and the errors of `tls`."""
+        """Send a GET, or a POST if `body` is given, and return the status and the body of the response.
+
+        A user name and password in the URL are sent with Basic authentication. Raises OSError if the request fails, and
+        passes on the errors of `tls`.
+        """
         status, _, received = await self.exchange(url, headers, body)
         return status, received
 
     async def exchange(
         self, url: str, headers: Mapping[str, str], body: bytes | None = None, *, reads_body: bool = True
     ) -> tuple[int, Mapping[str, str], bytes]:
-        """As `call`, with the headers of the response."""
+        """Send a request as `call` does, and return the status, the headers and the body of the response."""
         try:
             with trio.fail_after(CALL_S_MAX):
                 async with self._opening:
@@ -70,11 +75,11 @@ class Service(trio.abc.AsyncResource):
                 async with aclosing(response):
                     return response.status_code, response.headers, await _read(response) if reads_body else b""
         except (trio.TooSlowError, httpx2.TimeoutException):
-            raise TimeoutError("it did not respond in time") from None
+            raise TimeoutError("the server did not respond in time") from None
         except httpx2.ProxyError as error:
             raise OSError(f"the proxy has refused the connection: {error}") from None
         except (httpx2.HTTPError, httpx2.InvalidURL, UnicodeError) as error:
-            raise _system_error(error) or OSError(f"no valid HTTP exchange: {type(error).__name__}") from None
+            raise _system_error(error) or OSError(f"the HTTP request failed: {type(error).__name__}") from None
 
     async def aclose(self) -> None:
         """Close the connections. A later call opens new ones."""
@@ -92,9 +97,13 @@ class Service(trio.abc.AsyncResource):
 
 
 def _open_transport(url: str, tls: Callable[[], ssl.SSLContext], *, uses_proxy: bool) -> "httpx2.AsyncHTTPTransport":
-    """Blocks: it imports httpx2, and reads authorities. httpx2's client is not used, because it logs each URL."""
+    """Create the HTTP transport for a URL. Blocks, because it imports httpx2 and reads CA certificates; call it in a
+    thread.
+
+    The client class of httpx2 is not used, because it logs every URL.
+    """
     server = httpx2.URL(url)
-    if not 0 <= (server.port or 0) <= 65535:  # the resolver would take the number modulo 65536
+    if not 0 <= (server.port or 0) <= 65535:  # the resolver would silently reduce a larger port modulo 65536
         raise httpx2.InvalidURL("the port is out of range")
     proxy = proxy_url(url)
     return httpx2.AsyncHTTPTransport(
@@ -121,14 +130,15 @@ async def _read(response: "httpx2.Response") -> bytes:
         async for piece in response.aiter_raw():
             body += piece
             if len(body) > RESPONSE_BYTES_MAX:
-                reading.cancel()  # leaving the loop would not close the inner generators of httpx2
+                reading.cancel()  # `break` would not close the inner generators of httpx2
     if reading.cancel_called:
-        raise OSError(f"the response has more than {RESPONSE_BYTES_MAX} bytes")
+        raise OSError(f"the response has more than the allowed {RESPONSE_BYTES_MAX} bytes")
     return bytes(body)
 
 
 def _system_error(error: BaseException | None) -> OSError | None:
-    """The error of the socket or of TLS behind an error of httpx2, whose own text is often empty."""
+    """Return the socket or TLS error that caused an httpx2 error, or None. The text of the httpx2 error itself is often
+    empty."""
     while error is not None and not (isinstance(error, OSError) and error.errno):
         error = error.exceptions[0] if isinstance(error, ExceptionGroup) else error.__cause__ or error.__context__
     return error

@@ -1,11 +1,12 @@
-"""The header Retry-After (RFC 9110, 10.2.3)."""
+"""Parses the Retry-After header (RFC 9110, 10.2.3)."""
 
 import time
 from email.utils import parsedate_to_datetime
 
 
 def retry_after_s(text: str) -> float | None:
-    """The wait that the header asks for, as a number of seconds or as a date. None for any other text."""
+    """Return the seconds to wait according to a Retry-After value, which is a number or a date. Return None for an
+    invalid value."""
     if text.isascii() and text.isdigit():
         return float(text)
     try:

@@ -1,4 +1,4 @@
-"""The TLS context for an outside service whose authorities and client certificate are stored as text."""
+"""Builds the TLS context for an external service from a CA and a client certificate that are stored as PEM text."""
 
 import ssl
 from collections.abc import Iterator
@@ -10,19 +10,21 @@ from cluster.rpc.shared_memory import create_memory_file
 
 
 def tls_context(ca: str, certificate: str) -> ssl.SSLContext:
-    """A client context from PEM texts, either of which may be empty. It may read files, so it blocks.
+    """Return a client TLS context built from PEM texts, either of which may be empty. Blocks, because it may read
+    files.
 
-    `ca` replaces the system's authorities. `certificate` is followed by its key. Raises Refused (InvalidArgument).
+    `ca` replaces the system's CAs. `certificate` contains the client certificate followed by its key. Raises Refused
+    (InvalidArgument) if either text is not valid PEM.
     """
     try:
         with _in_memory(ca) as path:
             context = outside_context(path if ca else None)
     except OSError:
-        raise Refused("InvalidArgument", "the target's authority is not a certificate in PEM format") from None
+        raise Refused("InvalidArgument", "the target's CA is not a certificate in PEM format") from None
     if certificate:
         try:
             with _in_memory(certificate) as path:
-                context.load_cert_chain(path, password=b"")  # without a password, OpenSSL would ask the terminal
+                context.load_cert_chain(path, password=b"")  # without a password, OpenSSL would prompt on the terminal
         except OSError:
             message = "the client's certificate must be in PEM format, followed by its key without a passphrase"
             raise Refused("InvalidArgument", message) from None
@@ -31,7 +33,10 @@ def tls_context(ca: str, certificate: str) -> ssl.SSLContext:
 
 @contextmanager
 def _in_memory(text: str) -> Iterator[str]:
-    """A path to the text. `ssl` reads a key only from a file, and no disk should get it."""
+    """Yield the path of an in-memory file that contains the text.
+
+    `ssl` can load a key only from a file, and the key must not be written to a disk.
+    """
     with open(create_memory_file(), "wb") as file:
         file.write(text.encode())
         file.flush()

@@ -1,4 +1,4 @@
-"""TCP connections to outside services: direct, or through the proxy by CONNECT (RFC 9110, 9.3.6)."""
+"""Opens TCP connections to external services, either directly or through the proxy with CONNECT (RFC 9110, 9.3.6)."""
 
 import re
 
@@ -8,13 +8,16 @@ from cluster.limits import KIB
 from cluster.outside_proxy import Proxy, proxy_for
 
 HEAD_BYTES_MAX = 8 * KIB
-"""The size of the proxy's response."""
+"""The maximum size of the proxy's response to CONNECT."""
 
 _STATUS = re.compile(rb"HTTP/1\.[01] ([0-9]{3})\b")
 
 
 async def open_stream(host: str, port: int) -> trio.SocketStream:
-    """A connection to a server. The caller limits the wait. Raises OSError."""
+    """Open a TCP connection to a server, through the proxy if one is configured.
+
+    The caller must set a timeout. Raises OSError if the connection fails or the proxy refuses it.
+    """
     place = f"[{host}]:{port}" if ":" in host else f"{host.encode('idna').decode()}:{port}"
     if (proxy := proxy_for(f"//{place}")) is None:
         return await trio.open_tcp_stream(host, port)
@@ -30,7 +33,7 @@ async def open_stream(host: str, port: int) -> trio.SocketStream:
 
 
 async def open_proxy(proxy: Proxy) -> trio.SocketStream:
-    """A connection to the proxy itself. Raises OSError."""
+    """Open a TCP connection to the proxy itself. Raises OSError if the proxy is unreachable."""
     try:
         return await trio.open_tcp_stream(proxy.host, proxy.port)
     except OSError:
@@ -38,12 +41,14 @@ async def open_proxy(proxy: Proxy) -> trio.SocketStream:
 
 
 async def _connect(stream: trio.SocketStream, place: str, proxy: Proxy) -> int:
-    """The status of the response to CONNECT, or 0 if there is none."""
+    """Send a CONNECT request to the proxy, and return the status of its response, or 0 if there is no valid
+    response."""
     head = b""
     try:
         await stream.send_all(f"CONNECT {place} HTTP/1.1\r\nHost: {place}\r\n{proxy.header_lines}\r\n".encode())
         while not head.endswith(b"\r\n\r\n"):
-            byte = await stream.receive_some(1)  # the server's greeting may follow the head at once
+            # Byte by byte, because the server's greeting may directly follow the headers.
+            byte = await stream.receive_some(1)
             if not byte or len(head) >= HEAD_BYTES_MAX:
                 return 0
             head += byte

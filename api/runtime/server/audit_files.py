@@ -1,10 +1,11 @@
-"""The files of one audit log. A server keeps an equal copy of them in each of its folders. All functions block.
+"""Writes the files of one audit log. A server keeps an identical copy of the files in each of its folders. All
+functions block.
 
 Rules:
 
-* Lines are written once any copy has them. Each drive is accessed in a thread of its own, so one that hangs delays the
-  lines once, and is then left out until it responds.
-* A copy that has missed lines, such as that on a new drive, first gets them from the copy with the latest line.
+* Lines count as written as soon as one copy has them. Each drive is accessed in its own thread. So a drive that hangs
+  delays the lines only once, and is then skipped until it responds.
+* A copy that has missed lines, for example on a new drive, first catches up from the copy with the latest line.
 * No line is overwritten. A file with lines that the latest copy lacks is kept as `NAME.other-TIME`.
 """
 
@@ -26,31 +27,36 @@ from cluster.local.setup import is_inside
 from cluster.work_folder import RUN_NAME, is_work_folder, server_folders
 
 FILE_BYTES_MAX = 64 * MIB
-"""A file that reaches this size is renamed to `.1`, after `.1` is renamed to `.2`, and so on."""
+"""The size at which the audit file is rotated. The file is renamed to `.1`, after `.1` has been renamed to `.2`, and so
+on."""
 
 FILES = 5
-"""Files that are kept, the current one included."""
+"""The number of audit files that are kept, including the current file."""
 
 WAIT_S = 2.0
 """How long the other copies wait for a slow drive. That drive catches up later."""
 
 RETRY_S = 10.0
-"""The pause after an attempt to complete a copy, unless additional lines arrive."""
+"""The delay before the next attempt to bring an outdated copy up to date, unless new lines arrive earlier."""
 
 _COMPARED_BYTES = 4 * KIB
 _LINE_START = b'{"time":"'
 
 
 class _State(NamedTuple):
-    """The time in the last line of a copy, and the sizes of its files, the current one first."""
+    """The state of one copy of the audit log: the time in its last line, and the sizes of its files, with the current
+    file first."""
 
     last_time: bytes
     sizes: tuple[int, ...]
 
 
 class AuditFiles:
-    """The log with the current `file`. If `base` is the work folder of a server, the log is in the `directory` of each
-    working folder instead."""
+    """The files of an audit log, where `file` is the current file.
+
+    If `base` is the work folder of a server, the log is instead stored in `directory` inside each of the server's
+    usable folders.
+    """
 
     def __init__(self, file: Path, base: str, directory: str) -> None:
         self.has_copies = is_work_folder(base) and is_inside(directory)
@@ -61,12 +67,16 @@ class AuditFiles:
 
     @property
     def is_due(self) -> bool:
-        """Whether a copy may lack lines, which a call of `append` would add. Reads no drive."""
+        """Whether a copy may be missing lines, so that `append` should be called to update it. Does not access the
+        drives."""
         self._current &= (copies := {*self._copies()})
         return copies != self._current and time.monotonic() >= self._retry_at
 
     def append(self, lines: bytes) -> None:
-        """Raises OSError if no copy takes the lines."""
+        """Append lines to every copy of the log, after bringing outdated copies up to date.
+
+        Raises OSError if the lines cannot be written to any copy.
+        """
         if not self.has_copies:
             _append(self._file, lines)
             return
@@ -90,8 +100,11 @@ class AuditFiles:
     def _on_each[T](
         self, files: Collection[Path], access: Callable[[Path], T], *, patient: bool = True
     ) -> dict[Path, T]:
-        """The results of the accesses that succeed in time. If `patient`, this waits for the first one, because all
-        drives may have to spin up. Raises OSError if none succeeds."""
+        """Call `access` for each file in its own thread, and return the results of the calls that succeed in time.
+
+        If `patient` is true, waits without a timeout for the first success, because all drives may have to spin up.
+        Raises OSError if no call succeeds.
+        """
         results: dict[Path, T] = {}
         errors: list[OSError] = []
 
@@ -112,7 +125,7 @@ class AuditFiles:
             if results:
                 return results.copy()
             if not patient or len(errors) == len(free):
-                raise errors[0] if errors else OSError(errno.ETIMEDOUT, "all drives hang")
+                raise errors[0] if errors else OSError(errno.ETIMEDOUT, "no drive of the audit log responds")
 
 
 def _numbered(file: Path, number: int) -> Path:
@@ -126,9 +139,15 @@ def _size(file: Path) -> int:
 
 
 def _state(file: Path) -> _State:
-    """Raises OSError if the folder of the server is gone, so that no line goes to a mount point without its drive."""
+    """Return the state of one copy of the audit log.
+
+    Raises OSError if the server's folder is missing, so that no line is written to a mount point whose drive is not
+    mounted.
+    """
     if not any((one / FILE_NAME).exists() for one in file.parents):
-        raise FileNotFoundError(errno.ENOENT, f"the folder above {file} is empty")
+        raise FileNotFoundError(
+            errno.ENOENT, f"the server's directory that should contain {file} is empty; check that its drive is mounted"
+        )
     return _State(_last_time(file), tuple(_size(_numbered(file, number)) for number in range(FILES)))
 
 
@@ -139,9 +158,9 @@ def _read(file: Path, start: int, length: int = _COMPARED_BYTES) -> bytes:
 
 
 def _last_time(file: Path) -> bytes:
-    """The time in the last line of a copy; empty if it has none."""
+    """Return the timestamp in the last line of a copy, or empty bytes if the copy has no lines."""
     for one in (file, _numbered(file, 1)):
-        for length in (_COMPARED_BYTES, 4 * MIB) if (size := _size(one)) else ():  # a line may name 1,000 objects
+        for length in (_COMPARED_BYTES, 4 * MIB) if (size := _size(one)) else ():  # one line may list 1,000 objects
             _, found, rest = _read(one, size - length, length).rpartition(_LINE_START)
             if found:
                 return rest.partition(b'"')[0]
@@ -149,7 +168,10 @@ def _last_time(file: Path) -> bytes:
 
 
 def _is_start_of(file: Path, other: Path) -> bool:
-    """Request ids are random, so equal bytes at the end of `file` show that all are equal."""
+    """Return whether the content of `file` is a prefix of the content of `other`.
+
+    Only the last bytes of `file` are compared. That is enough, because the lines contain random request ids.
+    """
     start = max(0, (size := _size(file)) - _COMPARED_BYTES)
     return size <= _size(other) and _read(file, start, size - start) == _read(other, start, size - start)
 
@@ -164,7 +186,7 @@ def _catch_up(file: Path, latest: Path) -> _State:
             if same is not None:
                 own.replace(_numbered(file, same))
             elif _size(sources[-1]) and _last_time(own) < _read(sources[-1], len(_LINE_START)):
-                own.unlink()  # it is older than all files that are kept
+                own.unlink()  # the file is older than all files that the latest copy keeps
             else:
                 own.rename(f"{file}.other-{time.time_ns()}")
     for number, source in enumerate(sources):
@@ -188,8 +210,8 @@ def _append(file: Path, lines: bytes) -> None:
         written = os.write(fd, lines)
         size = os.fstat(fd).st_size
         if written < len(lines):
-            os.ftruncate(fd, size - written)  # half a line would spoil the next one
-            raise OSError(errno.ENOSPC, f"{file} took only {written} of {len(lines)} bytes")
+            os.ftruncate(fd, size - written)  # a partial line would corrupt the next line
+            raise OSError(errno.ENOSPC, f"only {written} of {len(lines)} bytes could be written to {file}")
         if size >= FILE_BYTES_MAX and file.exists() and os.path.samestat(file.stat(), os.fstat(fd)):
             for number in range(FILES - 1, 0, -1):
                 older = _numbered(file, number - 1)

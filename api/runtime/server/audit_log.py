@@ -1,10 +1,11 @@
-"""The audit log: one JSON line for each request that was refused for lack of permissions, or that may have changed
-something. With `audit.reads` every other request gets a line too, except for the polls of monitors and edges.
+"""The audit log, with one JSON line for each request that was denied access or may have changed something.
+
+If `audit.reads` is set, all other requests are logged too, except for the polling of monitoring tools and edges.
 
 Lines go to a file, and to a webhook if one is configured. Each destination has its own queue and task, so it delays
-neither a request nor the other destination. A failed post is repeated. Lines that do not fit a queue, that the file
-does not take or that the webhook rejects are dropped. The next line written to that destination has their number. No
-line contains a secret, a signature or a query string.
+neither requests nor the other destination. A failed POST is retried. A line is dropped if the queue is full, the file
+cannot be written, or the webhook rejects the line. The next line written to that destination contains the number of
+dropped lines. No line contains a secret, a signature or a query string.
 """
 
 import math
@@ -32,33 +33,39 @@ from cluster.tasks import move_on_after_running
 from cluster.text import plural, printable_json
 
 QUEUE_MAX = 10_000
-"""Lines that wait for one destination (some seconds of the busiest process). Allowed reads may fill half of
-the queue, so that they leave room for changes and refusals."""
+"""The maximum number of lines that are queued for one destination, which is a few seconds' worth for the busiest
+process.
+
+Permitted reads may fill only half of the queue, so that changes and denied requests still fit.
+"""
 
 QUEUED_OBJECTS_MAX = 50_000
-"""Objects in all queued lines of one destination (50 of the largest DeleteObjects, about 50 MiB with the
-longest keys).
+"""The maximum number of objects listed in all queued lines of one destination.
+
+This equals 50 of the largest DeleteObjects requests, or about 50 MiB with the longest keys.
 """
 
 NAME_CHARS_MAX = 1200
-"""Longer names are truncated. Every valid name fits: the ARN of an object has up to 1,101 characters."""
+"""The length at which names in the audit log are truncated. Every valid name fits, because an object's ARN has at most
+1,101 characters."""
 
 BATCH_S = 0.5
-"""How long lines are collected."""
+"""How long audit lines are collected before they are written as one batch."""
 
 COPY_S = 1.0
-"""How often a server looks for a folder that lacks earlier lines."""
+"""How often a server checks whether the copy of the audit log in one of its folders is missing lines."""
 
 WEBHOOK_S = 10.0
-"""How long the webhook may be silent during a post."""
+"""The idle timeout for a POST to the audit webhook."""
 
 RETRY = Backoff(0.5, 10.0)
 
 RETRY_AFTER_S_MAX = 60.0
-"""The longest pause that the webhook can ask for (the queue fills meanwhile)."""
+"""The longest Retry-After delay from the webhook that is honored. It is limited because the queue keeps filling during
+the delay."""
 
 LOSS_SHOWN_S = 3600.0
-"""How long the status shows lost lines at least, after the destination works again."""
+"""The minimum time for which the status keeps reporting lost audit lines after the destination has recovered."""
 
 _REJECTING = frozenset({400, 413, 422})
 _OF_EDGES = frozenset({"EdgeCall", "EdgePoll"})
@@ -71,7 +78,7 @@ _encode = msgspec.json.Encoder().encode
 
 
 class ObjectEntry(msgspec.Struct, omit_defaults=True):
-    """One object of a request that names several."""
+    """The audit entry for one object in a request that affects several objects."""
 
     key: str
     version_id: str = ""
@@ -80,10 +87,10 @@ class ObjectEntry(msgspec.Struct, omit_defaults=True):
 
 
 class Line(msgspec.Struct, omit_defaults=True):
-    """The line of one request.
+    """The audit log line for one request.
 
-    A line without `user` is of an anonymous request, or of one that failed to authenticate with `access_key`.
-    `decided_by` says what allowed or refused the request. `dropped` counts the lines that are missing before this one.
+    If `user` is empty, the request was anonymous, or failed to authenticate with `access_key`. `decided_by` says what
+    allowed or denied the request. `dropped` is the number of lines that were lost before this line.
     """
 
     time: str
@@ -104,8 +111,11 @@ class Line(msgspec.Struct, omit_defaults=True):
 
 
 class AuditLog:
-    """The audit log of one API process. `now` is the wall clock. Lines for the webhook wait in their queue until
-    `wait_resumed` returns. If `base` is the work folder of a server, each of its folders gets the file."""
+    """The audit log of one API process.
+
+    `now` returns the wall-clock time. Lines for the webhook stay queued until `wait_resumed` returns. If `base` is the
+    work folder of a server, the file is written to each of the server's folders.
+    """
 
     def __init__(
         self,
@@ -123,18 +133,18 @@ class AuditLog:
         if config.enabled:
             self._destinations.append(_Destination("file", self._files.append))
             if config.webhook:
-                # A post has its own event loop in the thread, so that the end of `run` does not abort it.
+                # Each POST runs in its own event loop in the thread, so that cancelling `run` does not abort the POST.
                 webhook = _Destination("webhook", lambda lines: trio.run(_post, config.webhook, lines), wait_resumed)
                 self._destinations.append(webhook)
         self.workers = [destination.state for destination in self._destinations]
 
     @property
     def is_settled(self) -> bool:
-        """Whether all lines are written, and the status has no loss to show."""
+        """Whether all lines have been written, and no lost lines remain to be reported in the status."""
         return all(destination.is_settled for destination in self._destinations)
 
     def note(self, request: Request, status: int, code: str) -> None:
-        """Queue the line of a request, if it needs one."""
+        """Queue the audit line for a finished request, if this kind of request is audited."""
         is_read = request.method in _READING or request.notes.operation in _OF_EDGES
         is_optional = is_read and status not in _REFUSED
         if not self._destinations or (is_optional and (not self._has_reads or request.notes.operation in _UNLOGGED)):
@@ -144,7 +154,8 @@ class AuditLog:
             destination.put_nowait(line, QUEUE_MAX // 2 if is_optional else QUEUE_MAX)
 
     async def run(self) -> None:
-        """Write until cancelled; what is queued then is still written."""
+        """Write queued lines until cancelled. Lines that are still queued at cancellation are written before this
+        returns."""
         async with trio.open_nursery() as nursery:
             for destination in self._destinations:
                 nursery.start_soon(destination.run)
@@ -157,8 +168,11 @@ class AuditLog:
 
 
 class _Destination:
-    """The file or the webhook, with its queue. `write` runs in a thread. It raises Unavailable to get the lines again,
-    Refused to get fewer at once, and OSError to drop them. It is not called before `wait` has returned."""
+    """A destination for audit lines (the file or the webhook), with its queue.
+
+    `write` runs in a thread, and is not called until `wait` has returned. `write` raises Unavailable to have the lines
+    retried, Refused to have them retried in smaller batches, and OSError to have them dropped.
+    """
 
     def __init__(
         self, name: str, write: Callable[[bytes], None], wait: Callable[[], Awaitable[None]] | None = None
@@ -172,9 +186,9 @@ class _Destination:
         self._queued_objects = 0
         self._dropped = 0  # lines dropped after the last line in the queue
         self._failed = 0  # lines of all failed writes since the last success
-        self._taken: list[Line] = []  # from the queue, and not written yet
+        self._taken: list[Line] = []  # lines removed from the queue but not written yet
         self._unconfirmed = 0
-        self._lines_max = QUEUE_MAX  # of one write
+        self._lines_max = QUEUE_MAX  # the maximum number of lines in one write
         self._is_failing = False
         self._lost, self._lost_at = 0, -math.inf
 
@@ -207,18 +221,25 @@ class _Destination:
                 await self._flush()
             if left := len(self._taken) + len(self._queue) + self._unconfirmed:
                 _log.warning(
-                    "audit_log_failed", destination=self._name, reason=f"the stop may lose {plural(left, 'line')}"
+                    "audit_log_failed",
+                    destination=self._name,
+                    reason=f"{plural(left, 'line')} of the audit log may be lost because the process is stopping",
                 )
 
     async def _flush(self) -> float:
-        """Write all lines. Returns the pause before the next attempt, or 0 if none is needed."""
+        """Write all queued lines. Return the delay before a retry, or 0 if no retry is needed."""
         try:
             await self._write_taken()
             self._taken, self._queue = self._queue, []
             self._queued_objects, self._queued = 0, trio.Event()
             await self._write_taken()
         except Unavailable as error:
-            self._note_failure("lines are lost, as the queue is full" if self._dropped else "lines wait", error)
+            self._note_failure(
+                "audit lines are lost because the queue is full"
+                if self._dropped
+                else "audit lines are queued for a retry",
+                error,
+            )
             return max(RETRY.after(self.state.failures), min(error.retry_after_s or 0, RETRY_AFTER_S_MAX))
         return 0
 
@@ -229,7 +250,7 @@ class _Destination:
             lines = b"".join(printable_json(_encode(line)) + b"\n" for line in counted)
             try:
                 await trio.to_thread.run_sync(self._write, lines, abandon_on_cancel=True)
-            except trio.Cancelled:  # the write goes on, so a second one could double the lines
+            except trio.Cancelled:  # the thread keeps writing, so a retry could duplicate the lines
                 self._unconfirmed += len(batch)
                 raise
             except Unavailable:
@@ -241,8 +262,8 @@ class _Destination:
                     continue
                 self._failed = sum(1 + line.dropped for line in counted)
                 self._note_loss(len(batch))
-                self._note_failure("lines are lost", error)
-                if self._taken:  # the webhook may reject every line
+                self._note_failure("audit lines are lost", error)
+                if self._taken:  # pause between batches, because the webhook may reject every line
                     await trio.sleep(BATCH_S)
             else:
                 self._note_success()
@@ -251,7 +272,7 @@ class _Destination:
         self._lost, self._lost_at = self._lost + count, trio.current_time()
 
     def _note_failure(self, effect: str, error: Exception) -> None:
-        """A failure is logged once until the next success."""
+        """Record a failed write for the status. Only the first failure after a success is logged."""
         if not self._is_failing:
             _log.warning("audit_log_failed", destination=self._name, reason=str(error))
         self._is_failing = True
@@ -262,20 +283,28 @@ class _Destination:
         self._lines_max = min(self._lines_max + self._lines_max // 4 + 1, QUEUE_MAX)
         self.state.note_success()
         if trio.current_time() < self._lost_at + LOSS_SHOWN_S:
-            self.state.note_error(f"it works again, but has lost {plural(self._lost, 'line')}; see the field `dropped`")
+            self.state.note_error(
+                f"the audit log works again, but has lost {plural(self._lost, 'line')}; "
+                "the field `dropped` marks the gaps"
+            )
 
 
 def _after_dropped(line: Line, count: int) -> Line:
-    """The line with `count` added to `dropped`. Makes a copy, because the destinations share a line."""
+    """Return the line with `count` added to its `dropped` field. Makes a copy, because all destinations share the
+    original line."""
     return msgspec.structs.replace(line, dropped=line.dropped + count) if count else line
 
 
 async def _post(webhook: str, lines: bytes) -> None:
-    """Raises Refused if the body is at fault, or else Unavailable. No error has the password or the path."""
+    """POST audit lines to the webhook.
+
+    Raises Refused if the webhook rejects the body, and Unavailable for any other failure. Errors never contain the
+    URL's password or path.
+    """
     headers = {"content-type": "application/x-ndjson"}
     if (url := urlsplit(webhook)).username == AUDIT_TOKEN_USER:
         headers["authorization"] = unquote(url.password or "")
-    remedy = "repair the webhook, or correct the setting audit.webhook"
+    remedy = "fix the webhook, or correct the setting audit.webhook"
     try:
         async with Service(WEBHOOK_S, uses_proxy=True) as service:
             status, fields, _ = await service.exchange(webhook.rstrip(), headers, lines, reads_body=False)
@@ -283,13 +312,13 @@ async def _post(webhook: str, lines: bytes) -> None:
         raise Unavailable("TargetFailed", f"{error}; {remedy}") from None
     if not 200 <= status < 300:
         kind, pause_s = Refused if status in _REJECTING else Unavailable, retry_after_s(fields.get("retry-after", ""))
-        raise kind("TargetFailed", f"the response has status {status}; {remedy}", retry_after_s=pause_s)
+        raise kind("TargetFailed", f"the webhook responded with status {status}; {remedy}", retry_after_s=pause_s)
 
 
 def _line(request: Request, notes: Notes, status: int, code: str, now: float) -> Line:
     decided_by = str(notes.decision or "")
     if status in _REFUSED and not decided_by.startswith("denied"):
-        decided_by = f"denied: {code}"  # not the message, which may quote a token
+        decided_by = f"denied: {code}"  # uses the code, because the error message may quote a token
     objects = tuple(
         ObjectEntry(each.key[:NAME_CHARS_MAX], each.version_id[:NAME_CHARS_MAX], each.code, each.decided_by)
         for each in notes.objects or ()

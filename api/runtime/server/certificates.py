@@ -12,17 +12,19 @@ _log = get_logger("http")
 
 
 class Certificate:
-    """A certificate and its key in files. Open connections keep the certificate they began with.
+    """A TLS certificate and key that are reloaded from their files. Open connections keep the certificate that they
+    started with.
 
-    Each handshake checks the files. While certificate and key do not match, because only one was replaced so far, the
-    previous pair stays in use. Raises Refused (BadKeys) if the first pair is unusable.
+    Each handshake checks whether the files have changed. The previous pair stays in use while the certificate and the
+    key do not match, which happens when only one file has been replaced so far. The constructor raises Refused
+    (BadKeys) if the initial pair is invalid.
     """
 
     def __init__(self, certificate: str, key: str, *, is_main: bool = True) -> None:
         self._files = certificate, key
         self._seen = self._versions()
         self.context = self._context = tls_context(certificate, key)
-        """The context for listeners. Its callback gives each connection the newest certificate."""
+        """The TLS context for listeners. Its SNI callback switches each connection to the latest certificate."""
         self.context.sni_callback = self._choose
         self._by_name = _in_subfolders(Path(certificate)) if is_main else {}
 
@@ -47,11 +49,14 @@ class Certificate:
 
 
 def _in_subfolders(main: Path) -> dict[str, Certificate]:
-    """MinIO's folder of certificates has a subfolder for each additional pair. Returns these pairs by their DNS
-    names."""
+    """Return the additional certificates in the subdirectories next to the main certificate, by DNS name.
+
+    This is the layout of MinIO's certificate directory, which has one subdirectory for each additional certificate and
+    key.
+    """
     found: dict[str, Certificate] = {}
     for file in sorted(main.parent.glob("[!.]*/public.crt")) if main.name == "public.crt" else ():
-        from cryptography import x509  # each API process would keep it in memory
+        from cryptography import x509  # imported late to save memory in every API process
 
         if os.path.exists(key := file.with_name("private.key")):
             try:

@@ -1,13 +1,14 @@
-"""Serves one HTTP/1.1 connection to an application, in one task and without queues.
+"""Serves one HTTP/1.1 connection for an application, in a single task and without queues.
 
-The application runs in the connection's task, pulls the body from the socket and pushes the response into it, so no
-buffer in between can grow. `100 Continue` is sent when the application first reads the body, and so after
-authentication and conditions. For an empty body, `100 Continue` is sent just before the response, because otherwise
-botocore 1.29 (Debian 12) misreads its next response. A response that is sent before the body was read closes the
-connection.
+The application runs in the connection's task. It reads the request body from the socket and writes the response to the
+socket, so no intermediate buffer can grow. `100 Continue` is sent when the application first reads the body, which is
+after authentication and the check of conditions. For an empty body, `100 Continue` is sent just before the response,
+because otherwise botocore 1.29 (Debian 12) misreads its next response. If a response is sent before the body has been
+read, the connection is closed.
 
-A busy process serves requests without a body in batches: it reads all, handles all, and then responds to all. The
-kernel and the clients then displace Python from the CPU's caches less often, which saves a sixth of the time.
+A busy process serves requests without a body in batches: it reads all of them, then handles all of them, and then sends
+all responses. The kernel and the clients then evict Python from the CPU caches less often, which saves a sixth of the
+time.
 """
 
 import math
@@ -48,19 +49,23 @@ from cluster.ports import plain_address
 from cluster.rpc.streams import TlsConnection
 
 _JOIN_BYTES_MAX = 72 * 1024
-"""Head and body up to this size are sent together: a system call costs more than the copy."""
+"""The maximum combined size at which a response's head and body are joined into one send. Up to this size, a second
+system call costs more than the copy."""
 
 _READS_IN_A_ROW = 4
-"""A body is read up to this many times before the task waits again. A wait costs as much as a read (measured)."""
+"""The maximum number of consecutive reads of a body before the task yields to the event loop. Yielding costs as much as
+one read (measured)."""
 
 _HEAD_READ_BYTES = 32 * 1024
-"""Size of a read while waiting for a head: enough for the head and a small body."""
+"""The size of a socket read while waiting for a request head. It is enough for the head and a small body."""
 
 _BATCH_MIN = 6
-"""With fewer connections, batches are too small to pay for their additional passes of the event loop."""
+"""The minimum number of open connections at which requests are batched. Smaller batches do not make up for their
+additional rounds of the event loop."""
 
 _STEP_S = 0.0003
-"""A process that has waited in between needs longer from one connection to the request of the next."""
+"""The longest gap between serving two connections at which the process counts as busy. A longer gap means that the
+process was waiting for input."""
 
 _CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
 _BODILESS = frozenset({204, 304})
@@ -86,7 +91,7 @@ class Connection:
         self.now: Callable[[], float] = trio.lowlevel.current_clock().current_time
         self.stopping = stopping
         self.buffer = bytearray()
-        """Bytes that were read and not consumed."""
+        """The bytes that were read from the socket but not yet consumed."""
         self._scope = trio.CancelScope()
         self._idle = False
         self._had_request = self._is_reused = False
@@ -95,14 +100,17 @@ class Connection:
         self.client = self.server = ("", 0)
         self.scheme = "https" if isinstance(stream, TlsConnection) else "http"
         self.tls_version = ""
-        self.caller = ""  # of its last request
+        self.caller = ""  # the caller that sent the most recent request on this connection
 
     async def run(self) -> None:
-        """Serve the connection until it is to be closed. Raises CLIENT_ERRORS, and the errors of the application."""
+        """Serve requests until the connection should be closed.
+
+        Raises one of CLIENT_ERRORS if the connection fails, and passes on the errors of the application.
+        """
         stream = self._stream
         try:
             self.client, self.server = map(plain_address, (stream.socket.getpeername(), stream.socket.getsockname()))
-        except OSError:  # closed before it was served
+        except OSError:  # the client closed the connection before it was served
             return
         address = self.sender.address = self.client[0]
         full = self.connections.refusal(address)
@@ -118,7 +126,8 @@ class Connection:
                     self.tls_version = stream.tls_version
                 while await self._one_request():
                     self._is_reused = True
-                # close_notify proves a complete response; after errors the client must notice the truncation
+                # Send close_notify only after a complete response. After an error, its absence tells the client that
+                # the response is truncated.
                 if self.tls_version:
                     with trio.move_on_after(LINGER_S):
                         await stream.send_end()
@@ -136,14 +145,18 @@ class Connection:
         self._scope.cancel()
 
     def shed(self) -> bool:
-        """Count this connection as a surplus one that closes, unless its client has sent an additional request.
-        A new connection may be about to close anyway, so it counts only if all must close."""
+        """Return whether to close this connection to shed load, and if so, subtract it from `Connections.surplus`.
+
+        A connection is kept if its client has already sent another request. A new connection may be about to close
+        anyway, so it is only shed if all connections must close.
+        """
         is_shed = (self._is_reused or self.connections.surplus == math.inf) and not self._has_input()
         self.connections.surplus -= is_shed
         return is_shed
 
     def _follows_another(self) -> bool:
-        """Note a step of this connection, and return whether the process has come straight from another one."""
+        """Record activity on this connection, and return whether the process served another connection immediately
+        before."""
         (client, at), now = self.connections.last_step, self.now()
         self.connections.last_step = self.client, now
         return client != self.client and now < at + _STEP_S
@@ -174,20 +187,23 @@ class Connection:
             return False  # the application failed: closing shows the client that the response is incomplete
         if not exchange.close:
             return not self.stopping.is_set()
-        # Closing with unread bytes would reset the connection, and the response could be lost (RFC 9112 9.6).
-        # A client that has asked for the close sends no additional request.
+        # Closing with unread bytes would reset the connection, and the response could be lost (RFC 9112 9.6). A client
+        # that requested the close sends no more requests.
         if not exchange.body_read or (self.scheme == "http" and (head.keep_alive or self._has_input())):
             await lingering_close(self._stream)
         return False
 
     async def _head(self) -> Head | None:
-        """The head of the next request; None if the connection ends or times out. Raises Refused."""
+        """Read and parse the head of the next request. Return None if the connection closes or times out.
+
+        Raises Refused if the head is malformed or too large.
+        """
         buffer, searched = self.buffer, 0
         # Yield to other tasks: pipelined requests might otherwise run one after another without ever waiting.
         if buffer:
             await trio.lowlevel.checkpoint()
         idle_until = self.now() + self.limits.keep_alive_s
-        at_once = not self._had_request  # the first request has mostly arrived when the connection is accepted
+        at_once = not self._had_request  # the first request has usually arrived by the time the connection is accepted
         while True:
             if buffer.startswith(b"\r"):
                 drop_empty_lines(buffer)
@@ -196,7 +212,8 @@ class Connection:
                 if end >= 0:
                     self.overdue_at = math.inf
                     head = parse_head(bytes(buffer[:end]), self.limits)
-                    del buffer[: end + 4]  # only after parsing: a refusal needs the head to choose its dialect
+                    # Only after parsing, because an error response needs the head to choose its format.
+                    del buffer[: end + 4]
                     self._had_request = True
                     if self._scope.deadline != math.inf:
                         self._scope.deadline = math.inf
@@ -218,8 +235,11 @@ class Connection:
             buffer += data
 
     async def read_more(self, announced: int, until: float) -> bytes:
-        """The next bytes from the socket; b"" at the end. The client has `announced` at least this many more. A fast
-        client is read several times before other tasks run. Raises TooSlowError at `until`."""
+        """Return the next bytes from the socket, or b"" if the client has closed the connection.
+
+        `announced` is the minimum number of bytes that the client still has to send. A fast client is read several
+        times before other tasks run. Raises TooSlowError if nothing has arrived by the time `until`.
+        """
         stream = self._stream
         if not (self._reads_left and (data := stream.receive_some_nowait(stream.read_bytes))):
             self._reads_left = _READS_IN_A_ROW
@@ -233,7 +253,7 @@ class Connection:
 
 
 class _Exchange:
-    """One request and its response on a connection; see `Exchange`."""
+    """One request and its response on a connection. Implements `Exchange`."""
 
     _response_head: bytes | None = None
     _response_left: int | None = None
@@ -315,7 +335,8 @@ class _Exchange:
         buffer = self._connection.buffer
         while True:
             data = chunked.take(buffer)
-            # Each additional piece would cost a timer, and SDKs send even a small body in several chunks.
+            # Merge small chunks: each additional piece would cost a timer, and SDKs send even a small body in several
+            # chunks.
             while buffer and len(data) + len(buffer) <= _HEAD_READ_BYTES and (more := chunked.take(buffer)):
                 data += more
             self.body_read = chunked.done
@@ -324,13 +345,13 @@ class _Exchange:
             more = await self._connection.read_more(chunked.left, until)
             if not more:
                 return None
-            if len(more) < chunked.left:  # the buffer is empty then, and would only add copies
+            if len(more) < chunked.left:  # skips the buffer, which is empty and would only add copies
                 chunked.left -= len(more)
                 return more
             buffer += more
 
     def start(self, status: int, headers: Headers, length: int | None) -> None:
-        assert self._response_head is None, "a response has one head"
+        assert self._response_head is None, "the response has already been started"
         self._bodiless = self.method == "HEAD" or status in _BODILESS
         left = self._response_left = 0 if self._bodiless else length
         self._in_chunks = left is None and self._minor > 0  # in HTTP/1.0 closing the connection ends the body
@@ -346,13 +367,13 @@ class _Exchange:
 
     async def send_late(self, headers: Headers) -> None:
         head, self._response_head = self._response_head, b"\r\n"
-        assert head is not None, "a response begins with its head"
+        assert head is not None, "start() must be called before late headers are sent"
         await self._connection.sender.send(head.removesuffix(b"\r\n") + header_lines(headers))
 
     async def send(self, data: Buffer, *, more: bool, take_back: TakeBack | None = None) -> int:
         head, self._response_head = self._response_head, b""
-        assert head is not None, "a response begins with its head"
-        assert not self.ended, "a response ends once"
+        assert head is not None, "start() must be called before the response body is sent"
+        assert not self.ended, "the response is already complete"
         sender, suffix, unsent = self._connection.sender, b"", 0
         if self._bodiless:
             data = b""
@@ -362,7 +383,7 @@ class _Exchange:
         elif self._in_chunks and data:
             head, suffix = head + chunk_line(len(data)), b"\r\n"
         if len(head) + len(data) > _JOIN_BYTES_MAX:
-            # After the size of a chunk all of its data must follow.
+            # A chunk cannot be taken back, because all of its data must follow its size line.
             unsent = await sender.send(head, data, None if suffix else take_back)
             if self._response_left is not None:
                 self._response_left += unsent

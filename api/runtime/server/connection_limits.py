@@ -1,10 +1,10 @@
-"""Limits on client connections: caps, timeouts, and stalled clients.
+"""Limits client connections: their number, their timeouts, and the resources of stalled clients.
 
-A client stalls when it reads nothing for STALL_S, as a proxy with full buffers, a paused download or a paused player
-does. A stall may last for hours, so a stalled connection must not hold resources that others need. Its buffers are
-released, and it does not count as a request in progress. When a limit is exceeded or a new client needs room, the
-connection that has stalled longest is closed first. `api.runtime.admission.request_slots` limits the concurrent
-requests.
+A client is stalled when it has read nothing for STALL_S. Examples are a proxy with full buffers, a paused download and
+a paused media player. A stall may last for hours, so a stalled connection must not hold resources that others need. Its
+buffers are released, and it does not count as a request in progress. When a limit is exceeded or a new client needs a
+connection, the connection that has been stalled longest is closed first. `api.runtime.admission.request_slots` limits
+the concurrent requests.
 """
 
 import os
@@ -34,37 +34,37 @@ from cluster.rpc import streams
 _log = get_logger("http")
 
 READ_BYTES = 256 * KIB
-"""Size of one read from a socket, and so of the pieces of a body."""
+"""The size of one socket read, which is also the maximum size of a piece of a request body."""
 
 HEAD_S = 5.5
-"""A request head must be complete this long after its first byte."""
+"""The time within which a request head must be complete, counted from its first byte."""
 
 FIRST_S = 1.0
-"""When the server stops, a connected client has this long to begin its first request."""
+"""How long a newly connected client has to begin its first request while the server is stopping."""
 
 HANDSHAKE_S = 10.0
 
 LINGER_S = 2.0
-"""How long the rest of an unread body is discarded before the connection closes, so that the response arrives."""
+"""How long the server discards the rest of an unread request body before closing the connection, so that the client
+receives the response."""
 
 STALL_S = 1.0
-"""A client that reads nothing for this long is stalled (well below the 5 s that other requests wait for
-memory).
-"""
+"""How long a client may read nothing before it counts as stalled. This is well below the 5 s that other requests wait
+for memory."""
 
 _WATCH_S = 0.5
-"""Interval of the check for overdue and stalled connections."""
+"""The interval between checks for timed-out and stalled connections."""
 
 type Stream = streams.Connection
 type ErrorResponse = Callable[[TrilithError, str, HTTPScope], Response]
-"""Returns the response to an error, in the dialect of the request.
+"""A function that returns the response for an error, in the format of the request's protocol.
 
-The scope may be as incomplete as one from `http1.outline`.
+The scope may be incomplete, like a scope from `http1.outline`.
 """
 
 
 CLIENT_ERRORS = (OSError, trio.BrokenResourceError, trio.TooSlowError)
-"""A client can cause these on its connection. They leave no state behind, and are not logged."""
+"""The errors that a client can cause on its own connection. They leave no state behind, and are not logged."""
 
 
 class ClientGone(OSError):
@@ -72,7 +72,8 @@ class ClientGone(OSError):
 
 
 class Closable(Protocol):
-    """An open connection. `overdue_at` is when it times out (trio's clock, infinity while a request runs)."""
+    """An open connection that the server can close. `overdue_at` is its timeout on trio's clock, or infinity while a
+    request is running."""
 
     overdue_at: float
 
@@ -84,34 +85,36 @@ class Closable(Protocol):
 
 
 class Sending(Protocol):
-    """The sending side of a connection. `address` is the client's."""
+    """The sending side of a connection. `address` is the client's IP address."""
 
     address: str
 
     def give_back(self) -> int:
-        """Release borrowed buffers, because the client has stalled. Returns roughly how much memory stays in use."""
+        """Release borrowed buffers because the client has stalled. Return the approximate number of bytes of memory
+        that stay in use."""
 
     def drop(self) -> None:
         """Reset the connection, and discard what is in its socket's buffer."""
 
 
 class Stalls:
-    """Tracks sends that wait for their clients, and which of these have stalled."""
+    """Tracks the sends that are waiting for their clients to read, and detects which clients have stalled."""
 
     def __init__(self, limits: Limits) -> None:
         self._limits = limits
-        self._waiting: dict[Sending, float] = {}  # start of the wait (trio's clock); both dicts have the oldest first
-        self._stalled: dict[Sending, int] = {}  # memory that each holds
+        # When each wait began, on trio's clock; both dicts are ordered oldest first.
+        self._waiting: dict[Sending, float] = {}
+        self._stalled: dict[Sending, int] = {}  # the bytes of memory that each stalled send holds
 
     def __len__(self) -> int:
         return len(self._stalled)
 
     def begin(self, sending: Sending) -> None:
-        """A send starts to wait for its client."""
+        """Record that a send has started to wait for its client."""
         self._waiting[sending] = trio.current_time()
 
     def end(self, sending: Sending) -> None:
-        """The wait is over."""
+        """Record that a send has stopped waiting for its client."""
         del self._waiting[sending]
         self._stalled.pop(sending, None)
 
@@ -131,7 +134,8 @@ class Stalls:
             self.close_oldest("stalled_bytes_max")
 
     def close_oldest(self, limit: str, address: str | None = None) -> bool:
-        """Close the connection (of `address`, if given) that has stalled longest. False if there is none."""
+        """Close the connection that has been stalled longest, optionally only among those from `address`. Return False
+        if there is none."""
         for sending in self._stalled:
             if address in (None, sending.address):
                 self._drop(sending, limit)
@@ -163,27 +167,35 @@ class Connections:
         self.open: set[Closable] = set()
         self._addresses: Counter[str] = Counter()
         self._callers: Counter[str] = Counter()
-        self.refused: Counter[str] = Counter()  # requests, by error code
-        self.last_step = ("", 0), 0.0  # the client and the time of the last start or end of a request
-        # The rest is for `api.operator.extras`.
+        self.refused: Counter[str] = Counter()  # the number of refused requests, by error code
+        self.last_step = ("", 0), 0.0  # the client and the time of the latest start or completion of a request
+        # The remaining attributes are for `api.operator.extras`.
         self.checked = trio.lowlevel.ParkingLot()
-        """Wakes its tasks after each check of several connections."""
+        """Tasks that wait here are woken after each periodic check at which more than one connection is open."""
         self.pass_on: Callable[[list[Arrival], bool], list[Arrival]] | None = None
-        """Gets new connections, and whether they came to the public port. Returns the connections to serve here."""
+        """A callback that may pass new connections to extra processes.
+
+        It receives the connections and whether they arrived at the public port, and returns the connections that this
+        process should serve.
+        """
         self.surplus: float = 0
-        """This many connections close after their next response."""
+        """The number of connections to close after their next response, to shed load."""
         self.waiting: Callable[[], int] = self.stalls.__len__
-        """The number of requests that only wait, for their client or for a change."""
+        """Returns the number of requests that are only waiting, either for a stalled client or in a long poll."""
 
     def active(self) -> int:
-        """The number of connections that have a request which does not only wait, or have just had one."""
+        """Return the number of busy connections, which have a request in progress or have just finished one.
+
+        Requests that are only waiting, for a stalled client or in a long poll, do not count.
+        """
         recent = trio.current_time() + self.limits.keep_alive_s - _WATCH_S
         return max(0, sum(connection.overdue_at > recent for connection in self.open) - self.waiting())
 
     def refusal(self, address: str) -> TrilithError | None:
-        """The error if a new connection from this address would exceed a cap, or None.
+        """Return the error to send if a new connection from this address would exceed a limit, or None if it may be
+        accepted.
 
-        A stalled connection is closed to make room.
+        If possible, a stalled connection is closed to stay within the limit.
         """
         limits, stalls = self.limits, self.stalls
         name = "connections_max"
@@ -195,9 +207,10 @@ class Connections:
         return None
 
     def refuse(self, error: TrilithError, request_id: str, client: str, head: bytes = b"") -> bytes:
-        """The whole response to a request that is refused before it reaches the application.
+        """Count and log a request that is refused before it reaches the application, and return the complete response
+        as bytes.
 
-        `head` has the bytes that were received.
+        `head` is the part of the request that was received.
         """
         self.refused[error.code] += 1
         scope = outline(head)
@@ -219,7 +232,8 @@ class Connections:
             del self._addresses[address]
 
     def claim(self, caller: str, address: str) -> TrilithError | None:
-        """Count an open connection for a caller, or return the error if that would exceed the caller's share of a cap.
+        """Count an open connection towards a caller's share of the connection limits. Return an error instead if the
+        share is exhausted.
 
         Stalled connections count as free, because a new connection closes one of them.
         """
@@ -234,7 +248,7 @@ class Connections:
         return None
 
     def unclaim(self, caller: str) -> None:
-        """Undo `claim`. Does nothing for the empty name."""
+        """Stop counting a connection towards a caller's share. Does nothing if `caller` is empty."""
         if left := self._callers.pop(caller, 1) - 1:
             self._callers[caller] = left
 
@@ -268,7 +282,9 @@ async def send_all(stream: Stream, data: bytes | memoryview, idle_s: float) -> N
             with trio.fail_after(idle_s):
                 view = view[await stream.send_some(view) :]
     except (trio.BrokenResourceError, trio.TooSlowError) as error:
-        raise ClientGone(f"the client is gone or does not read: {str(error) or type(error).__name__}") from error
+        raise ClientGone(
+            f"the client has disconnected or stopped reading: {str(error) or type(error).__name__}"
+        ) from error
 
 
 async def lingering_close(stream: Stream) -> None:
@@ -294,11 +310,19 @@ async def reject_connection(stream: Stream, answer: bytes) -> None:
 
 
 def _over(limit: str, value: int) -> TrilithError:
-    return Unavailable("SlowDown", f"{limit} is {value}; try again", limit={limit: value}, retry_after_s=1)
+    return Unavailable(
+        "SlowDown",
+        f"the server has too many connections (the limit {limit} is {value}); try again",
+        limit={limit: value},
+        retry_after_s=1,
+    )
 
 
 def tls_context(certificate: str, key: str) -> ssl.SSLContext:
-    """TLS for clients: 1.2 and newer, HTTP/1.1 only. Raises Refused (BadKeys)."""
+    """Return the server's TLS context, which allows TLS 1.2 or later and only HTTP/1.1.
+
+    Raises Refused (BadKeys) if the certificate or the key cannot be loaded.
+    """
     context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     context.options |= ssl.OP_NO_RENEGOTIATION  # a send must never wait for a read
@@ -306,7 +330,7 @@ def tls_context(certificate: str, key: str) -> ssl.SSLContext:
     try:
         context.load_cert_chain(
             certificate, key or None, password=os.environ.get(KEY_PASSWORD_VARIABLE, "")
-        )  # no prompt
+        )  # an empty password keeps OpenSSL from prompting
     except (OSError, ssl.SSLError) as error:
         raise Refused("BadKeys", f"tls_cert {certificate} and tls_key {key} cannot be used: {error}") from error
     return context

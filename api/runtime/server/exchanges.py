@@ -1,6 +1,7 @@
-"""One request and its response, as a server offers them to `api.runtime.server.port`.
+"""Defines the interface through which an HTTP server passes a request and its response to `api.runtime.server.port`.
 
-`api.runtime.server.connection` has an exchange of its own. Hypercorn and Quart speak ASGI, which is translated here.
+`api.runtime.server.connection` implements the interface directly. Hypercorn and Quart use ASGI, which this module
+adapts.
 """
 
 from collections.abc import Awaitable, Callable, Iterable
@@ -13,15 +14,16 @@ from api.runtime.http.messages import Buffer, Headers
 from api.runtime.server.sending import TakeBack
 
 TLS_VERSION = "trilith.tls_version"
-"""ASGI extension: the version of the connection's TLS, such as `1.3`."""
+"""The name of the ASGI extension that contains the connection's TLS version, such as `1.3`."""
 
 
 class Exchange(Protocol):
-    """`path` and `query` are raw, the names of `headers` are in lower case, and `peer` is the address of the socket.
+    """One HTTP request and its response, as provided by an HTTP server.
 
-    `body_read` says whether all of the request's body was received, and `has_late_headers` whether the server can send
-    a head in pieces. `now` reads trio's clock, and may be faster than `trio.current_time`. If the request
-    `is_batched`, the other requests of its batch should be handled before it gets its response.
+    `path` and `query` are not percent-decoded, header names are lowercase, and `peer` is the remote address of the
+    socket. `body_read` says whether the entire request body has been received. `has_late_headers` says whether the
+    server can send a response head incrementally. `now` reads trio's clock, and may be faster than `trio.current_time`.
+    If `is_batched` is true, the other requests in the batch should be handled before this response is sent.
     """
 
     method: str
@@ -38,32 +40,43 @@ class Exchange(Protocol):
 
     @property
     def scope(self) -> HTTPScope:
-        """The head of the request in the terms of ASGI."""
+        """The request's head as an ASGI scope."""
 
     def claim(self, caller: str) -> None:
-        """Count the connection for a caller. Raises Unavailable (SlowDown) if the caller has too many connections, and
-        then closes this one after the response."""
+        """Count the connection towards a caller's share of the connection limits.
+
+        Raises Unavailable (SlowDown) if the caller has too many connections. The connection is then closed after the
+        response.
+        """
 
     async def receive(self, until: float) -> bytes | None:
-        """The next piece of a body that is not read yet; it may be empty. None if the client is gone. Raises
-        TooSlowError if no piece has come by `until`."""
+        """Return the next piece of the request body, which may be empty, or None if the client has disconnected.
+
+        Must only be called while part of the body is unread. Raises TooSlowError if nothing has arrived by the time
+        `until`.
+        """
 
     def start(self, status: int, headers: Headers, length: int | None) -> None:
-        """Set the head of the response, which the next call sends. `length` is its Content-Length, if it has one."""
+        """Set the status and the headers of the response, which are sent with the next send. `length` is the
+        Content-Length, or None."""
 
     async def send_late(self, headers: Headers) -> None:
-        """Send the head so far with additional headers, and leave it open. Raises ClientGone."""
+        """Send the response head so far with additional headers, but without the blank line that completes the head.
+
+        Raises ClientGone if the client has disconnected.
+        """
 
     async def send(self, data: Buffer, *, more: bool, take_back: TakeBack | None = None) -> int:
-        """Send a piece of the response's body. Raises ClientGone.
+        """Send a piece of the response body, and return the number of bytes that were handed back unsent (usually 0).
 
-        If the client stalls, the server may call `take_back` with the number of unsent bytes, and does not use those
-        bytes afterwards. It returns that number once the client reads again, and otherwise 0.
+        If the client stalls, the server may call `take_back` with the number of unsent bytes, and stops using those
+        bytes. The call then returns that number when the client resumes reading. Raises ClientGone if the client has
+        disconnected.
         """
 
 
 class AsgiExchange:
-    """The exchange of an ASGI server."""
+    """Implements `Exchange` on top of an ASGI server."""
 
     has_late_headers = is_batched = False
 
@@ -76,14 +89,14 @@ class AsgiExchange:
         self.body_read = False
         self.now: Callable[[], float] = trio.current_time
         self._receive = receive
-        self._send: Callable[[Any], Awaitable[None]] = send  # a body may be any buffer
+        self._send: Callable[[Any], Awaitable[None]] = send  # typed as Any, because a body may be any buffer
         self._start: dict[str, object] | None = None
 
     def claim(self, caller: str) -> None:
-        """Does nothing, because ASGI does not show connections."""
+        """Do nothing, because ASGI does not expose connections."""
 
     async def receive(self, until: float) -> bytes | None:
-        """See `Exchange`."""
+        """Return the next piece of the request body, or None if the client has disconnected."""
         with trio.fail_at(until):
             message = await self._receive()
         if message["type"] != "http.request":
@@ -92,18 +105,18 @@ class AsgiExchange:
         return message["body"]
 
     def start(self, status: int, headers: Headers, length: int | None) -> None:
-        """See `Exchange`."""
+        """Set the status and the headers of the response, which are sent with the first piece of the body."""
         fields = [(name.encode(), value.encode()) for name, value in headers]
         if length is not None:
             fields.append((b"content-length", b"%d" % length))
         self._start = {"type": "http.response.start", "status": status, "headers": fields}
 
     async def send_late(self, headers: Headers) -> None:
-        """Must not be called."""
-        raise AssertionError(f"ASGI cannot send {len(headers)} headers late")
+        """Raise AssertionError, because ASGI cannot send a response head incrementally."""
+        raise AssertionError(f"ASGI cannot send {len(headers)} additional headers after the response has started")
 
     async def send(self, data: Buffer, *, more: bool, take_back: TakeBack | None = None) -> int:
-        """See `Exchange`. Nothing is taken back."""
+        """Send a piece of the response body, and return 0, because ASGI never hands back unsent bytes."""
         del take_back
         if (start := self._start) is not None:
             self._start = None
@@ -113,7 +126,7 @@ class AsgiExchange:
 
 
 def asgi_send(exchange: Exchange) -> Callable[[Any], Awaitable[None]]:
-    """The `send` with which an ASGI application responds in an exchange."""
+    """Return an ASGI `send` function that writes the application's response to an exchange."""
 
     async def send(message: Any) -> None:
         if message["type"] == "http.response.body":

@@ -13,27 +13,30 @@ from api.runtime.http.messages import Handler, Request, Response
 from api.runtime.http.networks import network_of
 
 CODES = frozenset({"InvalidAccessKeyId", "InvalidClientTokenId", "InvalidCredentials", "SignatureDoesNotMatch"})
-"""Errors of a request whose key or signature is wrong."""
+"""The error codes that indicate a wrong access key or signature."""
 
 FREE = 10
-"""Failures that are not delayed, because programs with an outdated key retry their requests."""
+"""The number of failed logins from an address that are not delayed, because applications with an outdated key retry
+their requests."""
 
 HALF_LIFE_S = 60.0
 """Half-life of an address's count of failures."""
 
 ADDRESSES_MAX = 10_000
-"""Addresses that are remembered; the one whose last failure is oldest is forgotten first."""
+"""The maximum number of tracked addresses. The address whose last failure is oldest is evicted first."""
 
 WAITING_MAX = 100
-"""Responses that may be delayed at the same time, because each holds a connection. Additional ones are not delayed."""
+"""The maximum number of responses that are delayed concurrently, because each delay holds a connection. Additional
+responses are sent immediately."""
 
 
 class FailedLogins:
-    """Counts the failures of each address."""
+    """Counts the failed logins of each client address, and delays the responses to repeated failures."""
 
     def __init__(self, delay_s_max: float) -> None:
         self._delay_s_max = delay_s_max
-        self._counts: OrderedDict[str, tuple[float, float]] = OrderedDict()  # count, and the time of the last failure
+        # By address: the failure count and the time of the last failure.
+        self._counts: OrderedDict[str, tuple[float, float]] = OrderedDict()
         self._waiting = 0
 
     def slowed(self, handler: Handler) -> Handler:
@@ -52,7 +55,7 @@ class FailedLogins:
         return handle
 
     def failed(self, client: str, now: float) -> float:
-        """Count a failure. Returns how many seconds the response waits."""
+        """Count a failed login, and return how many seconds to delay the response."""
         address = network_of(client)
         count, at = self._counts.pop(address, (0.0, now))
         count = count * exp2((at - now) / HALF_LIFE_S) + 1

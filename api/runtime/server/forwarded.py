@@ -1,11 +1,13 @@
-"""The address of a client behind a proxy, and whether it used TLS.
+"""Determines the address of a client behind a proxy, and whether the client used TLS.
 
-* The headers of a proxy name the client only if the connection comes from a configured proxy (`s3.trusted_proxies`):
-  anybody else could choose the address that policies and logs see.
-* Each proxy appends the address that it was called from, so the client is the last address that is not a proxy's.
-* The other addresses in these headers are **claimed**. They can take permissions away, and never give any. Otherwise a
-  proxy that nobody has configured would lend its own address to the whole world.
-* What a public address claims is ignored, as in Amazon S3: the proxy of an office names the office's workstations.
+* Proxy headers determine the client's address only if the connection comes from a configured proxy
+  (`s3.trusted_proxies`). Otherwise anybody could choose the address that policies and logs use.
+* Each proxy appends the address of its own client, so the real client is the last address that is not a trusted proxy.
+* The other addresses in these headers are **claimed** addresses. They can cause a request to be denied, but never grant
+  a permission. If they were ignored, every client behind an unconfigured proxy would get the permissions of the proxy's
+  address.
+* Addresses claimed by a connection from a public address are ignored, as in Amazon S3, because an office proxy lists
+  the office's workstations.
 """
 
 import ipaddress
@@ -17,16 +19,17 @@ from typing import NamedTuple
 from api.runtime.http.networks import CLIENT_HEADERS, is_public
 
 _HOPS_MAX = 16
-"""Addresses that are read from the end of one header."""
+"""The maximum number of addresses that are read from a proxy header, starting at its end."""
 
 _ADDRESS_CHARACTERS_MAX = 64
 _UNKNOWN = "unknown"
-"""Stands for text that is no address. It is in no network of a policy."""
+"""The placeholder for a header entry that is not a valid IP address. It matches no network in a policy."""
 
 _FOR, _PROTO = (re.compile(rf'\b{name}="?([^\s",;]*)', re.IGNORECASE) for name in ("for", "proto"))  # RFC 7239
 
 type Origin = tuple[str, str, tuple[str, ...]]
-"""The address of a client, the scheme that it used, and the claimed addresses."""
+"""Where a request came from: the client's address, the scheme that the client used, and the untrusted addresses from
+proxy headers."""
 
 
 class _Hop(NamedTuple):
@@ -36,8 +39,10 @@ class _Hop(NamedTuple):
 
 
 class TrustedProxies:
-    """The proxies, as addresses and networks (`10.0.0.0/8`). With `like_minio`, a connection from a public address can
-    claim another public address."""
+    """The trusted proxies, given as addresses and networks (`10.0.0.0/8`).
+
+    If `like_minio` is true, a connection from a public address may claim another public address in its proxy headers.
+    """
 
     def __init__(self, networks: Iterable[str], *, like_minio: bool = False) -> None:
         self._networks = [ipaddress.ip_network(text, strict=False) for text in networks]
@@ -45,7 +50,8 @@ class TrustedProxies:
         self._hop = lru_cache(maxsize=256)(self._read_hop)
 
     def origin(self, peer: str, scheme: str, headers: Mapping[str, str]) -> Origin:
-        """The origin of a request that came from `peer`."""
+        """Return the client's address, its scheme and the untrusted claimed addresses, for a request received from
+        `peer`."""
         if not self._networks and headers.keys().isdisjoint(CLIENT_HEADERS):
             return peer, scheme, ()
         sender, client = self._hop(peer), peer
@@ -58,7 +64,8 @@ class TrustedProxies:
         return client, scheme, tuple({hop.address: None for hop in claims if hop.address != client})
 
     def _chain(self, name: str, value: str) -> list[_Hop]:
-        """The addresses in a header, from the last one back to the first public client."""
+        """Return the addresses in a proxy header in reverse order, up to and including the first untrusted public
+        address."""
         chain = []
         for text in reversed((_FOR.findall(value) if name == "forwarded" else value.split(","))[-_HOPS_MAX:]):
             chain.append(hop := self._hop(text.strip()[:_ADDRESS_CHARACTERS_MAX]))
@@ -67,7 +74,7 @@ class TrustedProxies:
         return chain
 
     def _read_hop(self, text: str) -> _Hop:
-        """The address loses its port, brackets and zone."""
+        """Parse and classify one address from a proxy header, after removing its port, brackets and IPv6 zone."""
         if text.startswith("["):
             text = text[1:].partition("]")[0]
         elif text.count(":") == 1:

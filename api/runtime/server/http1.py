@@ -1,17 +1,18 @@
-"""Parses and writes HTTP/1.1 for a server (RFC 9110, RFC 9112). Pure.
+"""Parses HTTP/1.1 requests and writes responses (RFC 9110, RFC 9112). Does no I/O.
 
-The parser ignores offers to upgrade, empty lines before a request, trailers and chunk extensions. It refuses input that
-two parsers may interpret differently, because a proxy in front may be the other parser (request smuggling). Each
-refusal closes the connection. This module is used instead of `httptools` because its rules are stricter than the RFCs,
-which let a server accept:
+The parser ignores upgrade offers, empty lines before a request, trailers and chunk extensions. It rejects input that
+two parsers might interpret differently, because the other parser may be a proxy in front of the server (request
+smuggling). Every rejection closes the connection. This module is used instead of `httptools` because it is stricter
+than the RFCs. It rejects the following input, which the RFCs allow a server to accept:
 
-* a line feed alone as the end of a line, or several spaces in the request line (RFC 9112 2.2, 3)
+* a bare line feed as the end of a line, or several spaces in the request line (RFC 9112 2.2, 3)
 * control characters in a header's value (RFC 9110 5.5)
-* Content-Length as a list of equal numbers, or beside Transfer-Encoding (RFC 9112 6.1, 6.3)
+* Content-Length as a list of equal numbers, or together with Transfer-Encoding (RFC 9112 6.1, 6.3)
 * transfer codings other than `chunked`, and empty members in their list (RFC 9112 6.1, RFC 9110 5.6.1)
 
-Connections of HTTP/1.0 close after each response: old proxies forward `keep-alive` unread (RFC 9112 C.2.2). One rule is
-laxer: bytes above 0x7f in the target are treated as percent-encoded, because some clients send names unencoded.
+HTTP/1.0 connections close after each response, because old proxies forward `keep-alive` without interpreting it (RFC
+9112 C.2.2). One rule is more lenient than the RFCs: bytes above 0x7f in the target are treated as if they were
+percent-encoded, because some clients send names unencoded.
 """
 
 import http
@@ -27,10 +28,10 @@ from cluster.errors import Refused
 from cluster.limits import Limits
 
 CHUNK_LINE_BYTES_MAX = 256
-"""Size line of a chunk, with its extensions."""
+"""The maximum length of a chunk's size line, including its extensions."""
 
 _TEXT = bytes({0x09, *range(0x20, 0x7F), *range(0x80, 0x100)})
-"""Bytes allowed within a line of a head."""
+"""The bytes that are allowed within a request line or a header line."""
 
 _FOLDS = (b" ", b"\t")
 _BARE_LF = re.compile(rb"(?<!\r)\n")
@@ -45,16 +46,19 @@ _CHUNK_LINE = re.compile(rb"([0-9A-Fa-f]{1,15})[ \t]*(?:;[\t\x20-\x7e\x80-\xff]*
 _FRAMING = frozenset({b"host", b"content-length", b"transfer-encoding", b"connection", b"expect"})
 
 SHOWN_BYTES_MAX = 4096
-"""Length of a path in the log or in a refusal: enough for a bucket and a percent-encoded key of 1,024 bytes."""
+"""The maximum length of a path in a log line or an error. It is enough for a bucket name and a percent-encoded key of
+1,024 bytes."""
 
 _CACHED_HEAD_BYTES_MAX = 2048
-"""The lines of a head up to this size are cached: a client sends most of them with each request."""
+"""The maximum size of a request head whose parsed header lines are cached. A client repeats most of its headers in
+every request."""
 
 
 class Head(msgspec.Struct, frozen=True):
-    """The head of a request. `length` is None when the body is chunked; names are in lower case.
+    """The parsed request line and headers of a request. Header names are lowercase. `length` is None if the body is
+    chunked.
 
-    The target begins with a slash, or is the `*` of an OPTIONS request.
+    `target` begins with a slash, or is the `*` of an OPTIONS request.
     """
 
     method: str
@@ -73,17 +77,18 @@ def drop_empty_lines(buffer: bytearray) -> None:
 
 
 def find_head(buffer: bytearray, searched: int, limits: Limits) -> int:
-    """The position of a head's blank line, -1 if incomplete. Raises Refused.
+    """Return the position of the blank line that ends a request head, or -1 if the head is incomplete.
 
-    `searched` is how many bytes an earlier call has searched.
+    `searched` is the number of bytes that an earlier call has already searched. Raises Refused if the head is too large
+    or malformed.
     """
     most = limits.request_head_bytes_max
-    if not searched and (end := buffer.find(b"\r\n\r\n", 0, most)) >= 0:  # usually the whole head arrives at once
+    if not searched and (end := buffer.find(b"\r\n\r\n", 0, most)) >= 0:  # the entire head usually arrives in one read
         return end
     if len(buffer) > most and buffer.find(b"\r\n", 0, most) < 0:
         raise Refused(
             "RequestTargetTooLong",
-            f"the request line is over {most} bytes",
+            f"the request line is longer than {most} bytes",
             limit={"request_head_bytes_max": most},
         )
     end = _find_blank_line(buffer, searched, limits)
@@ -93,7 +98,10 @@ def find_head(buffer: bytearray, searched: int, limits: Limits) -> int:
 
 
 def find_trailers_end(buffer: bytearray, searched: int, limits: Limits) -> int:
-    """The length of a chunked body's trailers with their blank line, -1 if incomplete. Raises Refused."""
+    """Return the length of a chunked body's trailers including their blank line, or -1 if they are incomplete.
+
+    Raises Refused if the trailers are too large or malformed.
+    """
     if buffer.startswith(b"\r\n"):
         return 2
     end = _find_blank_line(buffer, searched, limits)
@@ -110,7 +118,7 @@ def _find_blank_line(buffer: bytearray, searched: int, limits: Limits) -> int:
     if (end + 4 if end >= 0 else len(buffer)) > most:
         raise Refused(
             "RequestHeadTooLarge",
-            f"request line and headers are over {most} bytes",
+            f"the request line and headers are longer than {most} bytes in total",
             limit={"request_head_bytes_max": most},
         )
     if end < 0 and _BARE_LF.search(buffer, searched):
@@ -119,7 +127,8 @@ def _find_blank_line(buffer: bytearray, searched: int, limits: Limits) -> int:
 
 
 def _lines(block: bytes) -> list[bytes]:
-    """The lines of a block. Raises Refused if it has any control character besides the CRLF between two lines."""
+    """Split a request head or trailers into lines. Raises Refused if there is a forbidden control character, such as a
+    bare CR or LF."""
     lines = block.split(b"\r\n")
     if len(block.translate(None, _TEXT)) != 2 * (len(lines) - 1):
         raise _bad_lines()
@@ -127,7 +136,8 @@ def _lines(block: bytes) -> list[bytes]:
 
 
 def parse_head(block: bytes, limits: Limits) -> Head:
-    """Parse a head without its blank line. Raises Refused."""
+    """Parse a request head, given without its final blank line. Raises Refused if the head is malformed or has too many
+    headers."""
     lines = _lines(block)
     if len(lines) - 1 > limits.request_headers_max:
         raise Refused(
@@ -138,7 +148,7 @@ def parse_head(block: bytes, limits: Limits) -> Head:
     method, target, authority, minor = _request_line(lines[0])
     headers = list(map(_cached_header if len(block) <= _CACHED_HEAD_BYTES_MAX else _header, lines[1:]))
     length, keep_alive, expects_continue = _framing(minor, *[header for header in headers if header[0] in _FRAMING])
-    if authority is not None:  # overrides the Host header (RFC 9112 3.2.2)
+    if authority is not None:  # the host in an absolute URL overrides the Host header (RFC 9112 3.2.2)
         headers = [header for header in headers if header[0] != b"host"]
         headers.append((b"host", authority))
     return Head(method, target, minor, headers, length, keep_alive, expects_continue)
@@ -146,7 +156,8 @@ def parse_head(block: bytes, limits: Limits) -> Head:
 
 @lru_cache(maxsize=16)
 def _framing(minor: int, *headers: tuple[bytes, bytes]) -> tuple[int | None, bool, bool]:
-    """The length of the body, whether the connection stays open, and whether the client expects `100 Continue`."""
+    """Validate the headers that control framing. Return the body's length, whether the connection stays open, and
+    whether the client expects `100 Continue`."""
     framing: dict[bytes, list[bytes]] = {}
     for name, value in headers:
         framing.setdefault(name, []).append(value)
@@ -157,12 +168,13 @@ def _framing(minor: int, *headers: tuple[bytes, bytes]) -> tuple[int | None, boo
         raise _bad("the Host header is not HOST or HOST:PORT")
     expectations = _members(framing, b"expect") if minor else []
     if any(expectation != b"100-continue" for expectation in expectations):
-        raise Refused("ExpectationFailed", "the only supported expectation is 100-continue")
+        raise Refused("ExpectationFailed", "the only supported value of the Expect header is 100-continue")
     return _length(framing, minor), minor == 1 and b"close" not in _members(framing, b"connection"), bool(expectations)
 
 
 def _request_line(line: bytes) -> tuple[str, bytes, bytes | None, int]:
-    """Method, target, the authority of a target that is a URL, and the minor version of the response."""
+    """Parse a request line into the method, the target, the host and port if the target is a URL, and the minor HTTP
+    version for the response."""
     found = _REQUEST_LINE.fullmatch(line)
     if found is None:
         raise _bad("not valid HTTP/1.1: illegal request line")
@@ -180,7 +192,8 @@ def _request_line(line: bytes) -> tuple[str, bytes, bytes | None, int]:
 
 
 def _other_target(method: bytes, target: bytes) -> tuple[bytes, bytes | None]:
-    """Path and authority of a target that is `*` or a URL (RFC 9112 3.2.2, 3.2.4)."""
+    """Return the path, and the host and port, of a request target that is `*` or an absolute URL (RFC 9112 3.2.2,
+    3.2.4)."""
     if target == b"*" and method == b"OPTIONS":
         return target, None
     url = _ABSOLUTE.fullmatch(target)
@@ -193,7 +206,7 @@ def _other_target(method: bytes, target: bytes) -> tuple[bytes, bytes | None]:
 
 
 def _header(line: bytes) -> tuple[bytes, bytes]:
-    """The name in lower case, and the value."""
+    """Parse a header line into its lowercase name and its value."""
     name, colon, value = line.partition(b":")
     if _TOKEN.fullmatch(name) is None:
         if line.startswith(_FOLDS):
@@ -217,7 +230,7 @@ def _single(framing: dict[bytes, list[bytes]], name: bytes) -> bytes | None:
 
 
 def _members(framing: dict[bytes, list[bytes]], name: bytes) -> list[bytes]:
-    """The members of a list in lower case, without empty ones (RFC 9110 5.6.1)."""
+    """Return the comma-separated items of a header in lowercase, without empty items (RFC 9110 5.6.1)."""
     values = framing.get(name)
     if values is None:
         return []
@@ -229,12 +242,15 @@ def _length(framing: dict[bytes, list[bytes]], minor: int) -> int | None:
     length = _single(framing, b"content-length")
     if codings is not None:
         if length is not None or not minor:
-            raise _bad("Transfer-Encoding excludes Content-Length and HTTP/1.0; the body's end would be ambiguous")
+            raise _bad(
+                "Transfer-Encoding is not allowed with Content-Length or in HTTP/1.0, "
+                "because the end of the body would be ambiguous"
+            )
         coding = b",".join(codings).lower()
         if coding == b"chunked":
             return None
         if b"chunked" in coding and not coding.endswith(b"chunked"):
-            raise _bad("chunked is not the last transfer coding; the body's end would be ambiguous")
+            raise _bad("chunked must be the last transfer coding, because otherwise the end of the body is ambiguous")
         raise Refused("NotImplemented", "the only supported transfer coding is chunked")
     return _content_length(length)
 
@@ -248,26 +264,31 @@ def _content_length(text: bytes | None) -> int:
 
 
 def parse_chunk_line(line: bytes | bytearray) -> int:
-    """The size of a chunk from its line, which ends in CRLF. Raises Refused."""
+    """Return the size of a chunk, given its size line including the CRLF. Raises Refused if the line is malformed."""
     match = _CHUNK_LINE.fullmatch(line)
     if match is None:
-        raise _bad("a chunk's size line is not hex digits and CRLF")
+        raise _bad("invalid chunked encoding: a chunk's size line must consist of hex digits and CRLF")
     return int(match[1], 16)
 
 
 class Chunked:
-    """Decodes a chunked body from a buffer, piece by piece. `left` counts the missing bytes of the present chunk."""
+    """Incrementally decodes a body with chunked transfer encoding. `left` is the number of bytes remaining in the
+    current chunk."""
 
     def __init__(self, limits: Limits) -> None:
         self._limits = limits
         self.left = 0
-        self._closing = False  # the data of a chunk is complete, its CRLF is missing
+        self._closing = False  # true while the CRLF after a chunk's data is still unread
         self._trailers = False
-        self._searched = 0  # bytes of trailers
+        self._searched = 0  # the number of trailer bytes searched so far
         self.done = False
 
     def take(self, buffer: bytearray) -> bytes:
-        """The next bytes of the body; b"" if the buffer has none, or the body is complete. Raises Refused."""
+        """Remove and return the next bytes of the body from the buffer. Return b"" if the buffer has none or the body
+        is complete.
+
+        Raises Refused if the chunked encoding is malformed.
+        """
         while not self.done:
             if self.left:
                 piece = bytes(buffer[: self.left])
@@ -282,13 +303,15 @@ class Chunked:
                 if len(buffer) < 2:
                     return b""
                 if buffer[:2] != b"\r\n":
-                    raise _bad("a chunk does not end in CRLF")
+                    raise _bad("invalid chunked encoding: a chunk does not end in CRLF")
                 del buffer[:2]
                 self._closing = False
             end = buffer.find(b"\n", 0, CHUNK_LINE_BYTES_MAX)
             if end < 0:
                 if len(buffer) >= CHUNK_LINE_BYTES_MAX:
-                    raise _bad(f"a chunk's size line is over {CHUNK_LINE_BYTES_MAX} bytes")
+                    raise _bad(
+                        f"invalid chunked encoding: a chunk's size line is longer than {CHUNK_LINE_BYTES_MAX} bytes"
+                    )
                 return b""
             self.left = parse_chunk_line(buffer[: end + 1])
             self._trailers = not self.left
@@ -304,7 +327,8 @@ class Chunked:
 
 
 def outline(raw: bytes) -> HTTPScope:
-    """A rough scope from a refused head, good only for choosing the dialect of the response."""
+    """Return an approximate ASGI scope for a rejected request head. It is only good enough to choose the format of the
+    error response."""
     line, *lines = raw.split(b"\n")
     method, _, rest = line.partition(b" ")
     path, _, query = rest.partition(b" ")[0].strip().partition(b"?")
@@ -323,24 +347,29 @@ _REASONS = {status.value: status.phrase.encode() for status in http.HTTPStatus}
 
 
 def response_head(status: int, headers: Headers, date: str, *, close: bool) -> bytes:
-    """The head of a response as bytes. Asserts as `header_lines`."""
+    """Serialize the status line and the headers of a response. Raises AssertionError if a header contains CR, LF or
+    NUL."""
     own = (("date", date), ("connection", "close")) if close else (("date", date),)
     return b"HTTP/1.1 %d %b\r\n%b\r\n" % (status, _REASONS.get(status, b""), header_lines((*headers, *own)))
 
 
 def header_lines(headers: Headers) -> bytes:
-    """The lines of these headers. Asserts that no header has a line end, which would be our own bug."""
+    """Serialize headers as lines. Raises AssertionError if a header contains CR, LF or NUL, which would be a bug in
+    Trilith."""
     names, values = zip(*headers, strict=True) if headers else ((), ())
     lines = (_template(names) % values).encode()
     if not lines.count(b"\n") == lines.count(b"\r") == len(headers) or b"\0" in lines:
-        raise AssertionError("a header of a response has a line end or NUL")
+        raise AssertionError("a response header contains CR, LF or NUL")
     return lines
 
 
 @lru_cache(maxsize=64)
 def _template(names: tuple[str, ...]) -> str:
-    """The lines with `%s` for each value. A response of S3 has its names as Amazon S3 spells them, because clients such
-    as libs3 and Fluent Bit compare names by their case: the standard ones are capitalized, and its own are not."""
+    """Return a format string for header lines with these names, with `%s` for each value.
+
+    In S3 responses, the names are spelled as Amazon S3 spells them: standard names are capitalized, and `x-` names are
+    lowercase. Clients such as libs3 and Fluent Bit compare header names case-sensitively.
+    """
     if "x-amz-id-2" in names:
         names = tuple("ETag" if one == "etag" else one if one.startswith("x-") else one.title() for one in names)
     return "".join(f"{name.replace('%', '%%')}: %s\r\n" for name in names)
@@ -351,12 +380,13 @@ LAST_CHUNK = b"0\r\n\r\n"
 
 
 def chunk_line(size: int) -> bytes:
-    """The size line before a chunk of `size` (not 0) bytes; CRLF follows the chunk."""
+    """Return the size line that precedes a chunk of `size` bytes. `size` must not be 0, and the caller must send CRLF
+    after the chunk."""
     return b"%x\r\n" % size
 
 
 def final_response(response: Response, request_id: str, date: str, *, head_only: bool) -> bytes:
-    """A whole response, after which the connection closes."""
+    """Serialize a complete response, with a header that closes the connection."""
     headers = (*response.headers, ("x-request-id", request_id), ("content-length", str(len(response.body))))
     return response_head(response.status, headers, date, close=True) + (b"" if head_only else response.body)
 
@@ -366,4 +396,4 @@ def _bad(message: str) -> Refused:
 
 
 def _bad_lines() -> Refused:
-    return _bad("the head has a control character, a bare CR or LF, or a folded line")
+    return _bad("the request headers contain a control character, a bare CR or LF, or a folded line")

@@ -19,11 +19,11 @@ from cluster.errors import Refused
 from cluster.limits import Limits
 
 _HIDDEN = frozenset({b"expect", b"upgrade"})
-"""Headers that h11 would act on by its own rules."""
+"""The headers that are hidden from h11, because h11 would handle them by its own rules."""
 
 
 class StrictBuffer(ReceiveBuffer):
-    """The buffer of one connection. `head` has the last request head, as far as it was received."""
+    """The receive buffer of one connection. `head` contains the most recent request head, as far as it was received."""
 
     def __init__(self, limits: Limits, connection: h11.Connection) -> None:
         super().__init__()
@@ -33,11 +33,12 @@ class StrictBuffer(ReceiveBuffer):
         self.head = b""
 
     def drop(self) -> None:
-        """Discard the content."""
+        """Discard all buffered bytes."""
         self._extract(len(self._data))
 
     def maybe_extract_lines(self) -> list[bytearray] | None:
-        """The lines of a head, or [] after trailers; None if incomplete. Raises Refused."""
+        """Return the lines of a request head, [] after trailers, or None if the input is incomplete. Raises Refused if
+        it is malformed."""
         in_body = self._connection.their_state is h11.SEND_BODY
         lines = self._take_trailers() if in_body else self._take_head()
         self._searched = len(self._data) if lines is None else 0
@@ -64,19 +65,23 @@ class StrictBuffer(ReceiveBuffer):
         return _lines(parse_head(self.head, self._limits))
 
     def maybe_extract_next_line(self) -> bytearray | None:
-        """The size line of a chunk; None if incomplete. Raises Refused."""
+        """Return the size line of a chunk, or None if the line is incomplete. Raises Refused if the line is malformed
+        or too long."""
         line = super().maybe_extract_next_line()
         if len(self._data if line is None else line) > CHUNK_LINE_BYTES_MAX:
-            raise Refused("BadRequest", f"a chunk's size line is over {CHUNK_LINE_BYTES_MAX} bytes")
+            raise Refused(
+                "BadRequest",
+                f"invalid chunked encoding: a chunk's size line is longer than {CHUNK_LINE_BYTES_MAX} bytes",
+            )
         return None if line is None else bytearray(b"%x\r\n" % parse_chunk_line(line))
 
     def is_next_line_obviously_invalid_request_line(self) -> bool:
-        """False: `find_head` has checked the beginning already."""
+        """Return False, because `find_head` has already checked the start of the request line."""
         return False
 
 
 def _lines(head: Head) -> list[bytearray]:
-    """The head in the form that h11 parses."""
+    """Convert a parsed request head back into lines that h11 can parse."""
     lines = [b"%b %b HTTP/1.%d" % (head.method.encode(), head.target, head.minor)]
     lines += [b"%b: %b" % header for header in head.headers if header[0] not in _HIDDEN]
     if head.expects_continue:

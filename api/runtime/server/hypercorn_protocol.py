@@ -1,9 +1,14 @@
-"""Subclasses of Hypercorn's HTTP/1.1 protocol and stream that are stricter and faster.
+"""Stricter and faster subclasses of Hypercorn's HTTP/1.1 protocol and stream.
 
-Differences from Hypercorn 0.18: no HTTP/2 and no websockets; `100 Continue` is sent when the application first reads
-the body, and so after authentication and conditions; a response before the body was read closes the connection;
-protocol errors get a response with a body; head and first bytes of a response are sent together; and an application
-that sends to a client that is gone gets an error, instead of running to its end.
+Differences from Hypercorn 0.18:
+
+* HTTP/2 and websockets are not supported.
+* `100 Continue` is sent when the application first reads the body, which is after authentication and the check of
+  conditions.
+* If a response is sent before the body has been read, the connection is closed.
+* Protocol errors get a response with a body.
+* The head and the first bytes of a response are sent together.
+* An application that sends to a disconnected client gets an error, instead of running to completion.
 """
 
 from collections.abc import Awaitable, Callable, Iterator
@@ -29,16 +34,17 @@ from cluster.errors import Refused
 from cluster.log import get_logger
 
 _JOIN_BYTES_MAX = 64 * 1024
-"""Head and body up to this size are joined: a second send costs more than the copy."""
+"""The maximum combined size at which a response's head and body are joined into one send. Up to this size, a second
+send costs more than the copy."""
 
 _log = get_logger("server")
 
 
 class StrictStream(HTTPStream):
-    """One request and its response. Bytes of a body are not copied."""
+    """Hypercorn's stream for one request and its response, changed so that it does not copy the response body."""
 
     async def app_send(self, message: ASGISendEvent | None) -> None:
-        """Handle a message of the application."""
+        """Handle an ASGI message that the application sends."""
         if message is None or message["type"] != "http.response.body" or self.state is not ASGIHTTPState.RESPONSE:
             await super().app_send(message)
             return
@@ -50,7 +56,7 @@ class StrictStream(HTTPStream):
 
 
 class StrictProtocol(H11Protocol):
-    """HTTP/1.1 on one connection."""
+    """Hypercorn's HTTP/1.1 protocol for one connection, with the stricter parsing rules of `http1`."""
 
     connection: h11.Connection
 
@@ -75,12 +81,12 @@ class StrictProtocol(H11Protocol):
         self._buffer = self.connection._receive_buffer = StrictBuffer(limits, self.connection)
         self._connections = connections
         self._ids = ids
-        self._head = b""  # of the response, held until its first bytes follow or it ends
+        self._head = b""  # the response head, held back until the first body bytes or the end of the response
         task_group.before_receive = self._continue
 
     @property
     def head_has_begun(self) -> bool:
-        """Whether an incomplete head was received."""
+        """Whether the client has sent part of a request head, but not all of it."""
         return self.connection.their_state is h11.IDLE and bool(self.connection.trailing_data[0])
 
     async def _continue(self) -> None:
@@ -88,7 +94,7 @@ class StrictProtocol(H11Protocol):
             await self._send_h11_event(h11.InformationalResponse(status_code=100, headers=[]))
 
     async def stream_send(self, event: StreamEvent) -> None:
-        """Send an event of the response."""
+        """Send a part of the response to the client: its head, a piece of its body, or its end."""
         match event:
             case ResponseEvent():
                 headers = [*event.headers, *self.config.response_headers("h11")]
@@ -103,7 +109,7 @@ class StrictProtocol(H11Protocol):
             case StreamClosed():
                 await self._maybe_recycle()
             case _:
-                raise NotImplementedError(f"{type(event).__name__} is not part of HTTP/1.1 here")
+                raise NotImplementedError(f"the HTTP/1.1 server does not support the event {type(event).__name__}")
 
     def _encoded(self, event: h11.Response) -> bytes:
         return b"".join(self._encoded_parts(event))
@@ -114,7 +120,7 @@ class StrictProtocol(H11Protocol):
         except h11.LocalProtocolError:
             if self.connection.their_state is not h11.ERROR:
                 raise
-            return []  # the response was sent already, because the rest of the request was malformed
+            return []  # an error response was already sent, because the rest of the request was malformed
 
     async def _flush(self, parts: list[bytes]) -> None:
         head, self._head = self._head, b""
@@ -135,7 +141,8 @@ class StrictProtocol(H11Protocol):
                 await self._refuse(error)
                 break
             except h11.RemoteProtocolError as error:
-                # h11's messages quote the input after a colon. That part is left out, because it may contain a key.
+                # h11's messages quote the input after a colon. That part is removed, because the input may contain a
+                # key.
                 what = str(error).partition(":")[0].partition(" b'")[0][:120]
                 await self._refuse(Refused("BadRequest", f"not valid HTTP/1.1: {what}"))
                 break
@@ -215,14 +222,14 @@ class StrictTaskGroup(TaskGroup):
                 await _run(app, scope, receive, send)
 
         async def put(event: ASGIReceiveEvent) -> None:
-            # Never wait here: the application's own last send also causes this event.
+            # Never block on a disconnect event, because the application's own last send also triggers that event.
             if event["type"] == "http.disconnect":
                 send_channel.close()
                 return
             try:
                 await send_channel.send(event)
             except (trio.BrokenResourceError, trio.ClosedResourceError):
-                return  # the application has ended or responded: the rest of the body is discarded
+                return  # the application has finished or responded, so the rest of the body is discarded
 
         self._nursery.start_soon(run)
         return put
@@ -233,7 +240,7 @@ async def _run(
 ) -> None:
     try:
         await app(scope, receive, send, trio.to_thread.run_sync, trio.from_thread.run)
-    except Exception as error:  # noqa: BLE001 - a failing request must not end the process
+    except Exception as error:  # noqa: BLE001 - a failing request must not stop the process
         if not _is_gone(error):
             _log.error("application_failed", exc_info=error)
     try:

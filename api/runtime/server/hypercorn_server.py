@@ -1,9 +1,15 @@
-"""Hypercorn's trio worker with limits on connections, slow heads, idle connections, and clients that do not read.
+"""Hypercorn's trio worker, with limits on connections, slow request heads, idle connections and clients that stop
+reading.
 
-Differences from Hypercorn 0.18: connections are capped in total and per address; a head must be complete in time; a
-send without progress ends the connection (Hypercorn sends under a shield, without a timeout); after a response that
-left a body unread the connection lingers, so that the client can read it before the reset; keep-alive has no maximum
-number of requests; idle connections close at once on shutdown.
+Differences from Hypercorn 0.18:
+
+* The number of connections is limited, in total and per address.
+* A request head must be complete within a timeout.
+* A send that makes no progress closes the connection. Hypercorn sends in a shielded scope, without a timeout.
+* After a response that left the request body unread, the connection lingers, so that the client can read the response
+  before the reset.
+* Keep-alive connections have no maximum number of requests.
+* Idle connections close immediately on shutdown.
 """
 
 import math
@@ -33,11 +39,12 @@ from api.runtime.server.hypercorn_protocol import StrictProtocol, StrictTaskGrou
 from cluster.ports import plain_address
 
 _SEND_IDLE_S = 60.0
-"""A client that reads nothing for this long is disconnected, because Hypercorn cannot release lent buffers."""
+"""How long a client may read nothing before it is disconnected. Hypercorn cannot release the buffers that a stalled
+send has borrowed."""
 
 
 class StrictServer(TCPServer):
-    """Serves one connection."""
+    """Serves one connection with Hypercorn, and enforces the connection limits and timeouts."""
 
     def __init__(
         self,
@@ -60,11 +67,14 @@ class StrictServer(TCPServer):
         self.overdue_at = math.inf  # this class enforces its timeouts itself
 
     async def run(self) -> None:
-        """Serve the connection to its end. Raises CLIENT_ERRORS, and the errors of the application."""
+        """Serve the connection until it closes.
+
+        Raises one of CLIENT_ERRORS if the connection fails, and passes on the errors of the application.
+        """
         stream = self._stream
         try:
             client = plain_address(stream.socket.getpeername())
-        except OSError:  # closed before it was served
+        except OSError:  # the client closed the connection before it was served
             return
         address = client[0]
         full = self._connections.refusal(address)
@@ -82,7 +92,7 @@ class StrictServer(TCPServer):
     async def _serve(self, client: tuple[str, int] | None, server: tuple[str, int] | None) -> None:
         async with StrictTaskGroup() as task_group:
             assert isinstance(task_group, StrictTaskGroup)
-            self._protocol = StrictProtocol(  # in place of Hypercorn's wrapper, which negotiates HTTP/2
+            self._protocol = StrictProtocol(  # replaces Hypercorn's wrapper, which negotiates HTTP/2
                 self.app,
                 self.config,
                 self.context,
@@ -98,7 +108,7 @@ class StrictServer(TCPServer):
             try:
                 await self._read_data()
             except (OSError, trio.BrokenResourceError):
-                await self._protocol.handle(Closed())  # ends the application of the request
+                await self._protocol.handle(Closed())  # tells the application that the client has disconnected
 
     async def _read_data(self) -> None:
         while not self._ending:
@@ -128,11 +138,14 @@ class StrictServer(TCPServer):
             self._read_scope.cancel()
 
     def close_overdue(self) -> None:
-        """Close it after a timeout."""
+        """Close the connection after a timeout."""
         self._read_scope.cancel()
 
     async def protocol_send(self, event: Event) -> None:
-        """Handle an event of the protocol. Raises ClientGone."""
+        """Send data, close the connection or update the idle timeout, as the HTTP protocol requests.
+
+        Raises ClientGone if the client has disconnected.
+        """
         match event:
             case RawData():
                 async with self.send_lock:
@@ -149,7 +162,7 @@ class StrictServer(TCPServer):
                     trio.current_time() + self._connections.limits.keep_alive_s if event.idle else math.inf
                 )
             case _:
-                raise NotImplementedError(f"{type(event).__name__} is not known")
+                raise NotImplementedError(f"unknown Hypercorn protocol event {type(event).__name__}")
 
     async def _send(self, data: bytes) -> None:
         try:
@@ -163,7 +176,7 @@ class StrictServer(TCPServer):
 def hypercorn_handler(
     app: ASGIFramework, connections: Connections, ids: Iterator[str], context: WorkerContext
 ) -> Callable[[Stream], Awaitable[None]]:
-    """The function that serves one connection by Hypercorn."""
+    """Return a function that serves one connection with Hypercorn."""
     config = ServerConfig()
     config.accesslog = None
     config.include_server_header = False

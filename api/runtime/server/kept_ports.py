@@ -1,10 +1,11 @@
 """Restarts an API process while its ports stay open.
 
-The process executes itself again and inherits its listening sockets. New connections wait in their queues meanwhile, so
-the next request of a script is not refused, and meets the new settings. The first API process of a server
-inherits its object port from the supervisor in the same way (`cluster.ports.EarlyPort`).
+The process re-executes itself and inherits its listening sockets. Meanwhile, new connections wait in the listen
+backlog. So the next request of a script is not refused, and is served with the new settings. The first API process of a
+server inherits its object port from the supervisor in the same way (`cluster.ports.EarlyPort`).
 
-SIGURG requests such a restart. By default that signal is ignored, so it does not end a process that is still starting.
+SIGURG requests such a restart. That signal is ignored by default, so it does not terminate a process that is still
+starting.
 """
 
 import json
@@ -24,7 +25,8 @@ def note_listening(listen: str, bound: socket.socket) -> None:
 
 
 def inherited(listen: str) -> socket.socket | None:
-    """The socket that listened at this address before the restart. Only the first call returns it."""
+    """Return the socket that listened on this address before the restart, or None. Each socket is returned only
+    once."""
     descriptors = json.loads(os.environ.get(KEPT_PORTS_VARIABLE, "{}"))
     if listen not in descriptors:
         return None
@@ -36,7 +38,8 @@ def inherited(listen: str) -> socket.socket | None:
 
 
 def close_unused() -> None:
-    """Close the inherited sockets that the new settings lack. Connections would wait in their queues for ever."""
+    """Close the inherited sockets that the new settings do not use. Otherwise connections would wait in their backlogs
+    forever."""
     for listen in json.loads(os.environ.get(KEPT_PORTS_VARIABLE, "{}")):
         if unused := inherited(listen):
             unused.close()
@@ -47,7 +50,7 @@ def was_restarted() -> bool:
 
 
 def keep_ports() -> None:
-    """Keep the ports open when the server closes its sockets."""
+    """Duplicate the listening sockets, so that the ports stay open when the server closes its own sockets."""
     for listen, bound in _listening.items():
         if listen not in _kept and bound.fileno() >= 0:
             _kept[listen] = os.dup(bound.fileno())
@@ -58,10 +61,12 @@ def are_kept() -> bool:
 
 
 def restart_if_kept() -> None:
-    """After `keep_ports`, execute this process's command line under the same pid. Raises OSError."""
+    """If `keep_ports` has kept any ports, re-execute this process's command line with the same pid. Raises OSError if
+    the exec fails."""
     if _kept:
-        _kept.update(json.loads(os.environ.get(KEPT_PORTS_VARIABLE, "{}")))  # inherited, and not opened yet
+        # Inherited sockets that this process has not reused yet.
+        _kept.update(json.loads(os.environ.get(KEPT_PORTS_VARIABLE, "{}")))
         for descriptor in _kept.values():
             os.set_inheritable(descriptor, True)
         variables = os.environ | {KEPT_PORTS_VARIABLE: json.dumps(_kept)}
-        os.execve(sys.executable, sys.orig_argv, variables)  # noqa: S606 - ourselves
+        os.execve(sys.executable, sys.orig_argv, variables)  # noqa: S606 - re-executes this process's own command line

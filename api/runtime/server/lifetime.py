@@ -1,4 +1,4 @@
-"""The start and the end of a process that serves HTTP."""
+"""Startup tuning and shutdown handling for a process that serves HTTP."""
 
 import gc
 import os
@@ -16,10 +16,11 @@ from cluster.tasks import running_time
 _log = get_logger("api")
 
 _HARD_SHARE = 0.9
-"""Share of `shutdown_s` after which the process exits even if something hangs, before the supervisor kills it."""
+"""The fraction of `shutdown_s` after which the process exits even if something hangs, so that the supervisor need not
+kill it."""
 
 _LOG_S = 0.2
-"""How long that exit waits for its line in the log, whose drive may be what hangs."""
+"""How long a forced exit waits for its log line to be written. The log's drive may be the cause of the hang."""
 
 
 def tune_process() -> None:
@@ -37,7 +38,7 @@ def tune_process() -> None:
 async def await_signal(
     stopping: trio.Event, shutdown_s: float, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
 ) -> None:
-    """Begin the shutdown at SIGTERM or SIGINT."""
+    """Wait for SIGTERM or SIGINT, and then begin the shutdown."""
     with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
         task_status.started()
         async for number in signals:
@@ -47,7 +48,7 @@ async def await_signal(
 
 
 def begin_shutdown(stopping: trio.Event, shutdown_s: float) -> None:
-    """Set `stopping`, and end the process if it still runs shortly before `shutdown_s`."""
+    """Set `stopping`, and force the process to exit if it is still running shortly before `shutdown_s` has passed."""
     threading.Thread(target=_exit_after, args=(_HARD_SHARE * shutdown_s,), daemon=True).start()
     stopping.set()
 

@@ -1,8 +1,9 @@
-"""Turns the exchanges of a server into `Request` and `Response` values, with the limits and the logs of a port.
+"""Connects an HTTP server to a handler: converts each exchange to a `Request` and a `Response`, and applies the port's
+limits and logging.
 
-Bodies are pulled from and pushed to the server piece by piece, so both directions have back-pressure. A request body
-that stalls or is too slow ends the request; only the time spent waiting for the client counts. A request needs a place
-(`api.runtime.admission.request_slots`) before its body is read or its download begins.
+Bodies are read from and written to the server piece by piece, so both directions have back-pressure. A request is
+aborted if its body stalls or arrives too slowly; only the time spent waiting for the client counts. A request needs a
+slot (`api.runtime.admission.request_slots`) before its body is read or its download begins.
 """
 
 from collections.abc import Awaitable, Callable, Container, Iterator, Mapping
@@ -29,10 +30,11 @@ if TYPE_CHECKING:
     from cluster.tracing.exporter import SpanExporter
 
 RATE_WINDOW_S = 60.0
-"""The window in which the minimum rate of a body is measured."""
+"""The time window over which the minimum transfer rate of a request body is measured."""
 
 _BATCHED_BYTES_MAX = 8 * 1024
-"""A larger response does not wait for its batch, because no budget counts its memory."""
+"""The largest response that waits for the other requests in its batch. No memory budget accounts for waiting responses,
+so they must be small."""
 
 _NO_PROXIES = TrustedProxies(())
 
@@ -40,7 +42,7 @@ _log = get_logger("http")
 
 
 class Ended(msgspec.Struct, frozen=True):
-    """A request that has ended, for the observer of a port."""
+    """The summary of a finished request, which is passed to the observer of a port."""
 
     request_id: str
     client: str
@@ -55,8 +57,11 @@ class Ended(msgspec.Struct, frozen=True):
 
 
 class TimedBody:
-    """A request's body as an async iterator. Raises Refused (RequestTimeout, IncompleteBody), Unavailable
-    (SlowDown)."""
+    """An async iterator over a request body that enforces timeouts and rate limits.
+
+    Iteration raises Refused (RequestTimeout) if the client is too slow, Refused (IncompleteBody) if the connection
+    closes early, and Unavailable (SlowDown) if the request exceeds a limit.
+    """
 
     __slots__ = ("_counters", "_exchange", "_limits", "_received", "_ticket", "_waited", "total")
 
@@ -81,12 +86,17 @@ class TimedBody:
             try:
                 data = await exchange.receive(began + idle_s)
             except trio.TooSlowError:
-                raise _too_slow(f"no byte of the body came for {idle_s:g} s", {"body_idle_s": idle_s}) from None
+                raise _too_slow(
+                    f"the client sent no data of the request body for {idle_s:g} s", {"body_idle_s": idle_s}
+                ) from None
             if data is None:
-                raise Refused("IncompleteBody", f"the connection ended after {self.total} bytes of the body")
+                raise Refused(
+                    "IncompleteBody", f"the connection closed after only {self.total} bytes of the request body"
+                )
             self._measure(len(data), exchange.now() - began)
             if ticket.limits or (self.total > FREE_BYTES and ticket.places.is_shared):
-                # The response waits for the last piece, so that the wait does not use up the request's deadline.
+                # The delay for the last piece is deferred to the response, so that it does not use up the request's
+                # deadline.
                 await ticket.pace(len(data), self.total - len(data), may_refuse=True, may_wait=not exchange.body_read)
             if data:
                 return data
@@ -101,14 +111,15 @@ class TimedBody:
             least = self._limits.body_rate_bytes_per_s_min
             if self._received < least * self._waited:
                 raise _too_slow(
-                    f"the body came with less than {least} bytes per second over {RATE_WINDOW_S:g} s",
+                    f"the request body arrived too slowly: less than {least} bytes per second for {RATE_WINDOW_S:g} s",
                     {"body_rate_bytes_per_s_min": least},
                 )
             self._waited, self._received = 0.0, 0
 
 
 class ObjectPort:
-    """Serves exchanges with a handler of requests. It is also an ASGI application."""
+    """Serves the requests of one port with a handler, and applies admission, logging and metrics. It is also an ASGI
+    application."""
 
     def __init__(
         self,
@@ -126,12 +137,12 @@ class ObjectPort:
         counters: RequestCounters | None = None,
         spans: "SpanExporter | None" = None,
     ) -> None:
-        """`audit` is called with each request that has ended, its status and its error code.
+        """Create a port that passes requests to `handler`.
 
-        `origin` takes the address and scheme of the connection and the headers.
-        `admit` returns the request that is handled and logged. `polled` has additional paths that monitors read
-        constantly; their successes are not logged. `counters` are those of the process. `spans` gets a span for every
-        request.
+        `audit` is called with each finished request, its status and its error code. `origin` determines the client from
+        the connection's address, its scheme and the headers. `admit` may replace the request before it is handled and
+        logged. `polled` lists additional paths that monitoring tools poll; successful requests for them are not logged.
+        `counters` are the request counters of the process. `spans` receives a tracing span for every request.
         """
         self._handler = handler
         self._error_response = error_response
@@ -145,12 +156,12 @@ class ObjectPort:
         self.places = places or Places(limits)
         self._request_log = RequestLog()
         self._spans = spans
-        self.observer: Callable[[Ended], None] | None = None  # gets each request that is logged
+        self.observer: Callable[[Ended], None] | None = None  # called for each request that is logged
         self._counters = counters or RequestCounters()
 
     @property
     def in_flight(self) -> int:
-        """The number of requests that have a place."""
+        """The number of admitted requests that are in progress."""
         return self.places.slots.taken
 
     async def __call__(self, scope: HTTPScope, receive: ASGIReceiveCallable, send: ASGISendCallable) -> None:
@@ -158,7 +169,7 @@ class ObjectPort:
         await self.serve(AsgiExchange(scope, receive, send))
 
     async def serve(self, exchange: Exchange) -> None:
-        """Serve one request. Raises ClientGone."""
+        """Serve one request. Raises ClientGone if the client disconnects or the response must be aborted."""
         began = exchange.now()
         request_id = next(self._ids)
         ticket = Ticket(self.places, began, exchange.claim)
@@ -174,14 +185,14 @@ class ObjectPort:
                 request = await self._admit(request)
             response = await self._handler(request)
             if not ticket.caller and (response.status >= 400 or request.method in ("GET", "HEAD", "OPTIONS")):
-                await ticket.enter()  # its credentials were wrong, or were not checked
+                await ticket.enter()  # the request has no slot yet, because its credentials were wrong or unchecked
             await reply.send(response)
         except TrilithError as error:
             await self._failed(reply, error)
         except ClientGone:
             reply.status = 499
             raise
-        except Exception:  # noqa: BLE001 - a failing request ends here, its traceback is in the log
+        except Exception:  # noqa: BLE001 - a failing request must not stop the server; the traceback is logged
             _log.exception("handler_failed", request_id=request_id)
             await self._failed(reply, _internal_error())
         finally:
@@ -244,12 +255,13 @@ class _Reply(msgspec.Struct):
     async def send(self, response: Response) -> None:
         exchange, ticket = self.exchange, self.ticket
         ticket.leave_large_place()
-        is_download = exchange.method == "GET"  # other requests have had their effect, and cannot be refused
+        is_download = exchange.method == "GET"  # other methods have already taken effect, so they cannot be refused
         if response.stream is None or exchange.method == "HEAD":
             if ticket.limits and response.status < 300 and exchange.method != "HEAD":
                 await ticket.pace(len(response.body), 0, may_refuse=is_download)
             slots = ticket.places.slots
-            # A batch must not make other requests wait for a place.
+            # Wait for the batch only while half of the slots are free, so that batching never makes other requests wait
+            # for a slot.
             if exchange.is_batched and len(response.body) <= _BATCHED_BYTES_MAX and 2 * slots.taken <= slots.most():
                 await trio.lowlevel.cancel_shielded_checkpoint()
             self._start(response)
@@ -265,7 +277,7 @@ class _Reply(msgspec.Struct):
                         await exchange.send_late(headers)
             take_back = pieces.take_back if isinstance(pieces, Returnable) else None
             async for piece in pieces:  # the head is sent only once the first bytes are verified
-                size = len(piece)  # a piece that is taken back is released
+                size = len(piece)  # read the size first, because a piece that is taken back is released
                 if ticket.limits or (self.sent + size > FREE_BYTES and ticket.places.is_shared):
                     await ticket.pace(size, self.sent, may_refuse=is_download)
                 if not self.started:

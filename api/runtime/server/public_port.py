@@ -1,7 +1,8 @@
-"""A port for other machines: the same number as on loopback, at `s3.public_listen`, and always with TLS.
+"""Opens a port for other machines. It has the same number as the loopback port, listens on `s3.public_listen`, and
+always uses TLS.
 
-Linux gives each connection to the socket with the most specific address. So programs of this host go on speaking plain
-HTTP at the loopback address, also after the port was opened while they were connected.
+Linux passes each connection to the socket with the most specific address. So applications on this host can keep using
+plain HTTP on the loopback address, even if the public port is opened while they are connected.
 """
 
 import socket
@@ -28,8 +29,11 @@ _log = get_logger("http")
 async def open_public_port(
     config: Config, workers: WorkerStates, name: PortName, local: socket.socket, *, has_tls: bool
 ) -> Listener:
-    """Wait until the configuration has `s3.public_listen`, and listen there. `local` is the port on loopback. This
-    never returns if the two sockets could have the same address, and would share their connections."""
+    """Wait until `s3.public_listen` is configured, and return a TLS listener on that address.
+
+    `local` is the socket of the same port on loopback. Never returns if the two sockets could have the same address,
+    because they would then share their connections.
+    """
     local_host, port = local.getsockname()[:2]
     is_private = name == "operator" and not config.s3.public_operator
     if is_private and config.s3.public_listen and not (has_tls or is_loopback(local_host)) and config.is_server:
@@ -48,10 +52,11 @@ async def open_public_port(
             "`trilith up` with that port on loopback"
         )
         await trio.sleep_forever()
-    if host == "0.0.0.0" and began_as_server(config):  # noqa: S104 - MinIO answers over IPv6 too at this address
+    if host == "0.0.0.0" and began_as_server(config):  # noqa: S104 - MinIO also listens on IPv6 for this address
         host = "::"
     folder, logged = config.path(config.identity.tls), ""
-    local.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)  # or else the two sockets exclude each other
+    # Otherwise the second socket could not bind to the same port.
+    local.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
     state = workers.add(f"{name}_{_WORKER}")  # so that the status shows a failure
     while True:
         try:
@@ -70,7 +75,8 @@ async def open_public_port(
 
 
 def closed_port(workers: WorkerStates, name: PortName | None = None) -> str:
-    """Why `open_public_port` fails in this process, for one port or for any; empty if it does not."""
+    """Return the error that keeps the public port `name` (or any public port) from opening, or an empty string if there
+    is none."""
     return next(
         (one.error for one in workers.states if one.failures and one.name.endswith(f"{name or ''}_{_WORKER}")), ""
     )

@@ -1,9 +1,10 @@
-"""How many requests an API process handles at a time: fewer while the cluster responds late.
+"""Adapts the limit on the concurrent requests of an API process. The limit drops while the metadata responds slowly.
 
-A request that fails at its deadline costs as much as one that succeeds. So an overloaded cluster must refuse some
-requests at once, or it completes none. The process times a linearizable read twice a second. After a slow read the
-limit falls to three quarters of the requests in progress. After a fast read it rises, up to
-`limits.requests_in_flight_max`. A failed read is ignored, because its cause may be a missing leader and not the load.
+A request that fails at its deadline costs as much as a request that succeeds. So an overloaded cluster must refuse some
+requests immediately, or it completes none. The process measures the latency of a linearizable read twice a second.
+After a slow read, the limit drops to three quarters of the requests in progress. After a fast read, the limit rises, up
+to `limits.requests_in_flight_max`. A failed read is ignored, because its cause may be a missing leader instead of the
+load.
 """
 
 from collections.abc import Awaitable, Callable
@@ -16,10 +17,12 @@ from cluster.limits import Limits, Timings
 from cluster.log import get_logger
 
 REQUESTS_MIN = 32
-"""The lowest limit, unless `requests_in_flight_max` is lower still (enough to commit in batches)."""
+"""The lower bound of the adaptive request limit, unless `requests_in_flight_max` is even lower. It is enough for
+commits to be batched."""
 
 SLOW_SHARE = 0.2
-"""A read is slow if it takes this share of `timings.metadata_deadline_s` (a request needs several reads)."""
+"""The fraction of `timings.metadata_deadline_s` above which a metadata read counts as slow. A request needs several
+reads within its deadline."""
 
 PROBE_S = 0.5
 
@@ -27,7 +30,8 @@ _log = get_logger("http")
 
 
 class RequestLimit:
-    """The limit of one process. It stays at `limits.requests_in_flight_max` unless `run` is running."""
+    """The adaptive limit on the concurrent requests of one process. It stays at `limits.requests_in_flight_max` unless
+    `run` is running."""
 
     def __init__(self, limits: Limits, timings: Timings) -> None:
         self.requests_max = limits.requests_in_flight_max
@@ -41,8 +45,11 @@ class RequestLimit:
         in_flight: Callable[[], int],
         patience_s: Callable[[], float] = lambda: 0.0,
     ) -> None:
-        """Adapt the limit until cancelled. `read` is a linearizable read; `in_flight` the requests in progress.
-        `patience_s` is the delay that slow disks explain, and which fewer requests would not shorten."""
+        """Measure the metadata latency and adapt the limit, until cancelled.
+
+        `read` performs a linearizable read. `in_flight` returns the number of requests in progress. `patience_s`
+        returns the part of the latency that slow disks cause, which fewer requests would not reduce.
+        """
         while True:
             await (trio.sleep if in_flight() else tick)(PROBE_S)
             if is_idle() and not in_flight() and self.requests_max == self._highest:
@@ -55,7 +62,7 @@ class RequestLimit:
             self.adapt(trio.current_time() - began - patience_s(), in_flight())
 
     def adapt(self, read_s: float, in_flight: int) -> None:
-        """Adapt the limit after a read that took `read_s`."""
+        """Lower or raise the limit, given that a metadata read took `read_s` seconds."""
         before = self.requests_max
         if read_s > self._slow_s:
             self.requests_max = max(self._lowest, min(before, in_flight) * 3 // 4)

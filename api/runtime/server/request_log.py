@@ -1,6 +1,7 @@
-"""Request ids, and one log line per request: the same JSON as other log lines, by a faster path.
+"""Generates request ids, and logs one line for each request. The lines have the same JSON format as other log lines,
+but take a faster code path.
 
-Queries, headers and keys of clients are never logged.
+Queries, headers and the keys of clients are never logged.
 """
 
 import itertools
@@ -25,7 +26,8 @@ _ID_STEP = 0x9E3779B97F4A7C15  # odd, so that all 2^64 values come before one re
 
 
 def request_ids() -> Iterator[str]:
-    """Endless ids of 16 hex digits. They begin at a random value, so they are practically unique among processes."""
+    """Return an endless iterator of request ids with 16 hex digits. It starts at a random value, so the ids are
+    practically unique across processes."""
     start = secrets.randbits(64)
     return (f"{number & _ID_MASK:016x}" for number in itertools.count(start, _ID_STEP))
 
@@ -43,7 +45,8 @@ class _Facts(msgspec.Struct, omit_defaults=True, gc=False):
 
 
 class RequestLog:
-    """Writes the lines to standard error, with the role and node bound by `cluster.log.configure`."""
+    """Writes one log line for each request to standard error, with the role and node that `cluster.log.configure` has
+    bound."""
 
     def __init__(self) -> None:
         bound = structlog.contextvars.get_contextvars()
@@ -63,8 +66,11 @@ class RequestLog:
         client: str = "",
         user: str = "",
     ) -> None:
-        """Log one request. `size` is the size of the response's body; `code` the error code, or empty; `client` the
-        address, and `user` whose key the request was signed with."""
+        """Log one request.
+
+        `size` is the size of the response body. `code` is the error code, or empty. `client` is the client's address.
+        `user` is the user whose key signed the request.
+        """
         shown, ms = path[:SHOWN_BYTES_MAX].decode("latin-1"), int(seconds * 100_000 + 0.5) / 100
         facts = _Facts(request_id, method, shown, status, size, ms, client, user, code)
         second, micros = divmod(time.time_ns() // 1000, 1_000_000)

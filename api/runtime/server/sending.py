@@ -1,9 +1,9 @@
-"""Sends responses to clients of any speed, and releases borrowed buffers while a client reads nothing.
+"""Sends responses to clients of any speed, and releases borrowed buffers while a client is not reading.
 
-The kernel distinguishes a dead peer from a paused one. A paused peer answers window probes; a dead peer is dropped
-after `tcp_retries2` unanswered probes, which take half an hour at most (tcp(7)). TCP_USER_TIMEOUT would drop both,
-because Linux also counts the time in which the window is closed. Keep-alive does not help, because its probes are not
-sent while data waits.
+The kernel distinguishes a dead peer from a paused peer. A paused peer answers window probes. A dead peer is dropped
+after `tcp_retries2` unanswered probes, which take at most half an hour (tcp(7)). TCP_USER_TIMEOUT would drop both
+kinds, because Linux also counts the time in which the receive window is closed. TCP keep-alive does not help, because
+its probes are not sent while unsent data is waiting.
 """
 
 import os
@@ -18,31 +18,33 @@ from api.runtime.server.connection_limits import ClientGone, Stalls, Stream
 _NOTHING = memoryview(b"")
 
 type TakeBack = Callable[[int], int]
-"""Called with the number of unsent bytes. Returns how much memory stays in use."""
+"""A callback that takes back unsent bytes from a stalled send. It receives their number, and returns how many bytes of
+memory stay in use."""
 
 
 class Sender:
-    """The sending side of one connection. One task sends at a time."""
+    """The sending side of one connection. Only one task may send at a time."""
 
     def __init__(self, stream: Stream, stalls: Stalls) -> None:
         self._stream = stream
         self._stalls = stalls
-        self._own_bytes = 0  # of `own`, unsent
-        self._lent = _NOTHING  # the unsent part; no other view of it may outlive a stall
+        self._own_bytes = 0  # the number of unsent bytes of the `own` argument of `send`
+        self._lent = _NOTHING  # the unsent part of the borrowed buffer; no other view of it may outlive a stall
         self._take_back: TakeBack | None = None
         self._returned_bytes = 0
         self.address = ""
 
     async def send(self, own: Buffer, lent: Buffer = b"", take_back: TakeBack | None = None) -> int:
-        """Send `own`, then `lent`, which belongs to a shared pool. Raises ClientGone.
+        """Send `own`, followed by `lent`, which is borrowed from a shared buffer pool.
 
         If the client stalls, `take_back` is called with the number of unsent bytes of `lent`, and those bytes are not
-        used afterwards. Returns that number once the client reads again, or 0 if everything was sent.
+        used afterwards. Returns that number when the client resumes reading, or 0 if everything was sent. Raises
+        ClientGone if the client has disconnected.
         """
         stream = self._stream
         try:
             sent = stream.send_nowait(own, lent) if lent else stream.send_nowait(own)
-            if sent == len(own) + len(lent) and not stream.unsent:  # the socket mostly has room
+            if sent == len(own) + len(lent) and not stream.unsent:  # usually everything fits in the socket's buffer
                 return 0
             self._take_back, self._returned_bytes = take_back, 0
             own, self._lent = memoryview(own), memoryview(lent)
@@ -56,12 +58,15 @@ class Sender:
                     self._check()
                 sent = stream.send_nowait(own, self._lent)
         except (trio.BrokenResourceError, OSError) as error:
-            raise ClientGone(f"the client is gone: {str(error) or type(error).__name__}") from error
+            raise ClientGone(f"the client has disconnected: {str(error) or type(error).__name__}") from error
         finally:
             self._take_back, self._lent = None, _NOTHING
 
     def _check(self) -> None:
-        """Raises OSError if the client is gone, so that the download does not fetch the unsent bytes again in vain."""
+        """Check that the client is still connected, so that a download does not refetch the unsent bytes for nothing.
+
+        Raises OSError if the socket has a pending error.
+        """
         error = self._stream.socket.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
         if error:
             raise OSError(error, os.strerror(error))
@@ -74,7 +79,8 @@ class Sender:
             self._stalls.end(self)
 
     def give_back(self) -> int:
-        """Release lent bytes, because the client has stalled. Returns roughly how much memory stays in use."""
+        """Release the borrowed buffer because the client has stalled. Return the approximate number of bytes of memory
+        that stay in use."""
         # Call `take_back` only once, although the client may stall again while `own` is sent.
         take_back, self._take_back = self._take_back, None
         if take_back is None:

@@ -1,10 +1,10 @@
-"""Serves an application on listening sockets, and completes open requests on shutdown.
+"""Serves an application on listening sockets, and finishes open requests on shutdown.
 
-Closing a listening socket resets the connections in its queue, even if another process listens on the same port. So the
-queue is emptied first, and the connections in it are served.
+Closing a listening socket resets the connections in its backlog, even if another process listens on the same port. So
+the backlog is accepted first, and those connections are served.
 
-The object port is served by `api.runtime.server.connection`; Hypercorn, with stricter rules, serves the operator port,
-and is the second server on which the object application is tested. Neither server sends ASGI's lifespan events:
+`api.runtime.server.connection` serves the object port. Hypercorn, with stricter rules, serves the operator port. The
+tests also run the object port's application on Hypercorn. Neither server sends ASGI lifespan events, because
 `api.process` starts and stops all services.
 """
 
@@ -31,11 +31,13 @@ from cluster.rpc.streams import tcp_connection
 from cluster.tasks import cancel_after
 
 _ACCEPTS_MAX = 64
-"""Connections accepted before other tasks run again. With one at a time, the last of 64 connections to a busy
-process would wait for half a second."""
+"""The maximum number of connections that are accepted before other tasks run again.
+
+If a busy process accepted one connection at a time, the last of 64 connections would wait for half a second.
+"""
 
 _ACCEPT_PAUSE_S = 0.1
-"""Pause after the process ran out of file descriptors."""
+"""How long the server stops accepting connections after the process has run out of file descriptors."""
 
 _log = get_logger("server")
 
@@ -43,13 +45,13 @@ type Server = Literal["own", "hypercorn"]
 
 
 class Application(Protocol):
-    """What both servers can serve."""
+    """An application that can run on both Trilith's own HTTP server and Hypercorn."""
 
     def serve(self, exchange: Exchange) -> Awaitable[None]:
-        """Serve one request of `api.runtime.server.connection`."""
+        """Serve one request received by Trilith's own HTTP server (`api.runtime.server.connection`)."""
 
     def __call__(self, scope: Any, receive: Any, send: Any) -> Awaitable[None]:
-        """Serve one request of Hypercorn, by ASGI."""
+        """Serve one ASGI request received by Hypercorn."""
 
 
 async def serve(
@@ -64,9 +66,10 @@ async def serve(
     open_later: Callable[[], Awaitable[Listener]] | None = None,
     task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
 ) -> None:
-    """Serve until `stopping`; then open requests have `graceful_s` to complete, and idle connections close.
+    """Accept and serve connections until `stopping` is set. Then close idle connections, and give open requests
+    `graceful_s` to finish.
 
-    `open_later` returns an additional listener, whenever that is due.
+    `open_later` returns an additional listener, and may wait for any length of time before it does.
     """
     context = WorkerContext(None)
 
@@ -81,7 +84,7 @@ async def serve(
                 if (size := memory_budget.socket_bytes(len(connections.open) + 1)) is not None:
                     stream.limit_buffers(size)
                 await handle(stream)
-        except BaseException as error:  # noqa: BLE001 - raises what must pass
+        except BaseException as error:  # noqa: BLE001 - `contain` re-raises the exceptions that must propagate
             client.close()
             contain(error, expected=CLIENT_ERRORS)
 

@@ -14,12 +14,13 @@ type Arrival = tuple[socket.socket, ssl.SSLContext | None]
 
 
 def bind(listen: str, *, shared: bool) -> socket.socket:
-    """A listening socket. `shared`: other processes of this cluster listen on the same port.
+    """Return a listening socket for an address. `shared` allows other processes of this cluster to listen on the same
+    port.
 
-    Raises Refused (CannotListen).
+    Raises Refused (CannotListen) if the address cannot be bound.
     """
     bound = inherited(listen) or _new_socket(listen, shared=shared)
-    if not listen.endswith(":0"):  # two ports may have that address
+    if not listen.endswith(":0"):  # port 0 is not a unique address, because both ports may specify it
         note_listening(listen, bound)
     return bound
 
@@ -44,30 +45,33 @@ def _new_socket(listen: str, *, shared: bool) -> socket.socket:
 
 
 class Listener:
-    """A listening socket. With `tls` its connections begin with a handshake."""
+    """A listening socket. If `tls` is given, its connections begin with a TLS handshake."""
 
     def __init__(self, bound: socket.socket, tls: ssl.SSLContext | None = None) -> None:
         bound.setblocking(False)
         self.socket, self.tls = bound, tls
 
     def arrivals(self, most: int) -> list[Arrival]:
-        """The connections that wait. Raises OSError if the process lacks the descriptor or the memory for the first."""
+        """Accept and return up to `most` pending connections.
+
+        Raises OSError if the process has too few file descriptors or too little memory to accept even one.
+        """
         found: list[Arrival] = []
         try:
             while len(found) < most:
                 found.append((self.socket.accept()[0], self.tls))
-        except OSError as error:  # with any other error, no connection waits or one has failed (accept(2))
+        except OSError as error:  # other errors mean that no connection is pending, or that one has failed (accept(2))
             if not found and error.errno in (errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS):
                 raise
         return found
 
     def close(self) -> None:
-        """Close the socket, which resets the connections that wait."""
+        """Close the socket, which resets the connections in its backlog."""
         trio.lowlevel.notify_closing(self.socket)
         self.socket.close()
 
 
 def address_of(bound: socket.socket) -> str:
-    """`HOST:PORT` that a socket is bound to."""
+    """Return the `HOST:PORT` that a socket is bound to."""
     host, port = bound.getsockname()[:2]
     return join_listen(host, port)

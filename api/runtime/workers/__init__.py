@@ -1,1 +1,1 @@
-"""Background work: the loop that repeats a worker, its throttle, and tasks that run in a process of their own."""
+"""Background work: the loop that runs workers, their throttling, and tasks that run in a separate process."""

@@ -1,4 +1,5 @@
-"""The period of the routine count of all replicas, which the steward keeps and the status shows. Pure."""
+"""Computes the interval between routine replica scans. The steward schedules scans by it, and the status displays it.
+Does no I/O."""
 
 import math
 
@@ -6,17 +7,25 @@ from cluster.limits import Timings
 from metaraft.protocol.model import RepairProgress
 
 HORIZONS = 4
-"""The shortest pause between routine counts, in multiples of `timings.horizon_s` (as for orphans)."""
+"""The minimum pause between routine replica scans, in multiples of `timings.horizon_s`. The search for orphans uses the
+same pause."""
 
 REST = 19
-"""The pause after a long count, as a multiple of its duration: counts take a twentieth of the time."""
+"""The pause after a long replica scan, as a multiple of the scan's duration. With this value, scans run a twentieth of
+the time."""
 
 CHUNK_S_MAX = 0.02
-"""A count that takes longer for each chunk has mostly waited, which does not put off the next count (two seeks
-of a busy disk)."""
+"""The maximum scan time per chunk that counts towards the pause after a replica scan. It equals two seeks of a busy
+disk.
+
+A slower scan has mostly been waiting, which should not postpone the next scan.
+"""
 
 
 def routine_pause_s(last: RepairProgress, timings: Timings, quick_pause_s: float = math.inf) -> float:
-    """The time from the end of a count to the next routine count. `quick_pause_s` shortens it after a quick count."""
+    """Return the seconds from the end of a replica scan to the next routine scan.
+
+    `quick_pause_s` shortens the pause if the last scan was quick.
+    """
     rest_s = REST * min(last.count_ms / 1000, last.chunks * CHUNK_S_MAX)
     return max(min(HORIZONS * timings.horizon_s, quick_pause_s), rest_s)

@@ -1,4 +1,5 @@
-"""The last success and the last error of each worker. They are kept in memory, and begin again with each lease."""
+"""Tracks the last success and the last error of each worker. The state is kept in memory, and is reset with each new
+lease."""
 
 from typing import Literal
 
@@ -8,23 +9,28 @@ import trio
 from cluster.waits import Pressure
 
 FAILING_S = 10.0
-"""A worker is failing once its errors in a row span this time (longer than an election or a restart)."""
+"""How long a worker's consecutive errors must last before the worker counts as failing. It is longer than an election
+or a restart."""
 
 STUCK_S = 300.0
-"""A worker is stuck after this time without progress (ten times the deadline of a call to a disk)."""
+"""How long a worker may make no progress before it counts as stuck. It is ten times the deadline of a call to a
+disk."""
 
 UNKNOWN_PROXY_S = 86400.0
-"""How long the status names an unknown proxy after its last request."""
+"""How long the status keeps reporting an untrusted proxy after the proxy's last request."""
 
 _ERROR_CHARACTERS_MAX = 300
 
 type Phase = Literal["starting", "serving", "waiting", "leaving"]
-"""Where an API process is in the restarts for new settings (`api.steward.host_sync.restart_order`)."""
+"""The stage of an API process in a rolling restart for new settings (`api.steward.host_sync.restart_order`)."""
 
 
 class WorkerState(msgspec.Struct, array_like=True):
-    """One worker. `failures` counts the errors since the last success, of which the first was at `failing_since`.
-    Progress is expected from `due_at` on. Times are those of trio, until `api.core.data.worker_reports` converts them.
+    """The health of one worker.
+
+    `failures` counts the errors since the last success, and `failing_since` is the time of the first of these errors.
+    `due_at` is the time from which progress is expected. All times are on trio's clock, until
+    `api.core.data.worker_reports` converts them.
     """
 
     name: str
@@ -39,7 +45,7 @@ class WorkerState(msgspec.Struct, array_like=True):
 
     @property
     def condition(self) -> Literal["starting", "paused", "ok", "retrying", "failing", "stuck"]:
-        """Only `failing` and `stuck` need an operator."""
+        """The worker's health as one word. Only `failing` and `stuck` need an operator's attention."""
         if self.stuck_since is not None:
             return "stuck"
         if self.failing_since is not None and self.error_at is not None:
@@ -50,7 +56,8 @@ class WorkerState(msgspec.Struct, array_like=True):
         self.succeeded_at, self.failures, self.failing_since = trio.current_time(), 0, None
 
     def note_error(self, error: str) -> None:
-        self.error = error[:_ERROR_CHARACTERS_MAX].encode(errors="replace").decode()  # a path may have surrogates
+        # A path in the message may contain surrogates, which cannot be encoded.
+        self.error = error[:_ERROR_CHARACTERS_MAX].encode(errors="replace").decode()
         self.error_at = trio.current_time()
         self.failures += 1
         if self.failing_since is None:
@@ -58,8 +65,12 @@ class WorkerState(msgspec.Struct, array_like=True):
 
 
 class GarbageState(msgspec.Struct, array_like=True):
-    """The `chunks` that are due for deletion, of which the oldest became due at `due_at`, and the rate of deletion.
-    `skipped_disks` have some of these chunks, and were down, failing or too slow."""
+    """The backlog of garbage collection.
+
+    `chunks` is the number of chunks that are due for deletion, and `due_at` is when the oldest of them became due.
+    `per_s` is the rate of deletion. `skipped_disks` lists the disks that store some of these chunks but were down,
+    failing or too slow.
+    """
 
     chunks: int = 0
     per_s: float = 0.0
@@ -68,8 +79,11 @@ class GarbageState(msgspec.Struct, array_like=True):
 
 
 class LostObjects(msgspec.Struct, array_like=True):
-    """The number of versions and uploads with lost chunks, and the first `names`. A search may not be complete yet.
-    `oldest` and `newest` are the revisions at which these objects were written, or 0 if they are not known."""
+    """The result of a search for object versions and uploads that have lost chunks. The search may still be running.
+
+    `count` is their number, and `names` lists the first of them. `oldest` and `newest` are the lowest and highest
+    revisions at which they were written, or 0 if unknown.
+    """
 
     count: int = 0
     names: list[str] = []
@@ -79,40 +93,44 @@ class LostObjects(msgspec.Struct, array_like=True):
 
 
 class WorkerStates(msgspec.Struct, array_like=True):
-    """The workers of one process. `epoch` is that of the steward's lease, or 0 if the process does not hold it."""
+    """The states of all workers of one process, and other status fields that the process publishes.
+
+    `epoch` is the epoch of the steward's lease, or 0 if the process does not hold the lease.
+    """
 
     states: list[WorkerState] = []
     epoch: int = 0
     encoded_at: float = 0.0
     garbage: GarbageState | None = None
     limited: list[tuple[str, str]] = []
-    """The kinds and names of the users and buckets whose rate limits have just refused requests."""
+    """The kind and name of each user or bucket whose rate limit has recently refused requests."""
     phase: Phase = "serving"
     restarts_stalled: bool = False
-    """Whether this process waits for its restart, and the restarts before it have stopped advancing."""
+    """Whether this process is waiting for its turn in a rolling restart that has stopped making progress."""
     removed_disks: list[str] = []
-    """The chunk daemons that a steward's host keeps although their disks were removed."""
+    """The chunk daemons that still exist on the steward's host although their disks were removed from the cluster."""
     lost: LostObjects | None = None
     started_s: float = 0.0
-    """When an API process has started, as Unix time on its own clock."""
+    """The start time of an API process, as Unix time on the process's own clock."""
     pressure: Pressure | None = None
     joining: str = ""
-    """The address of an API process's host, while that host joins the cluster."""
+    """The address of an API process's host while that host is joining the cluster, and otherwise empty."""
     alerts: bytes = b""
     """An encoded `api.operator.alerts.ledger.Published`, if this process sends alerts."""
     unknown_proxy: tuple[str, float] | None = None
-    """The last private address that has forwarded a request without being a trusted proxy, and the time."""
+    """The most recent private address that forwarded a request without being a trusted proxy, and the time of that
+    request."""
     settings_checked_at: float | None = None
-    """When the process last found that it uses its host's present settings. An earlier release reports None."""
+    """When the process last confirmed that it uses its host's current settings. Earlier releases report None."""
     is_unsupervised: bool = False
-    """Whether the process uses earlier settings, and has no supervisor that would start it again."""
+    """Whether the process uses outdated settings and has no supervisor that could restart it."""
 
     def add(self, name: str) -> WorkerState:
         self.states.append(WorkerState(name))
         return self.states[-1]
 
     def encode(self) -> bytes:
-        """The report for other processes."""
+        """Update the stuck workers, and return the encoded report for other processes."""
         self.encoded_at = now = trio.current_time()
         if self.unknown_proxy is not None and now - self.unknown_proxy[1] > UNKNOWN_PROXY_S:
             self.unknown_proxy = None

@@ -1,6 +1,6 @@
-"""Tasks: work on this host's folders that a supervisor or a steward hands to a process of its own.
+"""Runs maintenance tasks on this host's folders in a separate process, on behalf of a supervisor or a steward.
 
-The caller so keeps neither the modules nor the memory of that work. `api.host.admin.__main__` carries a task out.
+This keeps the task's modules and memory out of the calling process. `api.host.admin.__main__` executes the task.
 """
 
 import sys
@@ -26,7 +26,8 @@ class PrepareMember(msgspec.Struct, frozen=True, tag="prepare_member"):
 
 
 class Reshape(msgspec.Struct, frozen=True, tag="reshape"):
-    """Give a server disks in the `new` folders, and continue to fit it to its drives (`api.host.admin.reshape`)."""
+    """A task that creates disks in a server's `new` folders, and continues adapting the server to its drives
+    (`api.host.admin.reshape`)."""
 
     new: tuple[str, ...]
 
@@ -35,8 +36,11 @@ type Task = ReplaceNode | PrepareMember | Reshape
 
 
 async def run_task(config: Config, task: Task) -> None:
-    """Wait for the end of a task. A cancel terminates its process. Raises the task's own error, Unavailable
-    (TaskFailed) if the process has crashed, and OSError if it cannot start."""
+    """Run a task in a separate process, and wait for it to finish. Cancellation terminates the process.
+
+    Raises the task's own error if the task fails, Unavailable (TaskFailed) if the process crashes, and OSError if the
+    process cannot be started.
+    """
     line = [sys.executable, "-P", "-m", "api.host.admin", config.base, msgspec.json.encode(task).decode()]
     done = await trio.run_process(line, capture_stdout=True, capture_stderr=True, check=False)
     if done.returncode:
@@ -44,5 +48,7 @@ async def run_task(config: Config, task: Task) -> None:
             error = msgspec.json.decode(done.stdout, type=WireError)
         except UNDECODABLE:
             output = done.stderr.decode(errors="replace").strip()[-500:]
-            raise Unavailable("TaskFailed", f"its process has ended with code {done.returncode}: {output}") from None
+            raise Unavailable(
+                "TaskFailed", f"the task's process exited with code {done.returncode}: {output}"
+            ) from None
         raise from_wire(error)

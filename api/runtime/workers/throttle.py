@@ -1,7 +1,7 @@
-"""Throttles background work: sleeps after each step for a multiple of its duration.
+"""Throttles background work by sleeping after each step for a multiple of the step's duration.
 
-When clients load the cluster each step takes longer, and so does each sleep. (As in Garage's
-`src/util/tranquilizer.rs`.)
+When clients load the cluster, each step takes longer, and so does each sleep. Garage's `src/util/tranquilizer.rs` works
+in the same way.
 """
 
 import math
@@ -16,10 +16,12 @@ from metaraft.protocol.commands.steward import ReserveTime
 from metaraft.protocol.slices import ALL_SLICES, Share
 
 SLEEP_PER_STEP = 3.0
-"""Sleep after a step, in multiples of its duration. The steward works at most a quarter of the time."""
+"""The sleep after a step, as a multiple of the step's duration. With this value, the steward works at most a quarter of
+the time."""
 
 RESERVED_S = 0.25
-"""The shortest span of a common rate that a steward reserves (four commands a second for each busy rate)."""
+"""The shortest time span that a steward reserves of a shared rate limit. It results in four metadata commands per
+second for each busy limit."""
 
 
 @asynccontextmanager
@@ -33,7 +35,7 @@ async def throttled(sleep_per_step: float = SLEEP_PER_STEP) -> AsyncIterator[Non
 
 
 class Pace:
-    """Spaces transfers, so that together they keep to a rate."""
+    """Delays transfers so that their combined bandwidth stays within a rate."""
 
     def __init__(self) -> None:
         self._start_at = 0.0
@@ -47,9 +49,10 @@ class Pace:
 
 
 class SharedPace(Pace):
-    """Spaces the transfers of all stewards that use the same `name`, so that together they keep to a rate.
+    """Delays the transfers of all stewards that use the same `name`, so that their combined bandwidth stays within a
+    rate.
 
-    The stewards reserve spans of time in the metadata. So a steward gets the whole rate while the others need none.
+    The stewards reserve time spans in the metadata, so one steward gets the entire rate while the others are idle.
     `wait` raises the errors of the metadata client.
     """
 

@@ -1,9 +1,9 @@
-"""The one loop that repeats background work, and records how each step ends.
+"""The loop that runs all background workers, and records the outcome of each step.
 
-A step may fail or be cancelled at any point, so it must be safe to repeat. A worker that has to continue under another
-steward stores its cursor and its progress in the metadata, through commands that carry the epoch of its lease or share.
+A step may fail or be cancelled at any point, so it must be safe to repeat. A worker that another steward must be able
+to continue stores its cursor and its progress in the metadata. Its commands carry the epoch of its lease or share.
 
-The `note_` functions concern the step that the calling task belongs to, and do nothing outside a worker.
+The `record_` functions apply to the step that the calling task belongs to. They do nothing outside a worker.
 """
 
 import math
@@ -22,22 +22,26 @@ from cluster.limits import Timings
 from cluster.log import get_logger
 
 QUIET_S = 20.0
-"""An endless step has recovered after this time without an error (its tasks retry more often)."""
+"""How long a never-ending step must run without an error to count as recovered. Its tasks retry more often than
+this."""
 
 _POLL_S_MIN = 0.5
-"""A shorter wait is a pause within work, which an idle process does not extend."""
+"""The shortest wait between steps that an idle process may extend. A shorter wait is only a pause within ongoing
+work."""
 
 _log = get_logger("steward")
 
 
 @dataclass(frozen=True, slots=True)
 class Worker:
-    """Work that a process repeats. `step` does what is due, and returns the seconds until the next step.
+    """A periodic background job. `step` does the work that is due, and returns the seconds until the next step.
 
     A step that raises TrilithError or OSError is retried after `timings.reconnect_s`. That backoff doubles up to
-    `backoff_s_max`. The first step runs after `delay_s`. `log` replaces the steward's event `job_failed`.
+    `backoff_s_max`. The first step runs after `delay_s`. `log` is called for failures instead of logging the steward's
+    event `job_failed`.
 
-    Before a steward hands slices over, it waits for `finish`, and only then cancels the step.
+    Before a steward hands its slices of the work over to another steward, it awaits `finish`, and only then cancels the
+    step.
     """
 
     name: str
@@ -51,7 +55,7 @@ class Worker:
 @dataclass(slots=True)
 class _Step:
     state: WorkerState
-    proven_at: float  # the step has then outlasted the previous one, if that one failed
+    proven_at: float  # from this time on, progress counts as success: the step has outlasted the last failed step
     may_succeed: bool = True
     error_at: float = -math.inf
 
@@ -60,8 +64,10 @@ _step = ContextVar[_Step | None]("step", default=None)
 
 
 async def run_workers(workers: Iterable[Worker], timings: Timings, states: WorkerStates | None = None) -> None:
-    """Run workers concurrently until cancelled, and list them in `states` meanwhile. Returns when a step finds that
-    its lease or share has ended."""
+    """Run workers concurrently until cancelled, and keep their states in `states` while they run.
+
+    Returns when a step finds that its lease or share has expired.
+    """
     states = states or WorkerStates()
     running = [(worker, states.add(worker.name)) for worker in workers]
     try:
@@ -74,26 +80,31 @@ async def run_workers(workers: Iterable[Worker], timings: Timings, states: Worke
 
 
 def note_error(error: TrilithError, subject: str) -> None:
-    """The step has failed for one disk, bucket or key, and continues with the others."""
+    """Record that the current worker step has failed for one disk, bucket or key, while it continues with the
+    others."""
     if step := _step.get():
         step.state.note_error(f"{error.code}: {subject}: {error.message}")
         step.may_succeed, step.error_at = False, trio.current_time()
 
 
 def note_postponed() -> None:
-    """The step does not retry yet what has failed, so its end is no success."""
+    """Record that the current worker step has postponed the retry of failed work, so that the step does not count as a
+    success."""
     if step := _step.get():
         step.may_succeed = False
 
 
 def note_paused(*, is_paused: bool) -> None:
-    """Whether the step does nothing because the cluster is paused."""
+    """Record whether the current worker step is idle because the cluster is paused."""
     if step := _step.get():
         step.state.is_paused = is_paused
 
 
 def note_progress(pause_s: float = 0.0) -> None:
-    """The step is not stuck, and continues after a pause. A step may take hours, so progress can count as a success."""
+    """Record that the current worker step is making progress, and will continue after `pause_s`.
+
+    A step may take hours, so progress can also count as a success.
+    """
     if step := _step.get():
         step.state.due_at = max(step.state.due_at or 0.0, trio.current_time() + pause_s)
         if step.may_succeed and trio.current_time() >= step.proven_at:
@@ -101,7 +112,7 @@ def note_progress(pause_s: float = 0.0) -> None:
 
 
 def note_round() -> None:
-    """An endless step, which keeps tasks running, has completed a round."""
+    """Record that a never-ending worker step, which supervises long-running tasks, has completed a round."""
     if step := _step.get():
         step.state.due_at = trio.current_time()
         if trio.current_time() >= step.error_at + QUIET_S:
@@ -109,7 +120,8 @@ def note_round() -> None:
 
 
 async def _repeat(worker: Worker, state: WorkerState, timings: Timings, all_workers: trio.CancelScope) -> None:
-    """Run one worker. An error code is logged once, until a step returns or fails with another code."""
+    """Run the steps of one worker in a loop. An error code is logged only once, until a step succeeds or fails with a
+    different code."""
     log = worker.log or partial(_log.warning, "job_failed", job=worker.name)
     wait_s, logged, failed_after_s = worker.delay_s, "", 0.0
     while True:

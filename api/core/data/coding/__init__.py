@@ -1,1 +1,1 @@
-"""Erasure coding: the code, the format of fragments, and how a stripe is placed."""
+"""Erasure coding: the Reed-Solomon code, the format of fragments, and the placement of stripes on disks."""

@@ -1,4 +1,4 @@
-"""Finds the schemes that the buckets of a cluster use."""
+"""Finds the storage schemes (replication or erasure coding) that the buckets of a cluster use."""
 
 from cluster.errors import suppress_refused
 from metaraft.protocol.calls import MetaCalls
@@ -7,35 +7,41 @@ from metaraft.protocol.queries.buckets import GetBucketSetting, ListBuckets
 from metaraft.protocol.queries.stripes import ListCodings
 
 CHOSEN = "scheme-chosen"
-"""The setting of a server's bucket whose owner has named its copies or its coding. An additional drive changes
-neither."""
+"""The bucket setting that marks a scheme as explicitly chosen by the bucket's owner.
+
+When a drive is added to a server, the number of copies or the erasure coding of such a bucket does not change.
+"""
 
 
 def parse_scheme(text: str) -> Scheme:
-    """The scheme of a text such as `3` or `2+2`."""
+    """Parse a storage scheme, such as `3` for three replicas or `2+2` for erasure coding."""
     first, _, parity = text.partition("+")
     return Coded(int(first), int(parity)) if parity else Replicated(int(first))
 
 
 def losses_survived(scheme: Scheme) -> int:
-    """How many disks may be lost."""
+    """Return how many disks can be lost without losing data stored with this scheme."""
     return scheme.m if isinstance(scheme, Coded) else scheme.n - 1
 
 
 def space_factor(scheme: Scheme) -> float:
-    """The bytes on the disks for each byte of a large object."""
+    """Return how many bytes of disk space the scheme uses for each byte of a large object."""
     return scheme.disks / (scheme.disks - losses_survived(scheme))
 
 
 async def is_chosen(meta: MetaCalls, bucket: str) -> bool:
-    """Whether a bucket has the setting `CHOSEN`, or is gone. Raises the errors of the metadata client."""
+    """Return whether the bucket's owner has explicitly chosen its scheme. Also returns True if the bucket does not
+    exist.
+
+    Raises the errors of the metadata client.
+    """
     with suppress_refused("NoSuchBucket"):
         return (await meta.read(GetBucketSetting(bucket, CHOSEN))).value is not None
     return True
 
 
 async def buckets_by_scheme(meta: MetaCalls) -> dict[Scheme, list[str]]:
-    """The names of all buckets, in order. Raises the errors of the metadata client."""
+    """Return the sorted names of all buckets, grouped by storage scheme. Raises the errors of the metadata client."""
     found: dict[Scheme, list[str]] = {}
     async for page in meta.pages(ListBuckets()):
         for bucket in page.buckets:
@@ -44,10 +50,14 @@ async def buckets_by_scheme(meta: MetaCalls) -> dict[Scheme, list[str]]:
 
 
 async def schemes_in_use(meta: MetaCalls) -> dict[Scheme, list[str]]:
-    """Like `buckets_by_scheme`. A coding that only objects have, which await their rewrite, has no names."""
+    """Return every storage scheme in use, with the names of the buckets that use it.
+
+    Unlike `buckets_by_scheme`, this includes erasure coding schemes that no bucket uses, but that objects still have
+    until they are rewritten. Their lists of names are empty.
+    """
     found = await buckets_by_scheme(meta)
     if (listed := await meta.read_or(ListCodings(), None)) is not None:
         for coding in listed.codings:
-            if not coding.pool:  # a coding with a pool belongs to a storage class
+            if not coding.pool:  # a scheme with a pool belongs to a storage class
                 found.setdefault(coding, [])
     return found

@@ -1,9 +1,9 @@
-"""The format of fragments: how a chunk becomes a stripe of k + m fragments. Pure.
+"""The format of fragments: how a chunk is encoded as a stripe of k + m fragments. Does no I/O.
 
-A fragment is an ordinary chunk with an id of its own: a payload, and then a trailer. The payloads of the data fragments
-are consecutive slices of the chunk, cut at block boundaries. The trailer makes the fragments of all stripes distinct,
-even those of zeros. It also has the chunk's hash list, against which decoded blocks are verified.
-`docs/internals/fragments.md` specifies the bytes.
+A fragment is stored as an ordinary chunk with its own id, and consists of a payload followed by a trailer. The payloads
+of the data fragments are consecutive slices of the chunk, cut at block boundaries. The trailer makes the fragments of
+all stripes distinct, even fragments that contain only zeros. The trailer also contains the chunk's block hashes,
+against which decoded blocks are verified. `docs/internals/fragments.md` specifies the bytes.
 """
 
 import struct
@@ -22,7 +22,7 @@ _END = struct.Struct("<32sQBBBB8s")
 
 
 class Fragment(NamedTuple):
-    """A fragment to store. Its bytes are `blocks`, which are whole blocks of the payload, and then `tail`."""
+    """A fragment that is ready to store. Its bytes are `blocks` (the full blocks of the payload) followed by `tail`."""
 
     fragment_id: bytes
     hashes: bytes
@@ -36,8 +36,10 @@ class Fragment(NamedTuple):
 
 
 class Shape:
-    """The sizes in the stripe of a chunk of `length` bytes. Byte `at` of the chunk is byte `at % slice_bytes` of data
-    fragment `at // slice_bytes`."""
+    """The sizes and offsets of the fragments of a chunk of `length` bytes.
+
+    Byte `at` of the chunk is byte `at % slice_bytes` of data fragment `at // slice_bytes`.
+    """
 
     def __init__(self, scheme: Coded, length: int) -> None:
         self.scheme = scheme
@@ -46,38 +48,41 @@ class Shape:
         self.hashes_bytes = block_count(length) * HASH_BYTES
 
     def payload_bytes(self, index: int) -> int:
-        """The length of a fragment's payload. The last data fragments may have a short one, or none."""
+        """Return the length of a fragment's payload. The payloads of the last data fragments may be shorter or
+        empty."""
         start = index * self.slice_bytes if index < self.scheme.k else 0
         return max(0, min(self.slice_bytes, self.length - start))
 
     def fragment_bytes(self, index: int) -> int:
-        """The length of a fragment with its trailer."""
+        """Return the length of a fragment, including its trailer."""
         return self.payload_bytes(index) + self.hashes_bytes + _END.size
 
     def slices(self, data: memoryview) -> dict[int, memoryview]:
-        """The payloads of the data fragments in the bytes of the chunk, by index."""
+        """Split the bytes of a chunk into the payloads of its data fragments, by fragment index."""
         return {index: data[index * self.slice_bytes :][: self.slice_bytes] for index in range(self.scheme.k)}
 
     def hashes_of(self, hashes: bytes, index: int) -> bytes:
-        """The hashes of a data fragment's whole blocks, from the hash list of the chunk."""
+        """Return the hashes of a data fragment's full blocks, taken from the block hashes of the chunk."""
         first, count = index * self.slice_bytes // BLOCK_BYTES, self.payload_bytes(index) // BLOCK_BYTES
         return hashes[first * HASH_BYTES :][: count * HASH_BYTES]
 
     @property
     def stripe_bytes(self) -> int:
-        """The memory for all payloads, if each starts at a multiple of `slice_bytes`."""
+        """The buffer size needed for all payloads of the stripe, if each payload starts at a multiple of
+        `slice_bytes`."""
         return self.scheme.disks * self.slice_bytes
 
 
 def buffer_bytes(scheme: Coded) -> int:
-    """The size of a buffer for any stripe of a scheme, in whole huge pages."""
+    """Return the buffer size that fits any stripe of a scheme, rounded up to a multiple of the huge page size."""
     return -(-Shape(scheme, CHUNK_BYTES).stripe_bytes // (2 * MIB)) * 2 * MIB
 
 
 def encode(scheme: Coded, data: memoryview, hashes: bytes, parity: memoryview) -> list[Fragment]:
-    """The fragments of a chunk with this hash list. They refer to `data`, and to `parity`, which is overwritten.
+    """Encode a chunk as k + m fragments. `hashes` are the chunk's block hashes.
 
-    In both, a fragment starts at a multiple of `slice_bytes`. Raises Unavailable (CoderBroken).
+    The fragments are views into `data` and into `parity`, which is overwritten. In both buffers, each fragment starts
+    at a multiple of `slice_bytes`. Raises Unavailable (CoderBroken) if the ISA-L library is missing or faulty.
     """
     shape = Shape(scheme, len(data))
     step = shape.slice_bytes
@@ -89,7 +94,10 @@ def encode(scheme: Coded, data: memoryview, hashes: bytes, parity: memoryview) -
 
 
 def encode_one(scheme: Coded, data: memoryview, hashes: bytes, index: int) -> Fragment:
-    """One fragment of `encode`, without the work for the others. Raises Unavailable (CoderBroken)."""
+    """Encode only the fragment with this index. The result equals that entry of `encode`.
+
+    Raises Unavailable (CoderBroken) if the ISA-L library is missing or faulty.
+    """
     shape = Shape(scheme, len(data))
     known = shape.slices(data)
     if index in known:
@@ -100,8 +108,10 @@ def encode_one(scheme: Coded, data: memoryview, hashes: bytes, index: int) -> Fr
 
 
 def is_data_fragment(shape: Shape, hashes: bytes, index: int, rest: bytes, fragment_id: bytes) -> bool:
-    """Whether an id names a data fragment of the chunk with this hash list. `rest` is what the fragment's payload
-    has after its last whole block."""
+    """Return whether `fragment_id` is the id of data fragment `index` of the chunk with these block hashes.
+
+    `rest` is the part of the fragment's payload after its last full block.
+    """
     if rest and not hashes.endswith(hash_blocks(rest)):
         return False
     own = shape.hashes_of(hashes, index) + hash_blocks(rest + _trailer(shape, hashes, index))
@@ -109,7 +119,8 @@ def is_data_fragment(shape: Shape, hashes: bytes, index: int, rest: bytes, fragm
 
 
 def _fragment(shape: Shape, hashes: bytes, index: int, payload: memoryview, hashed: bytes | None = None) -> Fragment:
-    """`hashed` has the hashes of the payload's whole blocks, if they are known."""
+    """Build a fragment from its payload. `hashed` contains the hashes of the payload's full blocks, if they are already
+    known."""
     blocks = payload[: len(payload) // BLOCK_BYTES * BLOCK_BYTES]
     tail = bytes(payload[len(blocks) :]) + _trailer(shape, hashes, index)
     own = (hash_blocks(blocks) if hashed is None else hashed) + hash_blocks(tail)

@@ -1,11 +1,14 @@
-"""Chooses the disks for the fragments of a stripe, and the schemes that a cluster's disks can carry. Pure.
+"""Chooses the disks for the fragments of a stripe, and finds the erasure coding schemes that a cluster's disks support.
+Does no I/O.
 
 Rules:
-* The *homes* of a stripe are the first k + m disks in the placement of its chunk's id. They are a set: any fragment may
-  be on any of them, so a new disk takes only one fragment of a stripe.
-* A fragment whose home is down goes to another disk, if necessary to one that has a fragment already.
-* If the stripe would then not survive the loss of a zone, fragments are stored twice until it does. So with one of
-  three zones down, each of the others gets k fragments. The steward later moves them home.
+
+* The *home disks* of a stripe are the first k + m disks in the placement order of its chunk id. They form a set: any
+  fragment may be on any of them, so adding a disk moves only one fragment of a stripe.
+* If a fragment's home disk is down, the fragment goes to another disk, if necessary to a disk that already has a
+  fragment.
+* If the stripe would then not survive the loss of a zone, fragments are stored twice until it does. So if one of three
+  zones is down, each of the other zones gets k fragments. The steward later moves the fragments to their home disks.
 """
 
 from collections import Counter
@@ -18,19 +21,23 @@ from metaraft.protocol.model import FRAGMENTS_MAX, Coded, Disk, invalid_coding
 from metaraft.protocol.zones import ZONES_MIN, Zones
 
 _AUTOMATIC = (Coded(8, 3), Coded(8, 4), Coded(6, 3), Coded(4, 2), Coded(3, 2), Coded(2, 2), Coded(2, 1))
-"""What `auto` tries, in order. Each but the last survives two disks, and repair reads at most 8 fragments."""
+"""The schemes that `auto` tries, in order. All but the last survive the loss of two disks, and a repair reads at most 8
+fragments."""
 
 
 def homes(chunk_id: bytes, scheme: Coded, placement: Placement[Disk]) -> list[bytes]:
-    """The disks on which a stripe belongs, up or not. They are fewer than its fragments if there are too few."""
+    """Return the disks on which a stripe belongs, whether they are up or not. A small cluster may have fewer disks than
+    the stripe has fragments."""
     return [disk.disk_id for disk in placement.order(chunk_id, per_drive=scheme.per_drive)[: scheme.disks]]
 
 
 def additions(
     zones: Zones, scheme: Coded, holders: Sequence[Collection[bytes]], candidates: Sequence[bytes]
 ) -> list[tuple[int, bytes]] | None:
-    """Which fragments to store on which disks, so that each has a holder and the stripe is durable. None if the
-    `candidates` cannot make it durable. Of equal candidates the first wins."""
+    """Return the (fragment index, disk) pairs to store, so that every fragment is on a disk and the stripe is durable.
+
+    Returns None if the `candidates` cannot make the stripe durable. Among equally good candidates, the first is chosen.
+    """
     held = [{*disks} & zones.by_disk.keys() for disks in holders]
     added: list[tuple[int, bytes]] = []
 
@@ -53,38 +60,43 @@ def additions(
         if not elsewhere:
             return None
         lost = [index for index, disks in enumerate(held) if {*map(zones.domain, disks)} == {loss[0]}]
-        add(min(lost, key=lambda index: index not in homeless), elsewhere)  # those have to move anyway
+        # Prefers fragments without a disk, which must move anyway.
+        add(min(lost, key=lambda index: index not in homeless), elsewhere)
     return added
 
 
 def carried(disks: Collection[Disk]) -> list[Coded]:
-    """The schemes that a bucket can have on these disks, by m and then by k."""
+    """Return the erasure coding schemes that these disks support, sorted by m and then by k."""
     zones, taking = Zones.of(disks), [disk.disk_id for disk in taking_disks(disks, 0)]
     schemes = (Coded(k, m) for m in range(FRAGMENTS_MAX) for k in range(FRAGMENTS_MAX))
     return [scheme for scheme in schemes if invalid_coding(scheme) is None and zones.carries(scheme, taking)]
 
 
 def automatic(disks: Collection[Disk]) -> Coded | None:
-    """The scheme that `auto` stands for on these disks; None if they carry none."""
+    """Return the scheme that `auto` selects for these disks, or None if they support no erasure coding."""
     possible = carried(disks)
     return next((scheme for scheme in _AUTOMATIC if scheme in possible), None)
 
 
 def not_carried(scheme: Coded | None, disks: Collection[Disk]) -> str | None:
-    """Why these disks cannot carry a scheme, and which ones they can; or None. The scheme None stands for any."""
+    """Explain why these disks do not support a scheme, and list the schemes that they do support. Return None if they
+    support the scheme.
+
+    If `scheme` is None, any erasure coding scheme is acceptable.
+    """
     possible = carried(disks)
     if scheme in possible or (scheme is None and possible):
         return None
     taking = taking_disks(disks, 0)
     layout = f"{plural(len(taking), 'disk')} in {plural(Zones.of(taking).count, 'zone')}"
-    can = f"{layout} can carry {_listed(possible) or 'no coding'}"
+    can = f"{layout} can support {_listed(possible) or 'no erasure coding'}"
     scheme = scheme or _AUTOMATIC[-1]
     spread = f", at most {scheme.m} of them in a zone" if Zones.of(disks).count >= ZONES_MIN else ""
     return f"{invalid_coding(scheme) or f'{scheme.k}+{scheme.m} needs {scheme.disks} disks{spread}'}; {can}"
 
 
 def _listed(schemes: Sequence[Coded]) -> str:
-    """Like `2+1, 2+2 to 4+2, 3+3`."""
+    """Format schemes as ranges, for example `2+1, 2+2 to 4+2, 3+3`."""
     ranges = []
     for m in sorted({scheme.m for scheme in schemes}):
         ks = [scheme.k for scheme in schemes if scheme.m == m]

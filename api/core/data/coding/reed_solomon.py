@@ -1,9 +1,11 @@
-"""The Reed-Solomon code: computes any blocks of a stripe from the same blocks of k other fragments. Pure.
+"""The Reed-Solomon code, which computes any blocks of a stripe from the corresponding blocks of k other fragments. Does
+no I/O.
 
 The code is systematic, over GF(2^8) with the polynomial 0x11d. Parity fragment i (k <= i < k + m) is the sum over the
-data fragments j of `data[j] / (i xor j)`, byte by byte. That is a Cauchy matrix, so any k fragments determine the rest.
-ISA-L does the arithmetic, in the caller's buffers and without the GIL. It comes with the wheel of pyeclib, whose own
-interface copies each block and takes over twice the time (measured).
+data fragments j of `data[j] / (i xor j)`, byte by byte. The coefficients form a Cauchy matrix, so any k fragments
+determine the rest. ISA-L does the arithmetic, in the caller's buffers and without the GIL. ISA-L is included in the
+wheel of pyeclib. The interface of pyeclib itself is not used, because it copies each block and takes over twice as long
+(measured).
 
 Source: Blömer et al., "An XOR-based erasure-resilient coding scheme" (1995), section 3.
 """
@@ -22,7 +24,7 @@ VECTORS = {
     (4, 2): (b"Stones that carry a lintel.\x00\x01\x7f\x80\xff", "1ebe8b37e9acabe6727c3d9955f17d1b"),
     (8, 3): (bytes(range(7, 256, 8)), "adf80752e4b14e1b3f6a95c0"),
 }
-"""For k and m: the data fragments one after another, and the parity fragments likewise, in hex."""
+"""Test vectors by (k, m): the concatenated data fragments, and the concatenated parity fragments in hex."""
 
 _REPEATS = 67  # the library uses its vector instructions only for longer buffers
 
@@ -30,18 +32,22 @@ _TABLE_BYTES = 32  # for each coefficient (erasure_code.h)
 
 
 def solve(k: int, m: int, known: Mapping[int, memoryview], wanted: Mapping[int, memoryview]) -> None:
-    """Fill the `wanted` fragments from k `known` ones. Both map the index of a fragment to bytes that start at the same
-    offset in each fragment. Zeros follow the end of a known fragment.
+    """Compute the `wanted` fragments from k `known` fragments.
 
-    Raises Unavailable (CoderBroken) if the library is missing, or does not compute the stored format.
+    Both arguments map a fragment index to bytes that start at the same offset in every fragment. A known fragment that
+    is too short is padded with zeros. Raises Unavailable (CoderBroken) if the ISA-L library is missing, or its results
+    do not match the stored format.
     """
     _check_library()
     _solve(k, m, known, wanted)
 
 
 def _solve(k: int, m: int, known: Mapping[int, memoryview], wanted: Mapping[int, memoryview]) -> None:
-    """The library needs buffers of one length, so each stretch between the ends of two fragments has its own call."""
-    assert len(known) == k, "exactly k fragments determine the others"
+    """Compute the `wanted` fragments without testing the library first.
+
+    ISA-L needs buffers of equal length, so it is called once for each range between the ends of two fragments.
+    """
+    assert len(known) == k, "exactly k known fragments are required to compute the others"
     indexes = tuple(sorted(known))
     for start, stop in pairwise(sorted({0, *map(len, known.values()), *map(len, wanted.values())})):
         targets = {index: one[start:stop] for index, one in wanted.items() if len(one) >= stop}
@@ -56,7 +62,7 @@ def _solve(k: int, m: int, known: Mapping[int, memoryview], wanted: Mapping[int,
 def _multiply(matrix: bytes, sources: Sequence[memoryview], targets: Sequence[memoryview]) -> None:
     """Set each target to the sum of the sources, weighted by its row of the matrix."""
     library, tables = _library(), ctypes.create_string_buffer(_TABLE_BYTES * len(matrix))
-    sources = [memoryview(bytearray(one)) if one.readonly else one for one in sources]  # ctypes takes no others
+    sources = [memoryview(bytearray(one)) if one.readonly else one for one in sources]  # ctypes needs writable buffers
     library.ec_init_tables(len(sources), len(targets), matrix, tables)
     library.ec_encode_data(len(sources[0]), len(sources), len(targets), tables, _pointers(sources), _pointers(targets))
 
@@ -67,26 +73,29 @@ def _pointers(views: Sequence[memoryview]) -> "ctypes.Array[ctypes.c_void_p]":
 
 @lru_cache(maxsize=1024)
 def _coefficients(k: int, m: int, known: tuple[int, ...], wanted: int) -> bytes:
-    """The weight of each known fragment in the wanted fragment."""
+    """Return the coefficient of each known fragment in the sum that produces the wanted fragment."""
     library, matrix, inverse = _library(), ctypes.create_string_buffer((k + m) * k), ctypes.create_string_buffer(k * k)
     library.gf_gen_cauchy1_matrix(matrix, k + m, k)
     rows = [matrix.raw[index * k :][:k] for index in range(k + m)]
     is_singular = library.gf_invert_matrix(
         ctypes.create_string_buffer(b"".join(rows[one] for one in known)), inverse, k
     )
-    assert not is_singular, "any k rows of the matrix are independent"
+    assert not is_singular, "the decoding matrix is singular, although any k rows of a Cauchy matrix are independent"
     return bytes(reduce(xor, map(library.gf_mul, rows[wanted], inverse.raw[column::k])) for column in range(k))
 
 
 def _library() -> "ctypes.CDLL":
     if (library := load_isal()) is None:
-        raise Unavailable("CoderBroken", "neither pyeclib nor the system has the library ISA-L")
+        raise Unavailable(
+            "CoderBroken",
+            "erasure coding needs the ISA-L library, which was found neither in pyeclib nor on the system",
+        )
     return library
 
 
 @cache
 def _check_library() -> None:
-    """Encode and decode the fixed vectors."""
+    """Check that ISA-L encodes and decodes the test vectors correctly. Raises Unavailable (CoderBroken) otherwise."""
     for (k, m), (data, parity) in VECTORS.items():
         whole, size = data + bytes.fromhex(parity), len(data) // k
         fragments = [memoryview(whole[start : start + size] * _REPEATS) for start in range(0, len(whole), size)]

@@ -73,7 +73,7 @@ def test_a_compressor_that_changes_a_byte_is_caught(monkeypatch):
 )
 def test_a_frame_with_another_size_or_without_a_checksum_is_not_decompressed(size, options):
     stored = zstandard.ZstdCompressor(**{"write_checksum": True} | options).compress(bytes(size))
-    with pytest.raises(Corrupt, match="does not announce"):
+    with pytest.raises(Corrupt, match="does not declare"):
         read(Frames.of(5000, [len(stored)]), stored, 0, 5000, Random(1))
 
 

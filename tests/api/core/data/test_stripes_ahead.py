@@ -177,5 +177,5 @@ async def test_an_encrypted_part_does_not_rely_on_the_id_of_a_prefetched_fragmen
         _, [other] = await put_whole(o, "other", random_bytes(TAIL))
         assert await o.content(found) == data
         forged = replace(stripe, fragments=(stripe.fragments[0], other.fragments[1], *stripe.fragments[2:]))
-        with pytest.raises(Corrupt, match="does not belong to it"):
+        with pytest.raises(Corrupt, match="do not belong to that chunk"):
             await o.content(replace(found, stripes=(forged,)))

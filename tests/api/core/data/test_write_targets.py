@@ -40,7 +40,9 @@ async def test_two_disks_of_one_zone_take_only_writes_with_a_single_copy(tmp_pat
         await stop_daemon(o, 2)
         await o.put("two zones", DATA)
         await stop_daemon(o, 3)
-        with pytest.raises(Unavailable, match="needs 2 in more than one zone, and only zone a takes chunks") as raised:
+        with pytest.raises(
+            Unavailable, match="needs 2 in more than one zone, but only zone a accepts chunks"
+        ) as raised:
             await o.put("one zone", DATA)
         assert raised.value.code == "TooFewDisks"
         await o.put("one zone", DATA, "single")
@@ -71,7 +73,7 @@ async def test_a_write_fails_if_the_second_zone_refuses_its_chunk(tmp_path, monk
     async with running_operations(tmp_path, nodes=4, zones="aabc") as o:
         await stop_daemon(o, 3)
         replace_put(monkeypatch, o.disks.clients[2], refuse)
-        with pytest.raises(Unavailable, match=f"only zone a takes it: n3: {fault}") as raised:
+        with pytest.raises(Unavailable, match=f"only disks in zone a accept it: n3: {fault}") as raised:
             await o.put("k", DATA)
         assert (raised.value.code, rows(o)) == (code, {})
 

@@ -217,7 +217,7 @@ async def test_the_stop_logs_the_lines_that_a_webhook_has_not_taken(tmp_path, ca
             log.note(request(), 200, "")
             await until(lambda: hook.bodies)
             nursery.cancel_scope.cancel()
-    assert "the stop may lose 1 line" in capsys.readouterr().err
+    assert "1 line of the audit log may be lost because the process is stopping" in capsys.readouterr().err
 
 
 async def test_the_lines_for_the_webhook_wait_until_the_cluster_is_resumed(tmp_path: Path) -> None:

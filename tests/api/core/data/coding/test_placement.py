@@ -80,10 +80,10 @@ def test_auto_chooses_by_the_layout(zones, scheme):
         (
             "aabbcc",
             Coded(5, 1),
-            "5+1 needs 6 disks, at most 1 of them in a zone; 6 disks in 3 zones can carry 2+1, 2+2 to 4+2, 3+3",
+            "5+1 needs 6 disks, at most 1 of them in a zone; 6 disks in 3 zones can support 2+1, 2+2 to 4+2, 3+3",
         ),
-        ("aaa", Coded(4, 2), "4+2 needs 6 disks; 3 disks in 1 zone can carry 2+1"),
-        ("ab", None, "2+1 needs 3 disks; 2 disks in 2 zones can carry no coding"),
+        ("aaa", Coded(4, 2), "4+2 needs 6 disks; 3 disks in 1 zone can support 2+1"),
+        ("ab", None, "2+1 needs 3 disks; 2 disks in 2 zones can support no erasure coding"),
     ],
 )
 def test_a_refusal_names_the_schemes_that_fit(zones, scheme, reason):
