@@ -1,6 +1,6 @@
-"""Which conditional writes and deletes also need the right to read their object. Pure.
+"""Determines which conditional writes and deletes also need the permission to read their object. Does no I/O.
 
-The response to such a request shows whether the caller has guessed the ETag, and so the content, of the object.
+The response to such a request reveals whether the caller has guessed the ETag, and so the content, of the object.
 Source: S3 User Guide, 'Enforce conditional deletes on Amazon S3 buckets'.
 """
 
@@ -14,13 +14,14 @@ _NO_ETAG = (None, ("*",))
 
 
 def needs_read(action: str, headers: Mapping[str, str]) -> bool:
-    """As `condition_needs_read`, for the headers of a request."""
+    """Return whether the conditional headers of a request make its action need `s3:GetObject` too."""
     is_conditional = "if-match" in headers or "if-none-match" in headers
     return is_conditional and condition_needs_read(action, parse_conditions(headers))
 
 
 def condition_needs_read(action: str, condition: Condition) -> bool:
-    """Whether an action with this condition needs `s3:GetObject` too. As in S3, a write does even for `If-Match: *`."""
+    """Return whether an action with this condition also needs `s3:GetObject`. As in S3, a write needs it even for
+    `If-Match: *`."""
     if action == "s3:PutObject":
         return condition.if_match is not None or condition.if_none_match not in _NO_ETAG
     return action in DELETIONS and (condition.if_match not in _NO_ETAG or condition.if_none_match not in _NO_ETAG)

@@ -1,4 +1,4 @@
-"""Who a request is from, and what a decision may need to know of the request."""
+"""The identity behind a request, and the attributes of the request that authorization decisions use."""
 
 from collections.abc import Callable, Mapping
 from dataclasses import field
@@ -20,7 +20,7 @@ from metaraft.protocol.iam.changes import Subjects
 from metaraft.protocol.iam.rates import Rates
 
 type Facts = Mapping[str, str | tuple[str, ...]]
-"""Values of condition keys, by the key in lower case."""
+"""The values of a request's condition keys, by lower-case key."""
 
 _BY_HEADER = {
     "user-agent": "aws:useragent",
@@ -34,11 +34,14 @@ _BY_HEADER = {
 class Principal:
     """The identity behind a request.
 
-    `name` is the canonical id of its account, recorded as the owner of what it creates (root's: its access key);
-    `display_name` is for people. `root` is the operator's key. `access_key` (empty for root) and `secret` are the key
-    that the request was signed with. `session`: the temporary credentials that it was signed with instead. `identity`:
-    what policies decide by, None if there are none: then it is the root of its account. `subjects`: the access rules
-    that the principal was made from.
+    * `name` is the canonical id of the account, which is recorded as the owner of what the request creates. For root it
+      is the access key. `display_name` is for people.
+    * `kind` is `root` for the operator's key.
+    * `access_key` (empty for root) and `secret` are the key that signed the request. `session` has the temporary
+      credentials that signed it instead.
+    * `identity` is what policies evaluate. It is None if there are no policies; the principal is then the root of its
+      account.
+    * `subjects` identifies the access rules that the principal was built from.
     """
 
     name: str
@@ -50,42 +53,48 @@ class Principal:
     session: Session | None = field(default=None, repr=False)
     subjects: Subjects = field(default=(), repr=False, compare=False)
     sender: str = field(default="", compare=False)
-    """The user whose share of an API process its requests use, with that user's `rates`. All keys and sessions of a
-    user have the same sender, and no caller can choose it."""
+    """The user to whom admission control charges the principal's requests, with that user's `rates`.
+
+    All keys and sessions of a user have the same sender, and no caller can choose it.
+    """
     rates: Rates | None = field(default=None, compare=False)
     external: ExternalUser | None = field(default=None, compare=False)
 
     @property
     def caller(self) -> Caller:
-        """What policies decide by."""
+        """The identity that policies evaluate for this principal."""
         return self.identity or _account(self.name, self.kind)
 
     @property
     def user_name(self) -> str:
-        """The IAM user that has its access keys. Empty for root and for a role."""
+        """The name of the IAM user that owns the principal's access keys. Empty for root and for a role."""
         return stand_in_name(self.external) if self.external else str(self.caller.facts.get("aws:username", ""))
 
     def note(self, notes: Notes) -> None:
-        """Name the caller in the notes for the logs."""
+        """Record the caller's name, account and access key in the request's log fields."""
         notes.user, notes.account = self.display_name, self.name
-        notes.access_key = self.access_key or notes.access_key  # authentication noted that of root or a session
+        # For root or a session, keep the key that authentication recorded.
+        notes.access_key = self.access_key or notes.access_key
 
 
 class Context(msgspec.Struct, frozen=True):
-    """What a decision may need to know of a request: the peer's address by its socket, and the values of condition
-    keys, which are only looked up if a policy has conditions."""
+    """The attributes of a request that an authorization decision may need.
+
+    `client` is the peer address of the socket. `facts` returns the values of the condition keys, and is only called if
+    a policy has conditions.
+    """
 
     client: str = ""
     facts: Callable[[], Facts] = dict
 
     def with_facts(self, more: Facts) -> "Context":
-        """The same with more condition keys, which the body of the request has."""
+        """Return a copy of the context with additional condition keys, such as keys from the request body."""
         return Context(self.client, lambda: {**self.facts(), **more})
 
 
 @lru_cache(maxsize=4096)
 def account_id(canonical_id: str) -> str:
-    """The 12 digits by which ARNs name an account."""
+    """Derive the 12-digit account id that ARNs use from an account's canonical id."""
     digest = blake3(canonical_id.encode(), derive_key_context="trilith 2026 account id v1").digest(8)
     return f"{int.from_bytes(digest) % 10**12:012}"
 
@@ -100,7 +109,8 @@ def _account(canonical_id: str, kind: Literal["root", "user", "anonymous"]) -> C
 
 
 def common_facts(request: Request, now: float) -> dict[str, str | tuple[str, ...]]:
-    """The condition keys that do not depend on the dialect. `now` is the wall clock in Unix seconds."""
+    """Return the condition keys that are the same for the S3 API and the REST API. `now` is the wall clock in Unix
+    seconds."""
     facts: dict[str, str | tuple[str, ...]] = {
         "aws:sourceip": (request.client, *request.claimed) if request.claimed else request.client,
         "aws:securetransport": "true" if request.scheme == "https" else "false",
@@ -112,12 +122,13 @@ def common_facts(request: Request, now: float) -> dict[str, str | tuple[str, ...
         facts["s3:tlsversion"] = request.tls_version
     facts |= {key: request.headers[name] for name, key in _BY_HEADER.items() if name in request.headers}
     if request.method not in ("GET", "HEAD") and facts.get("s3:if-none-match") != "*":
-        facts.pop("s3:if-none-match", None)  # S3 accepts only `*`, so policies require this key to prevent overwrites
+        # S3 accepts only `*`, so policies test for this key's presence to prevent overwrites.
+        facts.pop("s3:if-none-match", None)
     return facts
 
 
 def tag_facts(tags: Mapping[str, str]) -> dict[str, str | tuple[str, ...]]:
-    """The condition keys of the tags that a request gives to an object."""
+    """Return the condition keys for the tags that a request sets on an object."""
     if not tags:
         return {}
     return {**tag_keys("s3:requestobjecttag", tags), "s3:requestobjecttagkeys": tuple(tags)}
@@ -127,7 +138,11 @@ ANONYMOUS = Principal("", "anonymous")
 
 
 def denied(principal: Principal, what: str, hint: str = "") -> Refused:
-    """The refusal: Unauthorized without a key, AccessDenied with one. Reveals nothing about what exists."""
+    """Return the error for a denied request: Unauthorized for an anonymous caller, otherwise AccessDenied. It reveals
+    nothing about what exists."""
     if principal.kind == "anonymous":
-        return Refused("Unauthorized", "this needs a key: Authorization: Bearer ACCESS:SECRET, or HTTP Basic")
+        return Refused(
+            "Unauthorized",
+            "this request needs a key; send the header Authorization: Bearer ACCESS:SECRET, or use HTTP Basic",
+        )
     return Refused("AccessDenied", f"{principal.display_name or principal.name!r} may not {what} here{hint}")

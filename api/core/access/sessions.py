@@ -1,8 +1,9 @@
-"""Temporary credentials. They are not stored: the session token has them, encrypted with the cluster key.
+"""Temporary credentials. The cluster does not store them; the session token contains them, encrypted with the cluster
+key.
 
-A token can only be decrypted for its own access key, which is the associated data. It names the access key that it was
-made with and the role that it stands for, so it has the permissions that are in force at each request, and none after
-one of the two is gone.
+A token can only be decrypted together with its own access key, which is the associated data. It identifies the access
+key that created it and the role that it has assumed. So each request gets the permissions that are in force at that
+time, and none after that key or role is removed.
 """
 
 import base64
@@ -17,22 +18,29 @@ from cluster.identity import Credentials, random_credentials
 from cluster.sealing import Sealer
 
 _PREFIX = "ASIA"
-"""Of temporary access keys, as in AWS."""
+"""The prefix of temporary access keys, the same as in AWS."""
 
 _CONTEXT = "session "
-"""Before the access key in the associated data. No access key has a space, so no stored secret is a token."""
+"""The prefix of the access key in a token's associated data. No access key contains a space, so a stored secret can
+never be used as a token."""
 
 
 class Session(msgspec.Struct, frozen=True, array_like=True):
-    """What a token contains. Times are Unix seconds.
+    """The content of a session token. Times are Unix seconds.
 
-    `parent` is the access key that it was made with, directly or through other sessions, and `mark` that of its secret
-    (`Sealer.mark`). It acts for the user of that key, unless `role_id` names a role that was assumed; only then may
-    `parent` be empty, as for a web identity. `name`: of the role's session or the federated user. `policies`: documents
-    that must allow each request, too. `provider`: who vouched for the user of a role, and `claims` what it said of
-    that user. `tags`: session tags; those with a key in `transitive` pass to the sessions that this one requests, and
-    so does `source_identity`. New fields go at the end: older programs ignore them, and older tokens lack them.
-    A session with `ldap` or `web` has neither a parent nor a role, so older programs refuse it.
+    * `parent` is the access key that created the session, directly or through other sessions, and `mark` is the
+      fingerprint of that key's secret (`Sealer.mark`).
+    * The session acts for the user of that key, unless `role_id` identifies an assumed role. Only then may `parent` be
+      empty, as for a web identity.
+    * `name` is the name of the role session or of the federated user.
+    * `policies` are documents that must also allow each request.
+    * `provider` is the identity provider that authenticated the user of a role, and `claims` are its claims about that
+      user.
+    * `tags` are the session tags. The tags with a key in `transitive`, and `source_identity`, pass on to sessions that
+      this session requests.
+
+    New fields go at the end, because older releases ignore them and older tokens lack them. A session with `ldap` or
+    `web` has neither a parent nor a role, so older releases refuse it.
     """
 
     secret: str
@@ -53,12 +61,12 @@ class Session(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def external(self) -> ExternalUser | None:
-        """The user of the directory or of an issuer who has signed in."""
+        """The LDAP or OpenID Connect user who has signed in, or None for other sessions."""
         return self.ldap or self.web
 
     @property
     def has_own_rights(self) -> bool:
-        """Whether it acts for a role or an external user, and not for the user of an access key."""
+        """Whether the session acts for a role or an external user, instead of for the user of an access key."""
         return bool(self.role_id) or self.external is not None
 
     def __repr__(self) -> str:
@@ -66,19 +74,23 @@ class Session(msgspec.Struct, frozen=True, array_like=True):
 
 
 def new_credentials() -> Credentials:
-    """A random temporary access key with its secret."""
+    """Generate a random temporary access key and its secret."""
     made = random_credentials()
     return Credentials(_PREFIX + made.access_key[len(_PREFIX) :], made.secret_key)
 
 
 def seal_session(sealer: Sealer, access_key: str, session: Session) -> str:
-    """The token of temporary credentials."""
+    """Encrypt a session, and return it as a session token."""
     text = msgspec.json.encode(session).decode()
     return base64.b64encode(sealer.seal(text, _CONTEXT + access_key)).decode()
 
 
 def open_session(sealer: Sealer, access_key: str, token: str, now: float) -> Session:
-    """The content of a token. Raises Refused: InvalidToken, also if it belongs to another access key; ExpiredToken."""
+    """Decrypt a session token, and return its session.
+
+    Raises Refused: InvalidToken if the token is malformed or belongs to another access key; ExpiredToken if it has
+    expired.
+    """
     try:
         sealed = base64.b64decode(token, validate=True)
         session = _decode(sealer.unseal(sealed, _CONTEXT + access_key))
@@ -89,7 +101,7 @@ def open_session(sealer: Sealer, access_key: str, token: str, now: float) -> Ses
 
 
 def check_expiry(session: Session, now: float) -> None:
-    """Raises Refused (ExpiredToken)."""
+    """Check that a session has not expired. Raises Refused (ExpiredToken) otherwise."""
     if now >= session.expires_s:
         raise Refused("ExpiredToken", "The provided token has expired.")
 

@@ -1,7 +1,7 @@
-"""Tells caches whether they may share the response to a read among clients.
+"""Sets the headers that control whether HTTP caches may share the response to a read among clients.
 
-A read is **public** if it has no key, and if its permissions do not depend on the client's address, its headers or the
-time. Only then does every client get the same response. Sources: RFC 9111; RFC 9213 for CDN-Cache-Control.
+A read is **public** if it is anonymous, and if its permissions do not depend on the client's address, its headers or
+the time. Only then does every client get the same response. Sources: RFC 9111; RFC 9213 for CDN-Cache-Control.
 """
 
 from collections.abc import Mapping
@@ -14,34 +14,40 @@ from metaraft.protocol.queries.objects import ObjectFound
 type HeaderList = list[tuple[str, str]]
 
 WITH_304 = frozenset({"cache-control", "cdn-cache-control", "expires", "vary"})
-"""The headers beside the validators that a 304 repeats (RFC 9110 15.4.5)."""
+"""The headers that a 304 response repeats in addition to the validators (RFC 9110 15.4.5)."""
 
 
 def with_cache_headers(headers: HeaderList, found: ObjectFound, request: Mapping[str, str], call: Call) -> HeaderList:
-    """The headers of an object with those for caches. `request` has the headers of the request."""
+    """Return an object's response headers with the cache control headers added. `request` has the headers of the
+    request."""
     own = dict(headers).get("cache-control")
     if "authorization" in request:
-        # Tools copy Cache-Control as the object's metadata, so it stays as it is stored.
+        # Tools copy Cache-Control as part of the object's metadata, so return it exactly as it is stored.
         varies = [("vary", "Authorization")] if own is not None or "expires" in found.version.headers else []
         return [*headers, ("cdn-cache-control", "private"), *varies]
     default = "" if "expires" in found.version.headers else found.bucket.cache_control
     encryption = found.version.encryption
-    if is_public(call) and (encryption is None or encryption.mode != "customer"):  # that key is in a header
+    # An SSE-C response depends on the key in a request header.
+    if is_public(call) and (encryption is None or encryption.mode != "customer"):
         return [*headers, ("cache-control", default)] if own is None and default else headers
-    if own is None or call.principal.kind == "anonymous":  # a link may ask for its own Cache-Control
+    # A presigned link may request its own Cache-Control, which is then kept.
+    if own is None or call.principal.kind == "anonymous":
         others = [header for header in headers if header[0] != "cache-control"]
         headers = [*others, ("cache-control", made_private(own or default))]
     return [*headers, ("cdn-cache-control", "private")]
 
 
 def is_public(call: Call) -> bool:
-    """Whether the call would be allowed for everybody, at any time."""
+    """Return whether the call would be allowed for everybody, at any time."""
     return call.principal.kind == "anonymous" and not call.is_conditional
 
 
 def note_for_edges(found: ObjectFound, key: str, call: Call) -> None:
-    """Note the tags under which an edge may keep the response, if it may. Edges keep nothing that is encrypted, or is
-    about to be: the feed does not show that change. Nor does it show the end of an alias."""
+    """Record the cache tags under which an edge may cache the response, if the response is cacheable.
+
+    Edges do not cache objects that are encrypted or about to be encrypted, because the change feed does not report that
+    change. They do not cache reads of a snapshot alias, because the feed does not report its removal either.
+    """
     bucket = found.bucket
     if found.alias:
         return

@@ -1,1 +1,1 @@
-"""Named keys: they wrap the keys of encrypted objects, in the cluster itself or in Vault."""
+"""Named keys, which wrap the keys of encrypted objects. A named key is stored in the cluster itself or in Vault."""

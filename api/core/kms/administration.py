@@ -1,4 +1,5 @@
-"""What the operator does with named keys. All methods may raise Unavailable, and those that commit OutcomeUnknown."""
+"""The operator's operations on named keys. All methods may raise Unavailable, and methods that commit may raise
+OutcomeUnknown."""
 
 from contextlib import suppress
 from urllib.parse import urlsplit
@@ -42,10 +43,12 @@ from metaraft.protocol.queries.named_keys import GetNamedKey, ListedKey
 from metaraft.protocol.queries.users import GetUser
 
 _FORMER_PLACE_S = 2.0
-"""How long a key that moves waits for its previous server, which may be gone (below a request's deadline)."""
+"""How long to wait for a key's previous Vault server when the key moves to another server. The previous server may be
+gone, so the time is below a request's deadline."""
 
 _NOT_ROTATED = (
-    "Vault does not let these credentials rotate its key, so objects are rewrapped with the newest version that it has"
+    "these credentials are not allowed to rotate the key in Vault, so objects are rewrapped with the newest existing "
+    "version of the Vault key"
 )
 
 
@@ -58,7 +61,7 @@ class KeyAdministration:
         self._problems = problems
 
     async def show_all(self, call: Call) -> NamedKeyList:
-        """All keys with their uses."""
+        """Return all named keys, with their usage and their problems."""
         listed = await read_keys(MetaCalls(self._meta, until=call.deadline))
         states = await self._problems.find(listed)
         names: dict[str, str] = {}
@@ -70,7 +73,7 @@ class KeyAdministration:
         return NamedKeyList(entries, {one.name: one.unreadable for one in listed if one.unreadable})
 
     async def show(self, name: str, call: Call) -> NamedKeyEntry:
-        """One key with its uses; Vault is not probed. Raises Refused (NoSuchNamedKey)."""
+        """Return one named key with its usage, without probing Vault. Raises Refused (NoSuchNamedKey)."""
         for one in await read_keys(MetaCalls(self._meta, until=call.deadline)):
             if one.name == name and one.key is not None:
                 entry = await self._entry(one, one.key, {}, call)
@@ -79,7 +82,8 @@ class KeyAdministration:
         raise _no_such_key(name)
 
     async def add(self, new: NewKeyBody, call: Call) -> None:
-        """Create a key. One in Vault must work first. Raises Refused (NamedKeyExists, NoSuchUser, InvalidArgument)."""
+        """Create a named key. A key in Vault is tested first. Raises Refused (NamedKeyExists, NoSuchUser,
+        InvalidArgument)."""
         if not KEY_NAME.fullmatch(new.name):
             raise Refused("InvalidArgument", invalid_name(new.name))
         await self._meta.require_level(3, "encryption")
@@ -91,15 +95,20 @@ class KeyAdministration:
         await self._commit(AddNamedKey(new.name, key_id, version, vault, users), new.name, call)
 
     async def change(self, name: str, change: KeyChangeBody, call: Call) -> None:
-        """Raises Refused (NoSuchNamedKey, NoSuchUser, InvalidArgument)."""
+        """Enable or disable a named key, or change its users or its Vault settings. Raises Refused (NoSuchNamedKey,
+        NoSuchUser, InvalidArgument)."""
         key = await self._find(name, call)
         users = None if change.users is None else await self._ids_of(change.users, call)
         vault = None
         if change.vault is not None:
             if key.vault is None:
-                raise Refused("InvalidArgument", f"the key {name!r} is held by the cluster, and cannot move to Vault")
+                raise Refused("InvalidArgument", f"the key {name!r} is stored in the cluster, and cannot move to Vault")
             if change.vault.key not in (None, key.vault.key):
-                raise Refused("InvalidArgument", "no other key of Vault would decrypt the objects")
+                raise Refused(
+                    "InvalidArgument",
+                    "the name of the key in Vault cannot be changed, because no other Vault key would decrypt the "
+                    "objects",
+                )
             samples = notes_of(self._keys.sealer, key).samples if opens(self._keys.sealer, key) else ()
             vault = await self._in_vault(name, key.vault, change.vault, VaultNotes(samples))
             if replace(vault, sealed=b"") != replace(key.vault, sealed=b""):
@@ -107,7 +116,8 @@ class KeyAdministration:
         await self._commit(ChangeNamedKey(name, change.enabled, users, vault), name, call)
 
     async def rotate(self, name: str, call: Call) -> str | None:
-        """Add a version, which the steward then rewraps all objects with. Returns a warning, if there is one.
+        """Add a new version to a named key. The steward then rewraps all object keys with that version. Returns a
+        warning, or None.
 
         Raises Refused (NoSuchNamedKey, NamedKeyDisabled, TooManyKeyVersions), Corrupt (BadSeal).
         """
@@ -115,7 +125,8 @@ class KeyAdministration:
         number = key.versions[0].number + 1
         if key.vault is not None and key.enabled:
             vault = await self._keys.vault(name, key.vault)
-            await vault.probe(key.vault)  # tells refused credentials from a missing right to rotate
+            # Probe first, to distinguish invalid credentials from a missing permission to rotate.
+            await vault.probe(key.vault)
             warning = None if await vault.rotate(key.vault) else _NOT_ROTATED
             sample = await vault.probe(key.vault)
             await add_samples(MetaCalls(self._meta, until=call.deadline), self._keys.sealer, key, {number: sample})
@@ -124,7 +135,8 @@ class KeyAdministration:
         return warning
 
     async def remove(self, name: str, call: Call, *, in_use: bool) -> None:
-        """Raises Refused (NoSuchNamedKey, NamedKeyInUse, ObjectLocked, InvalidArgument)."""
+        """Remove a named key. Unless `in_use` is set, no object may still use it. Raises Refused (NoSuchNamedKey,
+        NamedKeyInUse, ObjectLocked, InvalidArgument)."""
         await self._meta.require_level(3, "encryption")
         await self._commit(RemoveNamedKey(name, in_use), name, call)
 
@@ -140,17 +152,21 @@ class KeyAdministration:
         return key
 
     async def _in_vault(self, name: str, old: VaultKey, body: VaultBody, notes: VaultNotes | None) -> VaultKey:
-        """The key `old` with the changes of `body`, once Vault has encrypted and decrypted with it. A new key has no
-        `notes` yet."""
+        """Apply the changes in `body` to the Vault settings `old`, test that Vault can encrypt and decrypt with them,
+        and return the new settings.
+
+        `notes` is None for a new key.
+        """
         if body.kubernetes_role or body.auth_mount:
-            await self._meta.require_level(4, "a login to Vault by Kubernetes or at another path")
+            await self._meta.require_level(4, "a Vault login with Kubernetes or at a custom auth path")
         vault, credentials = self._changed(name, old, body)
         client = await self._keys.vault(name, with_credentials(self._keys.sealer, name, vault, credentials))
         try:
             if credentials.logs_in and (body.secret or body.kubernetes_role):
                 await client.log_in()
             sample = await client.probe(vault, may_create=notes is None)
-        except (Unavailable, Refused) as error:  # refused, so that the client does not retry with a wrong token
+        # Convert to Refused, so that the client does not retry with a wrong token.
+        except (Unavailable, Refused) as error:
             if error.code == "InvalidArgument":
                 raise
             raise Refused("VaultUnusable", error.message) from None
@@ -162,24 +178,34 @@ class KeyAdministration:
         if body.secret is not None or body.kubernetes_role:
             given = {"secret": "", "role_id": "", "kubernetes_role": ""} | given
         elif "url" in given:
-            message = "an address of Vault needs a token, a role id with its secret id, or a role for Kubernetes"
+            message = (
+                "together with the address of Vault, specify a token, a role id with its secret id, "
+                "or a role for Kubernetes"
+            )
             raise Refused("InvalidArgument", message)
         if "url" not in given and not old.url:
-            raise Refused("InvalidArgument", "a key in Vault needs the address of the server")
+            raise Refused("InvalidArgument", "a key in Vault needs the address of the Vault server")
         vault = replace(old, **{field: given.pop(field) for field in given.keys() & VaultKey.__struct_fields__})
         vault = replace(vault, url=_valid_url(vault.url))
         before = VaultCredentials("") if body.url else credentials_of(self._keys.sealer, name, old)
         credentials = replace(before, **given)
         if credentials.kubernetes_role and (credentials.secret or credentials.role_id):
-            raise Refused("InvalidArgument", "a login by Kubernetes takes neither a token nor a role id")
+            raise Refused("InvalidArgument", "a Vault login with Kubernetes accepts neither a token nor a role id")
         if bool(credentials.kubernetes_role) != bool(before.kubernetes_role):  # each login method has its own path
             credentials = replace(credentials, auth_mount=body.auth_mount or "")
         if not ((credentials.secret or credentials.kubernetes_role) and vault.mount and vault.key) or "/" in vault.key:
-            raise Refused("InvalidArgument", "a key in Vault needs a token or secret id, a mount, and a name without /")
+            raise Refused(
+                "InvalidArgument",
+                "a key in Vault needs a token or secret id, a mount path, and a key name without a slash",
+            )
         return vault, credentials
 
     async def _require_same_key(self, name: str, old: VaultKey, new: VaultKey) -> None:
-        """Raises Refused (VaultUnusable) if the new place cannot decrypt what the old one encrypts, if that works."""
+        """Check that the new Vault location can decrypt what the old location encrypts. Raises Refused (VaultUnusable)
+        otherwise.
+
+        The check is skipped if the old location does not work any more.
+        """
         sealed = None
         with trio.move_on_after(_FORMER_PLACE_S), suppress(Unavailable, Corrupt):
             sealed = await (await self._keys.vault(name, old)).encrypt(old, bytes(64))
@@ -188,22 +214,24 @@ class KeyAdministration:
         try:
             await (await self._keys.vault(name, new)).decrypt(new, sealed)
         except Refused:
-            message = f"Vault has another key {new.key!r} in that place, which would not decrypt the objects"
+            message = (
+                f"the key {new.key!r} at the new Vault location is a different key, which would not decrypt the objects"
+            )
             raise Refused("VaultUnusable", f"{message}; to move there anyway, revoke the old token first") from None
 
     async def _ids_of(self, names: tuple[str, ...], call: Call) -> tuple[str, ...]:
         if len(names) > KEY_USERS_MAX:
-            raise Refused("InvalidArgument", f"a key lists at most {KEY_USERS_MAX} users, not {len(names)}")
+            raise Refused("InvalidArgument", f"a named key can have at most {KEY_USERS_MAX} users, not {len(names)}")
         return tuple([name if name == EVERYBODY else await self._id_of(name, call) for name in dict.fromkeys(names)])
 
     async def _id_of(self, name: str, call: Call) -> str:
         with refused_as("NoSuchEntity", "NoSuchUser", f"there is no user {name[:200]!r}"):
             user = (await call.read(self._meta, GetEntity(Entity("user", "", name)))).user
-        assert user is not None, "the query has named a user"
+        assert user is not None, "a query for a user returns a user"
         return user.canonical_id
 
     async def _entry(self, listed: ListedKey, key: NamedKey, names: dict[str, str], call: Call) -> NamedKeyEntry:
-        """`names` caches the names of users by their ids."""
+        """Build the JSON entry of a named key. `names` is a cache of user names by id."""
         for user_id in key.users:
             if user_id not in names:
                 names[user_id] = user_id if user_id == EVERYBODY else await self._name_of(user_id, call)
@@ -223,14 +251,17 @@ class KeyAdministration:
         )
 
     async def _name_of(self, user_id: str, call: Call) -> str:
-        """Empty for a user who was removed."""
+        """Return the name of the user with this id, or an empty string if the user was removed."""
         with suppress_refused("NoSuchUser"):
             return (await call.read(self._meta, GetUser(user_id))).user.name
         return ""
 
 
 def _valid_url(url: str) -> str:
-    """The URL without a final slash. Raises Refused (InvalidArgument), which does not quote it: it may have a token."""
+    """Validate the URL of Vault, and return it without a trailing slash.
+
+    Raises Refused (InvalidArgument). The message does not quote the URL, because it may contain a token.
+    """
     try:
         parts = urlsplit(url)
         host = parts.hostname if parts.scheme in ("http", "https") and parts.port != 0 else None
@@ -239,7 +270,11 @@ def _valid_url(url: str) -> str:
     if not host or {*url} & {*"@?#"}:
         raise Refused("InvalidArgument", "the address of Vault must be like https://vault.example.com:8200")
     if not url.startswith("https:") and not is_loopback(host):
-        raise Refused("InvalidArgument", "object keys travel to Vault, so it needs https unless it is on loopback")
+        raise Refused(
+            "InvalidArgument",
+            "the address of Vault must use https unless it is a loopback address, "
+            "because object keys are sent to Vault",
+        )
     return url.rstrip("/")
 
 

@@ -1,4 +1,5 @@
-"""The secrets of named keys under the cluster key: the bytes of each version, and the credentials for Vault."""
+"""Encrypts and decrypts the secrets of named keys with the cluster key: the key material of each version, and the
+credentials for Vault."""
 
 import os
 
@@ -12,8 +13,11 @@ from metaraft.protocol.named_keys import KeyVersion, NamedKey, VaultKey
 
 
 class VaultNotes(msgspec.Struct, frozen=True):
-    """See `api.core.kms.vault_state`. `samples` has a ciphertext for each version of the named key; no object of that
-    version needs an older version of Vault's key. `refusal` is that of the last login."""
+    """The state of a Vault key that all processes share (see `api.core.kms.vault_state`).
+
+    `samples` has a test ciphertext for each version of the named key; no object of that version needs an older version
+    of the Vault key than its sample does. `refusal` is the error of the last login, if Vault refused it.
+    """
 
     samples: tuple[tuple[int, bytes], ...] = ()
     no_login_until_ms: int = 0
@@ -21,8 +25,11 @@ class VaultNotes(msgspec.Struct, frozen=True):
 
 
 class VaultCredentials(msgspec.Struct, frozen=True):
-    """`secret` is a token, or the secret id of the AppRole `role_id`. A `kubernetes_role` needs none. `auth_mount` is
-    empty for the default path of the login. `ca` and `certificate` are PEM text."""
+    """The credentials for a Vault server.
+
+    `secret` is a token, or the secret id of the AppRole `role_id`. A `kubernetes_role` needs no secret. `auth_mount` is
+    empty for the default path of the login method. `ca` and `certificate` are PEM text.
+    """
 
     secret: str
     role_id: str = ""
@@ -41,34 +48,36 @@ class VaultCredentials(msgspec.Struct, frozen=True):
 
 
 def new_key_id() -> str:
-    """The permanent id for a new key."""
+    """Generate the permanent id for a new named key."""
     return os.urandom(16).hex()
 
 
 def new_version(sealer: Sealer, key_id: str, number: int, *, in_vault: bool = False) -> KeyVersion:
-    """A version with random bytes."""
+    """Create a version of a named key with random key material. A version of a key in Vault has no material of its
+    own."""
     if in_vault:
         return KeyVersion(number)
     return KeyVersion(number, sealer.seal(os.urandom(KEY_BYTES).hex(), _of_version(key_id, number)))
 
 
 def version_bytes(sealer: Sealer, key: NamedKey, version: KeyVersion) -> bytes:
-    """The bytes of a version. Raises Corrupt (BadSeal)."""
+    """Decrypt and return the key material of a version. Raises Corrupt (BadSeal) if decryption fails."""
     return bytes.fromhex(_unseal(sealer, key.name, version.sealed, _of_version(key.key_id, version.number)))
 
 
 def with_credentials(sealer: Sealer, name: str, vault: VaultKey, credentials: VaultCredentials) -> VaultKey:
-    """The same key in Vault with these credentials."""
+    """Return a copy of the Vault settings that contains these credentials, encrypted with the cluster key."""
     return replace(vault, sealed=sealer.seal(msgspec.json.encode(credentials).decode(), _of_vault(name, vault)))
 
 
 def credentials_of(sealer: Sealer, name: str, vault: VaultKey) -> VaultCredentials:
-    """The credentials for a key in Vault. Raises Corrupt (BadSeal)."""
+    """Decrypt and return the credentials for a key in Vault. Raises Corrupt (BadSeal) if decryption fails."""
     return msgspec.json.decode(_unseal(sealer, name, vault.sealed, _of_vault(name, vault)), type=VaultCredentials)
 
 
 def resealed(sealer: Sealer, key: NamedKey) -> NamedKey:
-    """The key with all its secrets under the current cluster key, except for those that no cluster key opens."""
+    """Return the named key with all its secrets encrypted under the current cluster key. Secrets that no cluster key
+    can decrypt stay unchanged."""
 
     def reseal(sealed: bytes, associated: str) -> bytes:
         if not sealed or sealer.is_current(sealed):
@@ -84,13 +93,14 @@ def resealed(sealer: Sealer, key: NamedKey) -> NamedKey:
 
 
 def sealed_with(key: NamedKey) -> list[str]:
-    """The hashes of the cluster keys that a key needs, as `trilith cluster-key list` shows them."""
+    """Return the hashes of the cluster keys that encrypt a named key's secrets, as `trilith cluster-key list` shows
+    them."""
     secrets = [version.sealed for version in key.versions] if key.vault is None else [key.vault.sealed]
     return sorted({sealing_key_id(sealed).hex() for sealed in secrets})
 
 
 def opens(sealer: Sealer, key: NamedKey) -> bool:
-    """Whether the cluster keys decrypt all secrets of a key."""
+    """Return whether the cluster keys can decrypt all secrets of a named key."""
     try:
         for version in key.versions:
             if version.sealed:
@@ -103,12 +113,20 @@ def opens(sealer: Sealer, key: NamedKey) -> bool:
 
 
 def _of_version(key_id: str, number: int) -> str:
-    """No access key has a NUL, so the sealed secret of an access key cannot stand in for a named key."""
+    """Return the associated data for encrypting a key version.
+
+    It starts with a NUL, which no access key contains, so the encrypted secret of an access key cannot be substituted
+    for a named key.
+    """
     return f"\0named key {key_id} {number}"
 
 
 def _of_vault(name: str, vault: VaultKey) -> str:
-    """Covers the address, so that a changed row cannot send the credentials or the object keys elsewhere."""
+    """Return the associated data for encrypting Vault credentials.
+
+    It includes Vault's address, so that a tampered row cannot send the credentials or the object keys to another
+    server.
+    """
     return f"\0vault {msgspec.json.encode((name, vault.url, vault.mount, vault.key, vault.namespace)).decode()}"
 
 
@@ -118,4 +136,4 @@ def _unseal(sealer: Sealer, name: str, sealed: bytes, associated: str) -> str:
     except Corrupt as error:
         if error.code == "WrongClusterKey":
             raise wrong_cluster_key(f"the key {name!r}") from None
-        raise Corrupt("BadSeal", f"the cluster key of this host does not decrypt the key {name!r}") from None
+        raise Corrupt("BadSeal", f"the cluster key of this host does not decrypt the named key {name!r}") from None

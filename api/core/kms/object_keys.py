@@ -1,9 +1,11 @@
-"""Creates and opens the keys of objects and uploads, with a named key or with the client's key.
+"""Creates and decrypts the keys of objects and uploads, which are wrapped with a named key or with the client's SSE-C
+key.
 
-A client's key lives only as long as its request. No error has it.
+An SSE-C key is only kept for the duration of its request, and never appears in an error.
 
-Opening the seals of an inline object takes a fifth of the time of its GET. So the keys of the last ones are kept, if a
-key of the cluster has wrapped them. Each read still needs the right to that key, and its rows must be unchanged.
+Unwrapping and verifying the key of an inline object takes a fifth of the time of its GET. So the keys of recently read
+inline objects are cached, if a named key in the cluster has wrapped them. Each read still needs the permission to use
+that named key, and the object's rows must be unchanged.
 """
 
 from collections import OrderedDict
@@ -25,10 +27,10 @@ from metaraft.protocol.model import Inline, Upload, Version
 from metaraft.protocol.named_keys import WrappedKey
 
 type Name = tuple[str, str]
-"""The bucket and key of an object. They matter only to policies."""
+"""The bucket and key of an object. They are only used to evaluate the policies of named keys."""
 
 KEPT_KEYS_MAX = 1024
-"""Object keys that one process keeps. Each takes 2 KiB more than its inline object."""
+"""The maximum number of object keys that one process caches. Each entry takes 2 KiB more than its inline object."""
 
 _CUSTOMER_BINDING = binding("customer", "", {})
 _NEEDS_KEY = (
@@ -45,19 +47,19 @@ _OTHER_KEY = "The provided encryption parameters did not match the ones used ori
 
 @record
 class NewKey:
-    """The key of a new object or upload, and that key as rows have it."""
+    """The plaintext key of a new object or upload, and its wrapped form for the metadata."""
 
     key: ObjectKey
     encryption: Encryption
 
     def of_object(self, parts: PartList, checksums: Checksums) -> Encryption:
-        """The encryption of a version with these parts and checksums."""
+        """Return the encryption metadata of a version with these parts and checksums."""
         tag, sealed = list_tag(self.key.list_key, parts), self.key.seal_checksums(checksums, parts)
         return replace(self.encryption, list_tag=tag, checksums=sealed)
 
 
 class ObjectKeys:
-    """The keys of objects. Methods that take a call raise the errors of `KeyService`."""
+    """Creates and decrypts object keys. Methods with a `call` parameter raise the errors of `KeyService`."""
 
     def __init__(self, meta: AccessMetadata, named: KeyService) -> None:
         self._meta = meta
@@ -65,8 +67,9 @@ class ObjectKeys:
         self._kept: OrderedDict[bytes, tuple[object, ObjectKey]] = OrderedDict()
 
     async def new(self, choice: Choice, name: Name, call: Call, key: ObjectKey | None = None) -> NewKey:
-        """Wrap a random key for a new object, or the `key` of the source whose chunks it shares."""
-        assert choice.mode is not None, "the bucket's default was applied"
+        """Generate and wrap a random key for a new object. For a copy that shares chunks, wrap the source's `key`
+        instead."""
+        assert choice.mode is not None, "the bucket's default encryption mode must already be applied"
         key = key or ObjectKey(hides_digests=choice.mode != "s3")
         bucket_key = bool(choice.bucket_key)
         if choice.customer_key is None:
@@ -80,15 +83,19 @@ class ObjectKeys:
     async def shared(
         self, source: Version, key: ObjectKey | None, choice: Choice, name: Name, call: Call
     ) -> Encryption:
-        """The encryption of a copy that shares the chunks of an encrypted `source`, and so its `key`."""
-        assert key is not None, "the source was unlocked"
-        assert source.encryption is not None, "only an encrypted source has a key"
+        """Return the encryption metadata of a copy that shares the chunks, and therefore the object key, of an
+        encrypted `source`."""
+        assert key is not None, "the object key of the source must already be decrypted"
+        assert source.encryption is not None, "a source with an object key must be encrypted"
         wrapped = (await self.new(choice, name, call, key)).encryption
         return replace(wrapped, list_tag=source.encryption.list_tag, checksums=source.encryption.checksums)
 
     async def allow_rename(self, choice: Choice | None, old: Name, new: Name, call: Call) -> None:
-        """Raises unless the caller may decrypt an object under its old name, and encrypt one under the new name. No key
-        or seal depends on the name, but the policies of a named key may."""
+        """Check that the caller may decrypt an object under its old name and encrypt it under its new name. Raises
+        Refused otherwise.
+
+        The encryption itself does not depend on the name, but the policies of a named key may.
+        """
         if choice is not None and choice.mode == "kms":
             key, bucket_key = key_name(choice.key_id), bool(choice.bucket_key)
             await self._named.allow(Use("kms:Decrypt", key, choice.context, _arn(old, bucket_key=bucket_key)), call)
@@ -96,7 +103,7 @@ class ObjectKeys:
             await self._named.allow(Use("kms:GenerateDataKey", key, choice.context, arn), call)
 
     async def new_upload(self, choice: Choice, name: Name, call: Call) -> Encryption:
-        """The encryption of a new multipart upload."""
+        """Generate a key for a new multipart upload, and return the upload's encryption metadata."""
         new = await self.new(choice, name, call)
         if choice.mode != "customer":
             return new.encryption
@@ -106,9 +113,10 @@ class ObjectKeys:
     async def open_version(
         self, version: Version, name: Name, customer_key: bytes | None, call: Call
     ) -> ObjectKey | None:
-        """The key of a version, after the check of its list of parts; None if the version is plain.
+        """Decrypt the object key of a version, and verify the version's list of parts. Returns None if the version is
+        unencrypted.
 
-        Raises Refused (InvalidRequest for a missing or needless client's key, WrongCustomerKey), Corrupt.
+        Raises Refused (InvalidRequest if an SSE-C key is missing or not applicable; WrongCustomerKey), and Corrupt.
         """
         encryption = version.encryption
         if encryption is None or customer_key is not None or not isinstance(version.body, Inline):
@@ -125,7 +133,10 @@ class ObjectKeys:
         return key
 
     async def open_upload(self, upload: Upload, bucket: str, asked: Choice | None, call: Call) -> ObjectKey | None:
-        """The key of an upload; None if it is plain. Raises Refused (InvalidRequest) if `asked` contradicts it."""
+        """Decrypt the object key of an upload, or return None if the upload is unencrypted.
+
+        Raises Refused (InvalidRequest) if the request's encryption parameters `asked` do not match the upload.
+        """
         encryption, asked = upload.encryption, asked or Choice(None)
         mode = asked.mode or ("kms" if asked.context else None)
         if mode is not None and (encryption is None or encryption.mode != mode):
@@ -134,26 +145,29 @@ class ObjectKeys:
             return await self._open(encryption, (bucket, upload.key), asked.customer_key, call, _UPLOAD_NEEDS_KEY)
 
     async def open_draft(self, encryption: Encryption, name: Name, call: Call) -> ObjectKey:
-        """The key under which the steward has begun to encrypt an existing version."""
+        """Decrypt the object key with which the steward has begun to encrypt an existing version."""
         return ObjectKey(await self._named.unwrap(encryption, call, _arn(name, bucket_key=encryption.bucket_key)))
 
     async def require_source(self, encryption: Encryption | None, name: Name, call: Call) -> None:
-        """Raises Refused unless the caller may open the named key of an object, if it has one."""
+        """Check that the caller may decrypt with the named key of an object, if the object has one. Raises Refused
+        otherwise."""
         if encryption is not None and encryption.key.name:
             await self._named.allow_unwrap(encryption, call, _arn(name, bucket_key=encryption.bucket_key))
 
     async def require_target(self, encryption: Encryption | None, name: Name, call: Call) -> None:
-        """Raises Refused unless the caller may write an object with this named key, if there is one."""
+        """Check that the caller may encrypt a new object with this named key, if there is one. Raises Refused
+        otherwise."""
         if encryption is not None and encryption.key.name:
             arn = _arn(name, bucket_key=encryption.bucket_key)
             await self._named.allow(Use("kms:GenerateDataKey", encryption.key.name, encryption.context, arn), call)
 
     async def list_key(self, encryption: Encryption, call: Call) -> bytes:
-        """The list key of an upload that is completed without its client's key."""
+        """Decrypt the key that authenticates an SSE-C upload's list of parts, for a completion without the client's
+        key."""
         return await self._named.unwrap_list_key(encryption, call)
 
     def shown(self, encryption: Encryption | None, customer_key: bytes | None = None) -> Choice | None:
-        """The encryption as responses show it."""
+        """Convert stored encryption metadata into the form that responses report."""
         if encryption is None:
             return None
         if encryption.mode == "kms":
@@ -161,17 +175,22 @@ class ObjectKeys:
         return Choice(encryption.mode, customer_key=customer_key)
 
     def shown_for(self, choice: Choice | None) -> Choice | None:
-        """As `shown`, for an object that was written with this choice."""
+        """Return the encryption that responses report for an object that was written with the requested encryption
+        `choice`."""
         if choice is None or choice.mode != "kms":
             return choice
         return Choice("kms", self._named.arn(key_name(choice.key_id)), choice.context, choice.bucket_key)
 
     def fingerprint(self, digest: bytes, key: ObjectKey | None) -> bytes:
-        """A digest of content for an idempotency key, which is stored. It is equal in each attempt."""
+        """Return the content digest to use in an idempotency key. It is the same in every attempt.
+
+        Idempotency keys are stored, so the digest is masked if the object's encryption hides digests.
+        """
         return self.hidden(digest) if key is not None and key.hides_digests else digest
 
     def hidden(self, digest: bytes) -> bytes:
-        """A digest in a form that confirms no guess of the content without the cluster key."""
+        """Mask a digest with the cluster key, so that nobody without that key can use the result to confirm a guess of
+        the content."""
         return self._named.sealer.mark(digest.hex())
 
     async def _open_checked(
@@ -198,16 +217,20 @@ class ObjectKeys:
 
 
 def open_with_customer_key(encryption: Encryption, customer_key: bytes) -> ObjectKey:
-    """Raises Refused (WrongCustomerKey), Corrupt."""
+    """Decrypt an object key with the client's SSE-C key. Raises Refused (WrongCustomerKey) for a wrong key, and Corrupt
+    for damaged metadata."""
     try:
         secret = unseal(customer_key, "object key", encryption.key.sealed, _CUSTOMER_BINDING)
     except Corrupt as error:
         if error.code != "WrongKey":
             raise
-        raise Refused("WrongCustomerKey", "The object is encrypted with another key than the one sent.") from None
+        raise Refused(
+            "WrongCustomerKey", "The object is encrypted with a different key than the one provided."
+        ) from None
     return ObjectKey(secret, hides_digests=True)
 
 
 def _arn(name: Name, *, bucket_key: bool) -> str:
-    """What policies see as `aws:s3:arn` in the encryption context (S3: 'Using SSE-KMS', 'Encryption context')."""
+    """Return the ARN that policies see as `aws:s3:arn` in the encryption context (S3: 'Using SSE-KMS', 'Encryption
+    context')."""
     return f"arn:aws:s3:::{name[0] if bucket_key else '/'.join(name)}"

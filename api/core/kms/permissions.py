@@ -1,4 +1,4 @@
-"""Decides who may use a named key. Pure.
+"""Decides who may use a named key. Does no I/O.
 
 Everybody who may write or read an object may use the key `default` for it, as with the key `aws/s3` of Amazon S3. Any
 other key belongs to root's account, and its list of users stands in for a key policy (AWS KMS Developer Guide, 'Key
@@ -19,8 +19,11 @@ from metaraft.protocol.named_keys import EVERYBODY, NamedKey, WrappedKey
 
 
 class Use(NamedTuple):
-    """What a request does with the key `name`. `context` is the client's encryption context, `object_arn` the ARN that
-    S3 adds to it, and `wrapped` what the request unwraps."""
+    """One use of the named key `name` by a request.
+
+    `context` is the client's encryption context, and `object_arn` is the ARN that S3 adds to that context. `wrapped` is
+    the object key that the request unwraps, if any.
+    """
 
     action: Literal["kms:GenerateDataKey", "kms:Decrypt"]
     name: str
@@ -30,7 +33,8 @@ class Use(NamedTuple):
 
 
 def decide_key(caller: Caller, use: Use, key: NamedKey, arn: str, request: Context, root: str) -> Decision:
-    """Whether a caller may use a key other than `default`. `root` is the canonical id of root's account."""
+    """Decide whether a caller may use a named key other than `default`. `root` is the canonical id of root's
+    account."""
     facts = _facts(caller, use, arn, request) if caller.condition_keys else {}
     by_account = decide_for_caller(caller, use.action, arn, facts)
     if by_account.by == "statement" and not by_account.allowed:
@@ -40,12 +44,12 @@ def decide_key(caller: Caller, use: Use, key: NamedKey, arn: str, request: Conte
         return Decision(True, "owner", "a user of the key")
     if caller.superuser or caller.account in (root, *key.users):
         return by_account
-    return Decision(False, "nothing", "the users of the key")
+    return Decision(False, "nothing", "the key's list of users")
 
 
 def _facts(caller: Caller, use: Use, arn: str, request: Context) -> dict[str, str | tuple[str, ...]]:
     _, _, _, region, account, _ = arn.split(":")
-    # Condition keys ignore case, so no spelling of that name may come from the client.
+    # Condition keys ignore case, so drop every spelling of `aws:s3:arn` that comes from the client.
     context = {name: value for name, value in use.context.items() if name.lower() != "aws:s3:arn"}
     context |= {"aws:s3:arn": use.object_arn} if use.object_arn else {}
     return {

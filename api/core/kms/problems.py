@@ -1,7 +1,8 @@
 """Finds out which named keys this process cannot use.
 
-A key that Vault has made again still encrypts and decrypts, and so does one whose old versions are disabled. So a probe
-first decrypts what the key has encrypted earlier: the sample of each version in use, and what a read could not decrypt.
+A Vault key that was deleted and recreated still encrypts and decrypts new data, and so does a key whose old versions
+are disabled. So a probe first decrypts older ciphertexts: the sample of each version in use, and the last object key
+that a read could not decrypt.
 """
 
 import math
@@ -22,28 +23,31 @@ from metaraft.protocol.named_keys import NamedKey, VaultKey
 from metaraft.protocol.queries.named_keys import ListedKey
 
 PROBE_S = 2.0
-"""How long a status waits for Vault."""
+"""How long a status request waits for the probe of one key in Vault."""
 
 FRESH_S = 10.0
-"""How long a key that has worked is not probed again (each probe is in Vault's audit log)."""
+"""How long a successful probe of a key is cached. Probes are limited because each appears in Vault's audit log."""
 
 FAILED_FRESH_S = 3.0
 
-WRONG_CLUSTER_KEY = "the cluster key of this host does not decrypt it, or a version of it that objects need"
+WRONG_CLUSTER_KEY = (
+    "the cluster key of this host does not decrypt this named key, or one of its versions that objects still need"
+)
 
 _PARALLEL, _STARTING_S = 8, 1.0
-"""Probes in progress, and for how long additional ones begin. The other keys are first at the next status."""
+"""The number of concurrent probes, and the time during which new probes may start. Keys that were not probed come first
+in the next status request."""
 
 _RESTORE = (
-    "if that key was deleted or made anew, restore it in Vault, but first download what was written under a new one;"
-    " otherwise lower its min_decryption_version. Or delete the objects that `trilith check --read` names,"
-    " create the key in Vault if it is missing, and run `trilith kms rotate NAME`"
+    "if the Vault key was deleted or recreated, restore it in Vault, but first download the objects that were written "
+    "with the recreated key; otherwise lower its min_decryption_version. Alternatively, delete the objects that "
+    "`trilith check --read` lists, create the key in Vault if it is missing, and run `trilith kms rotate NAME`"
 )
 
 
 @dataclass(slots=True)
 class KeyStates:
-    """By the names of enabled keys: why they do not work, and when their credentials end."""
+    """The health of the enabled named keys, by name: why a key does not work, and when its Vault credentials expire."""
 
     problems: dict[str, str] = field(default_factory=dict)
     expiries: dict[str, Expiry] = field(default_factory=dict)
@@ -63,21 +67,22 @@ class _Result(NamedTuple):
 
 
 class KeyProblems:
-    """Tries the cluster key on each named key, and probes each key in Vault."""
+    """Checks that the cluster key decrypts each named key, and probes each key that is in Vault."""
 
     def __init__(self, keys: KeyService) -> None:
         self._keys = keys
         self._results: dict[_Probe, _Result] = {}
 
     async def find(self, listed: Iterable[ListedKey]) -> KeyStates:
-        """The states of the enabled keys."""
+        """Check the enabled named keys, and return their problems and the expiry of their credentials."""
         states, probes = KeyStates(), {}
         for one in listed:
             if (key := one.needed) is None or not key.enabled:
                 continue
             if not opens(self._keys.sealer, key):
                 states.problems[key.name] = WRONG_CLUSTER_KEY
-            elif refusal := notes_of(self._keys.sealer, key).refusal:  # this process may still have a token
+            # Report a refused login even though this process may still have a valid token.
+            elif refusal := notes_of(self._keys.sealer, key).refusal:
                 states.problems[key.name] = refusal
             elif key.vault is not None:
                 probes[key.name] = _Probe(key.name, key.vault, self._samples(one, key))
@@ -129,8 +134,10 @@ class KeyProblems:
 
 
 def expiry_text(name: str, expiry: Expiry) -> str:
-    """The warning for credentials that end."""
+    """Return the warning about Vault credentials that will expire."""
     when = (
-        "Vault's max_lease_ttl, as it is not periodic" if expiry.at_s is None else iso_second(int(1000 * expiry.at_s))
+        "Vault's max_lease_ttl, because it is not a periodic token"
+        if expiry.at_s is None
+        else iso_second(int(1000 * expiry.at_s))
     )
-    return f"the {expiry.what} of the key {name} ends at {when}; {expiry.remedy}"
+    return f"the {expiry.what} of the key {name} expires at {when}; {expiry.remedy}"

@@ -1,4 +1,4 @@
-"""Reads all named keys, and seals them again."""
+"""Reads all named keys, and re-encrypts them with the current cluster key."""
 
 from api.core.kms.material import resealed
 from cluster.sealing import Sealer
@@ -8,12 +8,13 @@ from metaraft.protocol.queries.named_keys import ListedKey, ListNamedKeys
 
 
 async def read_keys(meta: MetaCalls) -> list[ListedKey]:
-    """All names that have a key or a use. Raises Unavailable."""
+    """Return an entry for each named key that exists, or that was removed but is still used by objects. Raises
+    Unavailable."""
     return [key for page in await meta.all_pages(ListNamedKeys()) for key in page.keys]
 
 
 async def reseal_named_keys(meta: MetaCalls, sealer: Sealer) -> int:
-    """Encrypt all named keys with the current cluster key, and return how many needed that.
+    """Encrypt all named keys with the current cluster key, and return how many keys had to be re-encrypted.
 
     Raises Refused, Unavailable, OutcomeUnknown.
     """

@@ -1,4 +1,4 @@
-"""The JSON of named keys on the operator port."""
+"""The JSON request and response bodies for named keys on the operator port."""
 
 from typing import Annotated
 
@@ -10,11 +10,15 @@ _Pem = Annotated[str, msgspec.Meta(max_length=16_384)]
 
 
 class VaultBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """How a key in Vault is reached. `secret` is a token, or the secret id of the AppRole `role_id`. `ca` has the
-    authorities to trust, and `certificate` a client's certificate with its key. A field that is None keeps its value,
-    or gets its default: `transit` for `mount`, and the key's own name for `key`. A new `url` keeps none of the
-    credentials. `kubernetes_role` logs in with the service account of each process, in place of a `secret`.
-    `auth_mount` is the path of that method or of AppRole."""
+    """The settings for reaching a key in Vault.
+
+    `secret` is a token, or the secret id of the AppRole `role_id`. `kubernetes_role` logs in with the service account
+    of each process instead of a `secret`. `auth_mount` is the path of the Kubernetes or AppRole login method. `ca` has
+    the CA certificates to trust, and `certificate` has a client certificate with its private key.
+
+    A field that is None keeps its value, or gets its default: `transit` for `mount`, and the named key's name for
+    `key`. Setting a new `url` discards all previous credentials.
+    """
 
     url: _Word | None = None
     mount: _Path | None = None
@@ -32,7 +36,8 @@ class VaultBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only
 
 
 class NewKeyBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The body of a request that adds a named key. `users` has names, or `*`."""
+    """The body of a request that adds a named key. `users` lists the names of the users who may use the key, or `*` for
+    everybody."""
 
     name: str
     users: tuple[str, ...] = ()
@@ -48,7 +53,7 @@ class KeyChangeBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class VaultEntry(msgspec.Struct):
-    """Where a key is in Vault."""
+    """The location of a named key in Vault."""
 
     url: str
     mount: str
@@ -57,8 +62,12 @@ class VaultEntry(msgspec.Struct):
 
 
 class NamedKeyEntry(msgspec.Struct):
-    """A named key. `versions` and `uploads` use it, and `outdated` of these wait to be rewrapped with its newest
-    `version`. `problem` says why the process that responds cannot use the key."""
+    """A named key with its usage.
+
+    `versions` and `uploads` count the object versions and uploads that use the key. `outdated` counts those that still
+    have to be rewrapped with the key's newest `version`. `problem` explains why the responding process cannot use the
+    key.
+    """
 
     name: str
     arn: str

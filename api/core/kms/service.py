@@ -1,9 +1,9 @@
 """Wraps and unwraps object keys with named keys, for callers who may use them.
 
-A key is cached with the access revision that it was read at, like any access rule
-(`api.core.access.authorization_state`). So a key of the cluster costs a request no query, and yet a change of the key
-counts from the next read or commit on. A key in Vault costs one call for each wrap and unwrap, and nothing that Vault
-has decrypted is cached.
+A named key is cached with the access revision at which it was read, like any access rule
+(`api.core.access.authorization_state`). So using a key that is stored in the cluster needs no query, and a change of
+the key still applies from the next read or commit on. A key in Vault costs one call to Vault for each wrap and unwrap,
+and nothing that Vault has decrypted is cached.
 """
 
 import hashlib
@@ -35,14 +35,14 @@ from metaraft.protocol.named_keys import DEFAULT_KEY, KeyVersion, NamedKey, Vaul
 from metaraft.protocol.queries.named_keys import GetNamedKey
 
 _VAULTS_MAX = 64
-"""Servers and credentials that one process keeps connections for."""
+"""The maximum number of Vault clients, one for each server and set of credentials, that a process keeps connected."""
 
 _log = get_logger("access")
 
 
 @dataclass(slots=True)
 class _Known:
-    """A key as of an access revision, with the secrets that were unsealed so far."""
+    """A cached named key as of an access revision, with the key material that has been decrypted so far."""
 
     key: NamedKey
     revision: int
@@ -50,15 +50,17 @@ class _Known:
 
 
 class KeyService:
-    """The named keys, for one process. All methods may raise Unavailable, and Corrupt (BadSeal)."""
+    """Wraps and unwraps object keys with named keys, for one process. All methods may raise Unavailable and Corrupt
+    (BadSeal)."""
 
     def __init__(
         self, meta: AccessMetadata, sealer: Sealer, keyring: Keyring | None = None, region: str = "us-east-1"
     ) -> None:
-        """Without a `keyring` the principals of calls are taken as they are, which suits the steward."""
+        """Create the service. Without a `keyring`, the principals of calls are used without refreshing their policies,
+        which suits the steward."""
         self.sealer = sealer
         self.refused: dict[str, WrappedKey] = {}
-        """The last object key that Vault did not decrypt, by the id of its named key."""
+        """The most recent object key that Vault refused to decrypt, by the id of its named key."""
         self._meta = meta
         self._keyring = keyring
         self._root = "" if keyring is None else keyring.root
@@ -80,62 +82,68 @@ class KeyService:
             await vault.aclose()
 
     def arn(self, name: str) -> str:
-        """The ARN of a key, in responses and for policies."""
+        """Return the ARN of a named key, as responses and policies use it."""
         return self._arn_prefix + name
 
     async def wrap(
         self, mode: EncryptionMode, key_id: str, context: dict[str, str], object_key: bytes, call: Call, arn: str = ""
     ) -> WrappedKey:
-        """Wrap an object key with the key that a client has named; with `default` if `key_id` is empty.
+        """Wrap an object key with the named key `key_id`, or with `default` if `key_id` is empty.
 
-        `context` is the client's encryption context. Policies see it together with `arn`, which names the object, or
-        its bucket if that has a bucket key. Raises Refused: NoSuchNamedKey, NamedKeyDisabled, AccessDenied,
-        LevelTooLow.
+        `context` is the client's encryption context. Policies see it together with `arn`, which is the ARN of the
+        object, or of its bucket if that uses a bucket key. Raises Refused (NoSuchNamedKey, NamedKeyDisabled,
+        AccessDenied, LevelTooLow).
         """
         known = await self._require(Use("kms:GenerateDataKey", key_name(key_id), context, arn), call)
         return await self._seal(known, "object key", object_key, binding(mode, known.key.key_id, context))
 
     async def unwrap(self, encryption: Encryption, call: Call, arn: str = "") -> bytes:
-        """The object key of a version or upload that the call has read. Refused as `wrap`, or NamedKeyUnusable."""
+        """Unwrap the object key of a version or upload that the call has read. Raises Refused (NamedKeyUnusable), and
+        the errors of `wrap`."""
         wrapped, context = encryption.key, encryption.context
         known = await self._require(Use("kms:Decrypt", wrapped.name, context, arn, wrapped), call)
         return await self._unseal(known, "object key", wrapped, binding(encryption.mode, wrapped.key_id, context))
 
     async def allow_unwrap(self, encryption: Encryption, call: Call, arn: str = "") -> None:
-        """All checks and refusals of `unwrap`, for a caller that has kept its result."""
+        """Perform the checks of `unwrap` without unwrapping, for a caller that has cached the object key."""
         await self._require(Use("kms:Decrypt", encryption.key.name, encryption.context, arn, encryption.key), call)
 
     async def allow(self, use: Use, call: Call) -> None:
-        """All checks and refusals for a use of a key, without that use."""
+        """Check that the caller may use a named key in this way, without using the key. Raises Refused otherwise."""
         await self._require(use, call)
 
     def is_in_cluster(self, wrapped: WrappedKey) -> bool:
-        """Whether a key is known to be wrapped by the cluster itself, and neither by Vault nor by a client."""
+        """Return whether an object key is known to be wrapped by a named key in the cluster, rather than by Vault or by
+        a client's key."""
         known = self._known.get(wrapped.name)
         return known is not None and known.key.key_id == wrapped.key_id and known.key.vault is None
 
     async def wrap_list_key(self, list_key: bytes, sealed_object_key: bytes, call: Call) -> WrappedKey:
-        """Wrap the list key of an upload with a client's key, so that its completion does not need that key."""
+        """Wrap the key that authenticates an SSE-C upload's list of parts. It is wrapped with the default key, so that
+        completing the upload does not need the client's key."""
         known = await self._require(Use("kms:GenerateDataKey", DEFAULT_KEY, {}), call)
         return await self._seal(known, "list key", list_key, sealed_object_key)
 
     async def unwrap_list_key(self, encryption: Encryption, call: Call) -> bytes:
-        """The list key of an upload with a client's key."""
+        """Unwrap the key that authenticates an SSE-C upload's list of parts."""
         wrapped = encryption.list_key
         if wrapped is None:
-            raise Corrupt("BadSeal", "the upload has a client's key, but no list key")
+            raise Corrupt(
+                "BadSeal", "the metadata of this SSE-C upload lacks the key that authenticates its list of parts"
+            )
         known = await self._require(Use("kms:Decrypt", wrapped.name, {}, wrapped=wrapped), call)
         return await self._unseal(known, "list key", wrapped, encryption.key.sealed)
 
     async def rewrap(self, encryption: Encryption, call: Call) -> WrappedKey:
-        """`encryption.by_named_key`, wrapped by the newest version of its key. Raises Refused as `wrap`."""
+        """Return the key in `encryption.by_named_key`, wrapped again with the newest version of its named key. Raises
+        the errors of `wrap`."""
         if encryption.list_key is not None:
             return await self.wrap_list_key(await self.unwrap_list_key(encryption, call), encryption.key.sealed, call)
         object_key = await self.unwrap(encryption, call)
         return await self.wrap(encryption.mode, encryption.key.name, encryption.context, object_key, call)
 
     async def vault(self, name: str, vault: VaultKey) -> Vault:
-        """The client for the key `name`, which is in Vault."""
+        """Return the Vault client for the named key `name`, and create the client if it is not cached."""
         credentials = replace(credentials_of(self.sealer, name, vault), notes=VaultNotes())
         place = (vault.url, vault.namespace, credentials)
         if place not in self._vaults:
@@ -156,7 +164,7 @@ class KeyService:
 
     async def _unseal(self, known: _Known, purpose: str, wrapped: WrappedKey, associated: bytes) -> bytes:
         key, version = known.key, known.key.version_of(wrapped)
-        assert version is not None, "`_require` has checked it"
+        assert version is not None, "`_require` has checked that the key version exists"
         if key.vault is None:
             return unseal(self._bytes_of(known, version), purpose, wrapped.sealed, associated)
         try:
@@ -172,7 +180,8 @@ class KeyService:
         return known.versions[version.number]
 
     async def _require(self, use: Use, call: Call) -> _Known:
-        """The key, if the caller may use it in this way. The call rests on that from now on."""
+        """Authorize a use of a named key, and return the key. The call's later reads and commits verify that the
+        decision still holds."""
 
         async def decide_again(call: Call) -> int:
             return (await self._decide(use, call))[1]
@@ -180,14 +189,15 @@ class KeyService:
         try:
             known, revision = await self._decide(use, call)
         except Refused:
-            if not call.authority.confirmed:  # the name of the key may come from the cached row of a deleted bucket
+            if not call.authority.confirmed:  # the key name may have come from the cached row of a deleted bucket
                 await call.confirm()
             raise
         call.authority.add(self._meta, decide_again, revision)
         return known
 
     async def _decide(self, use: Use, call: Call) -> tuple[_Known, int]:
-        """Returns the key and the access revision of the decision. A refusal rests on a key that is read for it."""
+        """Authorize a use of a named key, and return the key and the access revision of the decision. The key is always
+        read again before a denial."""
         subject = named_key_subject(use.name)
         call.authority.subjects.add(subject)
         is_fresh = False
@@ -222,12 +232,13 @@ class KeyService:
             raise _removed(key.name)
 
     async def _read(self, name: str, call: Call, *, create: bool) -> _Known:
-        """Read a key and cache it. With `create` a missing `default` is created; of several attempts one succeeds."""
+        """Read a named key and cache it. With `create`, a missing `default` key is created; only one of several
+        concurrent attempts succeeds."""
         self._known.pop(name, None)
         await self._meta.require_level(3, "encryption")
         found = await call.read(self._meta, GetNamedKey(name))
         if found.key is None and create and name == DEFAULT_KEY:
-            with suppress(Refused):  # the next read shows whether there is a key
+            with suppress(Refused):  # another process may have created the key; the next read shows whether it exists
                 key_id = new_key_id()
                 command = AddNamedKey(name, key_id, new_version(self.sealer, key_id, 1))
                 await self._meta.commit(command, deadline=call.deadline, trace_id=call.trace_id)
@@ -244,9 +255,10 @@ class KeyService:
 
 
 def unbound(plain: bytes, associated: bytes) -> bytes:
-    """The key in what Vault has decrypted. Raises Corrupt (BadSeal)."""
+    """Verify the hash of the associated data in a plaintext from Vault, and return the object key. Raises Corrupt
+    (BadSeal) on a mismatch."""
     if not hmac.compare_digest(plain[KEY_BYTES:], hashlib.sha256(associated).digest()):
-        raise Corrupt("BadSeal", "the object's key was wrapped for another mode or encryption context")
+        raise Corrupt("BadSeal", "the object's key was wrapped for a different encryption mode or encryption context")
     return plain[:KEY_BYTES]
 
 

@@ -1,7 +1,7 @@
 """A client for the transit engine of Vault and OpenBao (Vault's API reference, 'Transit secrets engine').
 
-Whatever keeps Vault from answering, also a token that it refuses, is Unavailable: the operator can repair it, and a
-client should retry. No error shows a token or a key.
+Everything that keeps Vault from answering, including a refused token, raises Unavailable, because the operator can fix
+it and a client should retry. No error contains a token or a key.
 """
 
 import base64
@@ -26,21 +26,28 @@ from cluster.typed_files import read_secret
 from metaraft.protocol.named_keys import VaultKey
 
 CALL_S = 5.0
-"""The time for one call, with the wait for a connection and a login (below the deadline of a request)."""
+"""The timeout of one call to Vault, including the wait for a connection and a login. It is below the deadline of a
+request."""
 
 LOGIN_PAUSE_S = 3.0
-"""The pause after a login that has failed, or whose new token was refused too."""
+"""The pause before the next login after a login has failed, or after Vault has refused its new token too."""
 
 JWT_VARIABLE = "TRILITH_VAULT_JWT_FILE"
-"""Names the token for a login by Kubernetes. If a request could name the file, it could send any file to any server."""
+"""The environment variable with the path of the token file for a Kubernetes login.
+
+The path cannot be set in a request, because a request could then send any file to any server.
+"""
 
 _JWT_FILE = "/var/run/secrets/kubernetes.io/serviceaccount/token"
 _HEADERS = {"x-vault-request": "true", "content-type": "application/json"}
 _REDIRECTS_MAX = 2
 
 _NO_NEW_KEY = {"type": "(the key does not exist)"}
-"""An encryption creates a missing key if the token may, and a restore of the real key then loses what was written.
-Vault reads the type only to create a key, and quotes an unknown one in its refusal."""
+"""Request fields with an invalid key type, which prevent Vault from creating a missing key.
+
+An encryption creates a missing key if the token is allowed to, and restoring the real key later would lose what was
+written in between. Vault only reads the type when it creates a key, and quotes an unknown type in its error.
+"""
 
 _SET_COMMAND = "`trilith kms set NAME --vault-token-file FILE`"
 _SET_ROLE_COMMAND = "`trilith kms set NAME --vault-role-id ID --vault-token-file FILE`"
@@ -51,7 +58,8 @@ class SecretRefused(Unavailable):
 
 
 class Expiry(NamedTuple):
-    """Credentials end at a Unix time, which is None if Vault does not state it yet."""
+    """The expiry of Vault credentials, and how to replace them. `at_s` is a Unix time, or None if Vault does not report
+    the time yet."""
 
     what: str
     at_s: float | None
@@ -61,7 +69,7 @@ class Expiry(NamedTuple):
 class _Data(msgspec.Struct):
     ciphertext: str = ""
     plaintext: bytes = b""
-    expiration_time: str = ""  # of a secret id; the rest is of a token
+    expiration_time: str = ""  # describes a secret id; the fields below describe a token
     period: int = 0
     renewable: bool = False
     issue_time: str = ""
@@ -84,7 +92,10 @@ class _Response(msgspec.Struct):
 
 
 class Vault:
-    """One server with one set of credentials. It connects when it needs to. An AppRole logs in inside `turn()`."""
+    """A client for one Vault server with one set of credentials. It connects on demand.
+
+    An AppRole login runs inside the given context manager, which serializes logins across the cluster.
+    """
 
     def __init__(
         self,
@@ -114,50 +125,60 @@ class Vault:
         return found.data.ciphertext.encode()
 
     async def decrypt(self, key: VaultKey, sealed: bytes) -> bytes:
-        """Raises Refused (NamedKeyUnusable) if Vault says that the key cannot decrypt this; Unavailable."""
+        """Decrypt a ciphertext with a Vault key. Raises Refused (NamedKeyUnusable) if Vault reports that the key cannot
+        decrypt it, and Unavailable."""
         body = {"ciphertext": sealed.decode(errors="replace")}
         status, found = await self._call(f"{key.mount}/decrypt/{key.key}", body, expected=400)
         if status == 400:
-            message = f"Vault's key {key.key!r} does not decrypt what its version {version_in(sealed)} has encrypted"
+            message = (
+                f"the Vault key {key.key!r} does not decrypt data that was encrypted with its version "
+                f"{version_in(sealed)}"
+            )
             raise Refused("NamedKeyUnusable", f"{message}: {_reason(found)}")
         if found.data is None:
             raise self._unavailable("sent no plaintext")
         return found.data.plaintext
 
     async def probe(self, key: VaultKey, *, may_create: bool = False) -> bytes:
-        """Encrypt and decrypt once, and return the ciphertext. Raises as `decrypt`."""
+        """Test a key by encrypting and decrypting once, and return the ciphertext. Raises the errors of `decrypt`."""
         sealed = await self.encrypt(key, plain := bytes(64), may_create=may_create)
         if await self.decrypt(key, sealed) != plain:
-            raise self._unavailable("decrypted something else than it had encrypted")
+            raise self._unavailable("returned different data after encrypting and decrypting a test value")
         return sealed
 
     async def rotate(self, key: VaultKey) -> bool:
-        """Add a version to a key. Returns False if the credentials lack that right. Raises Unavailable."""
+        """Add a version to a Vault key. Returns False if the credentials lack the permission. Raises Unavailable."""
         status, _ = await self._call(f"{key.mount}/keys/{key.key}/rotate", {}, expected=403)
         return status != 403
 
     async def renew(self) -> float:
-        """Extend the life of the token if it can be renewed, and return that life in seconds. Raises Unavailable."""
-        if self._credentials.logs_in:  # a role logs in again instead
+        """Renew the token if it is renewable, and return its new lifetime in seconds, or infinity if there is nothing
+        to renew. Raises Unavailable."""
+        if self._credentials.logs_in:  # with a role, the client logs in again instead of renewing
             return math.inf
         _, found = await self._call("auth/token/renew-self", {}, expected=400)
         return found.auth.lease_duration if found.auth and found.auth.lease_duration else math.inf
 
     async def expiry(self) -> Expiry | None:
-        """The end of credentials that have just worked; None if they have none, or may not look it up."""
+        """Return the expiry of credentials that have just worked. Returns None if they do not expire, or are not
+        allowed to look up their expiry."""
         if not self._credentials.logs_in:
             _, found = await self._call("auth/token/lookup-self", None, expected=403)
             return None if found.data is None else _token_expiry(found.data)
-        if role := self._role_to_look_up:  # once for each login
+        if role := self._role_to_look_up:  # look up the secret id only once after each login
             path = f"{self._auth}/role/{quote(role)}/secret-id/lookup"
             _, found = await self._send(path, {"secret_id": self._credentials.secret}, self._token)
             self._role_to_look_up = ""
-            if found.data and (at_ms := parse_iso_ms(found.data.expiration_time) or 0) > 0:  # the year 1 means never
-                self._secret_id_expiry = Expiry("secret id", at_ms / 1000, f"give it another by {_SET_ROLE_COMMAND}")
+            # Vault reports the year 1 for a secret id that never expires.
+            if found.data and (at_ms := parse_iso_ms(found.data.expiration_time) or 0) > 0:
+                self._secret_id_expiry = Expiry(
+                    "secret id", at_ms / 1000, f"set a new secret id with {_SET_ROLE_COMMAND}"
+                )
         return self._secret_id_expiry
 
     async def log_in(self) -> None:
-        """Get a new token for a role, without waiting for a turn or a pause. Raises Unavailable."""
+        """Log in with the role and store the new token, without waiting for the cluster-wide login lock or for a pause.
+        Raises Unavailable."""
         given = self._credentials
         login = {"role_id": given.role_id, "secret_id": given.secret}
         if given.kubernetes_role:
@@ -173,7 +194,8 @@ class Vault:
         await self._service.aclose()
 
     async def _call(self, path: str, body: dict[str, str] | None, expected: int = 200) -> tuple[int, _Response]:
-        """Send with a valid token. Raises Unavailable unless the status is one of success, or `expected`."""
+        """Send a request with a valid token, and log in first if necessary. Raises Unavailable unless the status is a
+        success or `expected`."""
         with trio.move_on_after(CALL_S) as waiting:
             token = self._token or await self._token_other_than("")
             status, found = await self._send(path, body, token)
@@ -185,12 +207,15 @@ class Vault:
             raise self._unavailable(f"did not respond within {CALL_S:g} s")
         if status in (200, 204, expected):
             return status, found
-        ended = "" if self._credentials.logs_in else f"; if the token has ended, replace it by {_SET_COMMAND}"
-        remedy = f"; the key must exist, and a policy must allow this{ended}" if status == 403 else ""
+        ended = "" if self._credentials.logs_in else f"; if the token has expired, replace it with {_SET_COMMAND}"
+        remedy = f"; the key must exist, and a Vault policy must allow this request{ended}" if status == 403 else ""
         raise self._unavailable(f"answered {status} to {path}: {_reason(found)}{remedy}")
 
     async def _token_other_than(self, refused: str) -> str:
-        """Concurrent calls share one login. During a pause, the result of the last login is repeated."""
+        """Log in if the current token is the `refused` token, and return the current token.
+
+        Concurrent calls share one login. During the pause after a failure, the result of the last login is repeated.
+        """
         async with self._logging_in:
             if self._token == refused and trio.current_time() >= self._next_login_at:
                 try:
@@ -203,13 +228,16 @@ class Vault:
             return self._token
 
     async def _read_jwt(self) -> str:
-        """Kubernetes replaces the file before its token ends, so each login reads it."""
+        """Read the token of the Kubernetes service account. Each login reads the file again, because Kubernetes
+        replaces it before the token expires."""
         file = os.environ.get(JWT_VARIABLE) or _JWT_FILE
         try:
             return await trio.to_thread.run_sync(read_secret, file)
         except OSError as error:
-            remedy = f"mount it there, or name its file in {JWT_VARIABLE}"
-            raise self._unavailable(f"needs a service account's token, {file}: {error.strerror}; {remedy}") from None
+            remedy = f"mount the token at that path, or set {JWT_VARIABLE} to its path"
+            raise self._unavailable(
+                f"needs a service account's token, but {file} cannot be read: {error.strerror}; {remedy}"
+            ) from None
 
     def _login_failure(self, status: int, reason: str) -> Unavailable:
         text = f"answered {status} to the login at {self._auth}: {reason}"
@@ -217,14 +245,16 @@ class Vault:
             text += "; the role must be bound to the service account, its namespace and the token's audience"
         elif status == 403:
             text += "; if `vault read sys/locked-users` lists the role, unlock it"
-        # Vault's errors have no codes. The refusal of one host's address must not stop the other hosts.
+        # Vault's errors have no codes, so match the text. A refusal of one host's address must not stop the logins of
+        # the other hosts.
         elif self._credentials.role_id and status == 400 and "source address" not in reason:
-            remedy = f"give the key a valid secret id by {_SET_ROLE_COMMAND}"
+            remedy = f"set a valid secret id with {_SET_ROLE_COMMAND}"
             return SecretRefused("VaultUnavailable", f"Vault at {self._url} {text}; {remedy}")
         return self._unavailable(text)
 
     async def _send(self, path: str, body: dict[str, str] | None, token: str) -> tuple[int, _Response]:
-        """POST the body, or GET without one. A standby server may redirect to the active one."""
+        """POST the body to Vault, or send a GET if there is no body. Follows redirects from a standby server to the
+        active server."""
         url, headers = f"{self._url}/v1/{path}", self._headers | ({"x-vault-token": token} if token else {})
         sent, through = None if body is None else msgspec.json.encode(body), ""
         for _ in range(1 + _REDIRECTS_MAX):
@@ -236,18 +266,19 @@ class Vault:
                 if status != 307:
                     return status, msgspec.json.decode(received or b"{}", type=_Response)
             except UNDECODABLE:
-                raise self._unavailable(f"{through}answered {status} without Vault's JSON") from None
+                raise self._unavailable(f"{through}answered {status} with a body that is not Vault's JSON") from None
             if not may_follow(url, location := fields.get("location", ""), path):
                 raise self._unavailable("redirects to another path, or to an address without https; check its api_addr")
             url, through = location, f"redirects to {urlsplit(location).netloc}, which "
-        raise self._unavailable("redirects in a circle; check the api_addr of its servers")
+        raise self._unavailable("redirects too many times; check the api_addr of its servers")
 
     def _unavailable(self, reason: str) -> Unavailable:
         return Unavailable("VaultUnavailable", f"Vault at {self._url} {reason}")
 
 
 def may_follow(url: str, location: str, path: str) -> bool:
-    """Whether a redirect leads to the same call, and protects the token and the keys as well as `url` does."""
+    """Return whether a redirect leads to the same API path, and protects the token and the keys as well as `url`
+    does."""
     with suppress(ValueError):
         old, new = urlsplit(url), urlsplit(location)
         is_safe = new.scheme == "https" or (old.scheme == new.scheme and is_loopback(new.hostname or ""))
@@ -256,16 +287,20 @@ def may_follow(url: str, location: str, path: str) -> bool:
 
 
 def version_in(sealed: bytes) -> int:
-    """The version of Vault's key in a ciphertext, `vault:vVERSION:...`; 0 if it has another form."""
+    """Return the version of the Vault key in a ciphertext of the form `vault:vVERSION:...`, or 0 for any other form."""
     number = sealed.removeprefix(b"vault:v").partition(b":")[0]
     return int(number) if number.isdigit() else 0
 
 
 def _token_expiry(token: _Data) -> Expiry | None:
-    """Only a periodic token can be renewed for ever. Other tokens are about to end when Vault shortens a renewal."""
+    """Return when a token expires, or None if it can be renewed forever.
+
+    Only a periodic token can be renewed forever. Any other token is about to expire when Vault grants a shorter renewal
+    than usual.
+    """
     if token.expire_time is None:
         return None
-    remedy = f"create one with `vault token create -orphan -period=24h`, and store it by {_SET_COMMAND}"
+    remedy = f"create a periodic token with `vault token create -orphan -period=24h`, and store it with {_SET_COMMAND}"
     issued_s, expires_s = ((parse_iso_ms(text) or 0) / 1000 for text in (token.issue_time, token.expire_time))
     granted_s = expires_s - (token.last_renewal_time or issued_s)
     if not token.renewable or (not token.period and granted_s < token.creation_ttl - 1):

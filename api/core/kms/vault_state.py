@@ -1,7 +1,7 @@
-"""What all processes share about a key in Vault: samples of its ciphertext, and the turn to log in.
+"""The state of a Vault key that all processes share: sample ciphertexts, and a cluster-wide lock for logins.
 
-Vault locks an AppRole for 15 minutes after five refused logins, also against a valid secret id (Vault's manual, 'User
-lockout'). A cluster has more than five processes. So they log in one at a time, and a refusal stops all of them.
+Vault locks an AppRole for 15 minutes after five refused logins, even for a valid secret id (Vault's manual, 'User
+lockout'). A cluster has more than five processes. So they log in one at a time, and one refusal stops all of them.
 """
 
 from collections.abc import AsyncIterator, Mapping
@@ -22,20 +22,24 @@ from metaraft.protocol.named_keys import NamedKey
 from metaraft.protocol.queries.named_keys import GetNamedKey
 
 REFUSED_S = 20 * 60
-"""The pause after a refused secret id. By default Vault forgets a refusal after 15 minutes."""
+"""How long all logins pause after Vault has refused a secret id. By default Vault forgets a refusal after 15
+minutes."""
 
 _POLL_S = 0.05
 _RELEASE_S = 1.0
 
 
 def notes_of(sealer: Sealer, key: NamedKey) -> VaultNotes:
-    """Raises Corrupt (BadSeal)."""
+    """Return the shared Vault state of a named key, which is empty if the key is not in Vault. Raises Corrupt
+    (BadSeal)."""
     return VaultNotes() if key.vault is None else credentials_of(sealer, key.name, key.vault).notes
 
 
 async def add_samples(meta: MetaCalls, sealer: Sealer, key: NamedKey, samples: Mapping[int, bytes]) -> None:
-    """Store samples by version, and drop the samples of deleted versions. Raises Unavailable (NamedKeyChanged)."""
-    present = (await meta.read(GetNamedKey(key.name))).key  # a login may have changed the notes
+    """Store sample ciphertexts by key version, and drop the samples of deleted versions. Raises Unavailable
+    (NamedKeyChanged) after a concurrent change."""
+    # Read the key again, because a login may have changed its shared state.
+    present = (await meta.read(GetNamedKey(key.name))).key
     if present is not None and present.key_id == key.key_id:
         notes, numbers = notes_of(sealer, present), {version.number for version in present.versions}
         kept = {number: sample for number, sample in notes.samples if number in numbers}
@@ -44,7 +48,7 @@ async def add_samples(meta: MetaCalls, sealer: Sealer, key: NamedKey, samples: M
 
 @asynccontextmanager
 async def login_turn(client: TimedMetadata, sealer: Sealer, credentials: VaultCredentials) -> AsyncIterator[None]:
-    """The turn to log in with an AppRole. The caller limits the wait. Raises Unavailable."""
+    """Hold the cluster-wide lock for logging in with an AppRole. The caller must limit the wait. Raises Unavailable."""
     meta = MetaCalls(client, until=trio.current_time() + CALL_S + _RELEASE_S)
     key, refusal = await _take_turn(meta, sealer, credentials), ""
     try:
@@ -55,12 +59,14 @@ async def login_turn(client: TimedMetadata, sealer: Sealer, credentials: VaultCr
     finally:
         if key is not None:
             until_ms = client.state_time_ms + 1000 * REFUSED_S if refusal else 0
-            with trio.move_on_after(_RELEASE_S, shield=True), suppress(TrilithError):  # a turn also ends by itself
+            # If the release fails, the lock expires automatically.
+            with trio.move_on_after(_RELEASE_S, shield=True), suppress(TrilithError):
                 await _store(meta, sealer, key, VaultNotes(notes_of(sealer, key).samples, until_ms, refusal))
 
 
 async def _take_turn(meta: MetaCalls[TimedMetadata], sealer: Sealer, credentials: VaultCredentials) -> NamedKey | None:
-    """The key whose notes record the turn; None if no key has this secret id."""
+    """Acquire the login lock, and return the named key whose shared state records the lock. Returns None if no key uses
+    this secret id."""
     while True:
         of_role = await _keys_of_role(meta, sealer, credentials.role_id)
         same = [(key, one.notes) for key, one in of_role if one.secret == credentials.secret]
@@ -68,10 +74,11 @@ async def _take_turn(meta: MetaCalls[TimedMetadata], sealer: Sealer, credentials
             return None
         key, notes = max(same, key=lambda pair: pair[1].no_login_until_ms)
         now_ms = meta.client.state_time_ms
-        if notes.refusal and any(one.notes.no_login_until_ms > now_ms for _, one in of_role):  # Vault counts by role
+        # Vault counts refused logins per role, so check all keys of the role.
+        if notes.refusal and any(one.notes.no_login_until_ms > now_ms for _, one in of_role):
             raise Unavailable("VaultUnavailable", notes.refusal)
         if notes.no_login_until_ms <= now_ms:
-            with suppress(Unavailable):  # another process was faster
+            with suppress(Unavailable):  # another process acquired the lock first
                 return await _store(meta, sealer, key, replace(notes, no_login_until_ms=now_ms + int(1000 * CALL_S)))
         await trio.sleep(_POLL_S)
 
@@ -80,14 +87,14 @@ async def _keys_of_role(meta: MetaCalls, sealer: Sealer, role_id: str) -> list[t
     found = []
     for one in await read_keys(meta):
         if one.key is not None and one.key.vault is not None:
-            with suppress(Corrupt):  # the status reports that key
+            with suppress(Corrupt):  # skip a key that cannot be decrypted; the cluster status reports it
                 found.append((one.key, credentials_of(sealer, one.name, one.key.vault)))
     return [(key, credentials) for key, credentials in found if credentials.role_id == role_id]
 
 
 async def _store(meta: MetaCalls, sealer: Sealer, key: NamedKey, notes: VaultNotes) -> NamedKey:
-    """Replace the notes of a key that has not changed, and return the new key."""
-    assert key.vault is not None, "only a key in Vault has notes"
+    """Replace the shared Vault state of a named key, provided that the key has not changed, and return the new key."""
+    assert key.vault is not None, "only a key in Vault has a shared Vault state"
     credentials = replace(credentials_of(sealer, key.name, key.vault), notes=notes)
     new = replace(key, vault=with_credentials(sealer, key.name, key.vault, credentials))
     await meta.commit(ResealNamedKey(key, new))

@@ -1,22 +1,22 @@
-"""Decides whether a request is allowed, and says by what. Pure: the same values give the same decision.
+"""Decides whether a request is allowed, and reports which rule decided. Does no I/O, and is deterministic.
 
 Sources: IAM User Guide, 'Policy evaluation logic' and 'Cross-account policy evaluation logic'; S3 User Guide, 'How
 Amazon S3 authorizes a request'. In this order:
 
 1. A Deny in any policy refuses. The root of a bucket's account may nevertheless read, replace and delete its policy.
 2. While a bucket's policy is public and `restrict_buckets` is set, other accounts have no access.
-3. The side of the resource allows by its policy or ACL. It can name the caller itself (or everybody), the role or user
+3. The resource allows through its policy or ACL. These can list the caller itself (or everybody), the role or user
    of its session, or only its account, which then decides by its own policies.
-4. The side of the caller allows by an identity policy, or because the caller is the root of its account. Permissions
-   boundary and session policies must allow as well.
-5. In the account that owns the resource, one side suffices. If the resource names the caller itself, boundary and
-   session policies do not limit it; if it names the role or user, they do. For another account, both sides must allow.
+4. The caller's account allows through an identity policy, or because the caller is the root of the account. The
+   permissions boundary and the session policies must allow as well.
+5. Within the account that owns the resource, either 3 or 4 suffices. If the resource lists the caller itself, boundary
+   and session policies do not limit the caller; if it lists the role or user, they do. Other accounts need 3 and 4.
 6. The policy of an access key limits everything that its key does.
 7. The initiator of a multipart upload, and the root of its account, may abort that upload and list its parts, as far as
    boundary and session policies allow (S3 User Guide, 'Multipart upload API and permissions').
 
-An object belongs to the account that wrote it if the bucket's ownership setting says so. Its owner, not the bucket's
-policy, then allows to read it and its ACL; a Deny of the bucket's policy still holds.
+Depending on the bucket's ownership setting, an object belongs to the account that wrote it. That account, not the
+bucket's policy, then grants access to the object and its ACL; a Deny in the bucket's policy still applies.
 """
 
 from dataclasses import dataclass, field
@@ -47,15 +47,15 @@ _OF_OBJECT_OWNER = frozenset(
     {action for action, (holder, _) in GRANTED.items() if holder == "object"}
     | {"s3:GetObjectAttributes", "s3:GetObjectVersionAttributes"}
 )
-"""Actions that the owner of an object allows. All others on objects are up to the owner of the bucket."""
+"""The actions that the owner of an object controls. The owner of the bucket controls all other actions on objects."""
 
 OF_INITIATOR = frozenset({"s3:AbortMultipartUpload", "s3:ListMultipartUploadParts"})
-"""Actions that the initiator of an upload needs no grant for."""
+"""The actions that the initiator of a multipart upload may perform on it without a grant."""
 
 
 @dataclass(frozen=True, slots=True)
 class Attached:
-    """A policy of a caller, by the name that decisions show: `policy ReadOnly`."""
+    """One of a caller's policies, with the name that decisions display for it, such as `policy ReadOnly`."""
 
     name: str
     policy: Policy
@@ -63,39 +63,43 @@ class Attached:
 
 @dataclass(frozen=True)
 class Caller:
-    """Who a request is from. Build it once for each identity, because it caches what it derives.
+    """The identity of a request's sender, as policies evaluate it. Build it once for each identity, because it caches
+    derived values.
 
-    `anonymous`: without credentials, and without the fields below. `root`: an account itself, which needs no identity
-    policy. `user`: an IAM user. Both also with temporary credentials that have no ARN of their own. `session`: a role
-    or federated user; `arn` is that of the session, `parent_arn` that of the role or user. `federated`: the bearer of a
-    token of `provider`, who can only assume roles.
+    The kinds are:
+
+    * `anonymous`: a caller without credentials. The other fields are empty.
+    * `root`: an account itself, which needs no identity policy.
+    * `user`: an IAM user. Both `root` and `user` include temporary credentials that have no ARN of their own.
+    * `session`: a role or federated user. `arn` is the session's ARN, and `parent_arn` is the ARN of the role or user.
+    * `federated`: the bearer of a token from `provider`, who can only assume roles.
     """
 
     kind: Literal["anonymous", "root", "user", "session", "federated"] = "anonymous"
     account: str = ""
-    """Canonical id of its account."""
+    """The canonical id of the caller's account."""
     account_id: str = ""
-    """The 12 digits of its account."""
+    """The 12-digit id of the caller's account."""
     arn: str = ""
     parent_arn: str = ""
     provider: str = ""
     superuser: bool = False
-    """A root that is treated as the root of each account."""
+    """Whether the caller is treated as the root of every account."""
     identity_policies: tuple[Attached, ...] = ()
-    """Of the user and its groups, or of the role."""
+    """The policies of the user and its groups, or of the role."""
     boundary: Policy | None = None
     session_policies: tuple[Policy, ...] = ()
     key_policy: Policy | None = None
-    """Of the access key that signed the request, or that the session was made with."""
+    """The policy of the access key that signed the request, or that created the session."""
     facts: Context = field(default_factory=dict)
-    """Values of condition keys that belong to the identity, by the key in lower case: `aws:username`, `aws:userid`,
+    """The values of the condition keys that belong to the identity, by lower-case key: `aws:username`, `aws:userid`,
     `aws:principaltag/...`, `aws:tokenissuetime`, `aws:federatedprovider`."""
     incarnation: str = ""
-    """Distinguishes its user or role from others that had or will have the same name."""
+    """An id that distinguishes the caller's user or role from others that had or will have the same name."""
 
     @cached_property
     def names(self) -> Names:
-        """How policies can name it."""
+        """The names with which a policy's `Principal` element can refer to the caller."""
         account = frozenset({self.account_id, f"CanonicalUser:{self.account}"} if self.account else ())
         match self.kind:
             case "anonymous":
@@ -106,13 +110,14 @@ class Caller:
                 return Names(self._names_of(self.arn) | {EVERYBODY}, self._names_of(self.parent_arn), account)
             case _:
                 own = account if self.kind == "root" else self._names_of(self.arn)
-                if self.session_policies:  # who names the root or user does not name its session
+                if self.session_policies:  # a grant to the root or user is not a direct grant to its restricted session
                     return Names(frozenset({EVERYBODY}), own, account)
                 return Names(own | {EVERYBODY}, account=account)
 
     @property
     def as_initiator(self) -> str:
-        """How an upload records that this caller created it. Part of the storage format."""
+        """The string that an upload stores to identify this caller as its initiator. It is part of the storage
+        format."""
         return f"{self.account_id} {bound_name(self.arn, self.incarnation)}"
 
     def _names_of(self, arn: str) -> frozenset[str]:
@@ -120,7 +125,7 @@ class Caller:
 
     @cached_property
     def context(self) -> Context:
-        """Its condition keys. They replace those of a request, which a client could have chosen."""
+        """The caller's condition keys. They override the request's condition keys, which a client could have chosen."""
         of_role = ":role/" in self.parent_arn
         kinds = {"root": "Account", "user": "User", "session": "AssumedRole" if of_role else "FederatedUser"}
         found = dict(self.facts) | {"aws:principaltype": kinds.get(self.kind, "Anonymous")}
@@ -136,34 +141,35 @@ class Caller:
 
     @cached_property
     def policies(self) -> tuple[Attached, ...]:
-        """All that can deny."""
+        """All policies of the caller, any of which can deny a request."""
         return self.identity_policies + self.limits
 
     @cached_property
     def condition_keys(self) -> frozenset[str]:
-        """Condition keys that its policies depend on."""
+        """The condition keys that the caller's policies depend on."""
         return frozenset[str]().union(*(attached.policy.condition_keys for attached in self.policies))
 
     @cached_property
     def limits(self) -> tuple[Attached, ...]:
-        """Those that must allow what another policy allows."""
+        """The policies that cap the caller's permissions: the permissions boundary, the session policies and the access
+        key's policy. Each must also allow a request."""
         boundary = (Attached("the permissions boundary", self.boundary),) if self.boundary else ()
         sessions = tuple(Attached("the session policy", policy) for policy in self.session_policies)
         return boundary + sessions + self.key_limit
 
     @cached_property
     def key_limit(self) -> tuple[Attached, ...]:
-        """The policy of the access key, if there is one."""
+        """The policy of the caller's access key, as a tuple that is empty if the key has no policy."""
         return (Attached("the policy of the access key", self.key_policy),) if self.key_policy else ()
 
 
 @dataclass(frozen=True)
 class Bucket:
-    """The access rules of a bucket. Build it once for each change of them. The owner is a canonical id."""
+    """The access rules of a bucket. Build the value once for each change of the rules. `owner` is a canonical id."""
 
     owner: str
     account_id: str
-    """The 12 digits of the owner's account."""
+    """The 12-digit id of the owner's account."""
     policy: Policy | None = None
     acl: Acl = ()
     ownership: Ownership = "BucketOwnerEnforced"
@@ -171,17 +177,18 @@ class Bucket:
 
     @cached_property
     def restricted(self) -> bool:
-        """Whether other accounts have no access because its policy is public."""
+        """Whether RestrictPublicBuckets denies other accounts all access, because the bucket's policy is public."""
         return self.block.restrict_buckets and self.policy is not None and is_public(self.policy)
 
     def needs_object(self, action: str) -> bool:
-        """Whether `decide` needs the StoredObject, if there is one, for an action."""
+        """Return whether the decision about an action depends on the object's owner and ACL, so that `decide` needs the
+        `StoredObject`."""
         return self.ownership != "BucketOwnerEnforced" and (action in _OF_OBJECT_OWNER or action in DELETIONS)
 
 
 @dataclass(frozen=True, slots=True)
 class StoredObject:
-    """Owner, as canonical id, and ACL of an object."""
+    """The owner (a canonical id) and the ACL of an existing object."""
 
     owner: str
     acl: Acl = ()
@@ -193,21 +200,24 @@ class Role:
 
     arn: str
     account: str
-    """Canonical id of its account."""
+    """The canonical id of the role's account."""
     account_id: str
     trust_policy: Policy
 
 
 class Decision(msgspec.Struct, frozen=True):
-    """Whether a request is allowed, and what decided. `str` makes a sentence of it."""
+    """Whether a request is allowed, and which rule decided. `str()` formats the decision as a sentence."""
 
     allowed: bool
     by: Literal["statement", "grant", "owner", "nothing"]
     source: str = ""
-    """The policy or ACL that decided; what the caller is, for `owner`; what had to allow it and did not, for
-    `nothing`."""
+    """A description of what decided, depending on `by`.
+
+    For `statement` and `grant` it is the policy or ACL. For `owner` it is the caller's status. For `nothing` it is the
+    policy that would have had to allow the request.
+    """
     statement: int = 0
-    """Its number in the policy, from 1."""
+    """The number of the deciding statement in its policy, starting at 1."""
     sid: str = ""
     grant: Grant | None = None
 
@@ -238,13 +248,16 @@ def decide(
     stored: StoredObject | None = None,
     initiator: str = "",
 ) -> Decision:
-    """Whether a caller may perform an action, one of ACTIONS, on a resource.
+    """Decide whether a caller may perform an action, one of `ACTIONS`, on a resource.
 
-    `arn`: `arn:aws:s3:::BUCKET`, `arn:aws:s3:::BUCKET/KEY`, `arn:aws:s3:::*` to list buckets, or that of a user, group,
-    role or policy; `*` if the action has none. `context` has the request's condition keys in lower case, at least those
-    that `Policy.condition_keys` lists. `aws:sourceip` may have several addresses: see `Statement.is_met`.
-    `bucket` is None for actions on none, and to create one; `stored` is for `Bucket.needs_object`. `initiator` is that
-    of the upload that the request names.
+    `arn` is `arn:aws:s3:::BUCKET`, `arn:aws:s3:::BUCKET/KEY`, `arn:aws:s3:::*` to list buckets, the ARN of a user,
+    group, role or policy, or `*` if the action has no resource.
+
+    `context` has the request's condition keys in lower case, at least the keys that `Policy.condition_keys` lists.
+    `aws:sourceip` may have several addresses: see `Statement.is_met`.
+
+    `bucket` is None if the action does not apply to an existing bucket. `stored` is required if `Bucket.needs_object`
+    is true. `initiator` is the initiator of the upload that the request specifies.
     """
     assert action in ACTIONS, action
     facts = {**context, **caller.context}
@@ -269,7 +282,8 @@ def decide(
         granted = _by_policy(caller, action, arn, facts, policy, "the bucket policy")
     if bucket.ownership != "BucketOwnerEnforced" and (granted is None or granted[0] != "self"):
         by_acl = _by_acl(caller, action, bucket, stored)
-        if granted is None or (by_acl is not None and by_acl[0] == "self"):  # an ACL never names a session's parent
+        # An ACL grants to the caller or its account, never to a session's role or user.
+        if granted is None or (by_acl is not None and by_acl[0] == "self"):
             granted = by_acl
     own = caller.superuser or caller.account == owner
     if granted is None:
@@ -278,8 +292,10 @@ def decide(
 
 
 def decide_assume_role(caller: Caller, action: str, role: Role, context: Context) -> Decision:
-    """Whether a caller may assume a role. The role's trust policy must allow it, also within an account. `action` is
-    `sts:AssumeRole`, `sts:AssumeRoleWithWebIdentity` or another that trust policies control."""
+    """Decide whether a caller may assume a role. The role's trust policy must allow it, even within the same account.
+
+    `action` is `sts:AssumeRole`, `sts:AssumeRoleWithWebIdentity` or another action that trust policies control.
+    """
     assert action in ACTIONS, action
     facts = {**context, **caller.context, "aws:resourceaccount": role.account_id}
     if denied := _denied(caller, action, role.arn, facts):
@@ -293,18 +309,21 @@ def decide_assume_role(caller: Caller, action: str, role: Role, context: Context
 
 
 def decide_for_caller(caller: Caller, action: str, arn: str, context: Context) -> Decision:
-    """Whether a caller's own account allows an action, on a resource that is open to that account."""
+    """Decide whether the caller's own policies allow an action, assuming that the resource is open to the caller's
+    account."""
     facts = {**context, **caller.context}
     return _denied(caller, action, arn, facts) or _by_caller(caller, action, arn, facts)
 
 
 def _account_of(caller: Caller, arn: str) -> str:
-    """The account of a resource other than an existing bucket: the caller's, unless the ARN names one."""
+    """Return the account id of a resource other than an existing bucket: the account in the ARN, or else the caller's
+    account."""
     return (arn != "*" and arn.split(":", 5)[4]) or caller.account_id
 
 
 def _settle(caller: Caller, granted: _Granted, action: str, arn: str, facts: Context, *, own: bool) -> Decision:
-    """The decision when the side of the resource allows."""
+    """Return the final decision for a request that the resource's policy or ACL allows, after applying the caller's own
+    policies."""
     reach, decision = granted
     if caller.kind in ("anonymous", "federated"):
         return decision
@@ -338,7 +357,8 @@ def _denied_by_bucket(caller: Caller, action: str, arn: str, facts: Context, buc
 
 
 def _by_caller(caller: Caller, action: str, arn: str, facts: Context) -> Decision:
-    """What the caller's own account decides."""
+    """Decide by the caller's own account: its root status or identity policies, and the policies that limit the
+    caller."""
     if caller.kind == "root":
         found = Decision(True, "owner", "the superuser" if caller.superuser else "the root of its account")
         return _exceeded(caller.limits, action, arn, facts) or found
@@ -349,7 +369,7 @@ def _by_caller(caller: Caller, action: str, arn: str, facts: Context) -> Decisio
 
 
 def _exceeded(limits: tuple[Attached, ...], action: str, arn: str, facts: Context) -> Decision | None:
-    """The first policy that does not allow it."""
+    """Return a denial from the first limiting policy that does not allow the request, or None if all allow it."""
     for attached in limits:
         if attached.policy.allow(action, arn, facts) is None:
             return _nothing(attached.name)
@@ -357,7 +377,8 @@ def _exceeded(limits: tuple[Attached, ...], action: str, arn: str, facts: Contex
 
 
 def _by_policy(caller: Caller, action: str, arn: str, facts: Context, policy: Policy, source: str) -> _Granted | None:
-    """The statement of a resource's policy that allows it and names the caller most closely."""
+    """Find the statement of a resource's policy that allows the request and refers to the caller most directly. Returns
+    None if no statement allows it."""
     found: dict[Reach, Statement] = {}
     for statement in policy.allowing(action):
         if statement.means(caller.names) and statement.applies(arn, facts):

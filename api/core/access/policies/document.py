@@ -28,63 +28,71 @@ _VERSIONS = ("2012-10-17", "2008-10-17")
 
 
 class Policy:
-    """A compiled policy. It never changes: keep it as long as the document is the same."""
+    """A compiled policy. It is immutable, so it can be cached as long as the document is the same."""
 
     def __init__(
         self, text: str, statements: tuple[Statement, ...], incarnations: tuple[str, ...] = (), translation: str = ""
     ) -> None:
         self.text = text
-        """The document to store: without byte-order mark and surrounding white space."""
+        """The document to store, without a byte-order mark and surrounding white space."""
         self.translation = translation
-        """The same policy without a dialect; empty if it has none."""
+        """The translation of a MinIO policy into a plain IAM document, or an empty string for any other policy."""
         self.statements = statements
         self.incarnations = incarnations
-        """What it was bound to by `bind`."""
+        """The ids of the specific users and roles that `bind` has bound the policy's principals to."""
         self._allowing = _Index(tuple(statement for statement in statements if statement.allows))
         self._denying = _Index(tuple(statement for statement in statements if not statement.allows))
 
     def allowing(self, action: str) -> tuple[Statement, ...]:
-        """Statements that allow an action to somebody, on some resource."""
+        """Return the statements that allow an action, regardless of their principals and resources."""
         return self._allowing[action]
 
     def allow(self, action: str, arn: str, context: Context) -> Statement | None:
-        """The first statement of an identity policy that allows a request."""
+        """Return the first statement of an identity policy that allows a request, or None."""
         for statement in self._allowing[action]:
             if statement.applies(arn, context):
                 return statement
         return None
 
     def deny(self, action: str, arn: str, context: Context, names: Names | None = None) -> Statement | None:
-        """The first statement that denies a request. Policies with principals need the caller's `names`."""
+        """Return the first statement that denies a request, or None. For a policy with principals, pass the caller's
+        `names`."""
         for statement in self._denying[action]:
             if (names is None or statement.means(names)) and statement.applies(arn, context):
                 return statement
         return None
 
     def keys_about(self, action: str, arn: str, names: Names) -> Iterator[str]:
-        """The condition keys of the statements that may apply to a caller's action on a resource."""
+        """Yield the condition keys of the statements that may apply to a caller's action on a resource."""
         for statement in (*self._allowing[action], *self._denying[action]):
             if statement.keys and statement.means(names) and statement.may_cover(arn):
                 yield from statement.keys
 
     @cached_property
     def condition_keys(self) -> frozenset[str]:
-        """Condition keys that it depends on, in lower case: others need not be looked up for a request."""
+        """The condition keys that the policy depends on, in lower case. Other keys need not be looked up for a
+        request."""
         return frozenset[str]().union(*(statement.keys for statement in self.statements))
 
     @cached_property
     def principals(self) -> frozenset[str]:
-        """Names of all principals in it but `*`. S3 and IAM refuse a policy if one of them does not exist."""
+        """The names of all principals in the policy except `*`. S3 and IAM refuse a policy if one of them does not
+        exist."""
         return frozenset[str]().union(*(statement.principals for statement in self.statements)) - {EVERYBODY}
 
     @property
     def reusable_names(self) -> list[str]:
-        """The principals that `bind` needs an incarnation for. Stored policies rely on this order."""
+        """The sorted names of the users and roles in the policy, for each of which `bind` needs an incarnation id.
+        Stored policies rely on this order."""
         return sorted(filter(is_reusable, self.principals))
 
     def bind(self, incarnations: tuple[str, ...]) -> "Policy":
-        """The policy whose grants, and exceptions from a Deny, hold only for these incarnations of `reusable_names`.
-        What restricts a name holds for everybody who has it."""
+        """Return the policy bound to specific users and roles, given one incarnation id for each of the
+        `reusable_names`.
+
+        Grants, and exceptions from a Deny, then do not apply to a later user or role with the same name. Restrictions
+        still apply to everybody who has the name.
+        """
         bound = {name: bound_name(name, each) for name, each in zip(self.reusable_names, incarnations, strict=True)}
         statements = tuple(
             replace(statement, principals=frozenset(bound.get(name, name) for name in statement.principals))
@@ -96,7 +104,7 @@ class Policy:
 
 
 class _Index(dict[str, tuple[Statement, ...]]):
-    """The statements about each action, found when it is first asked for."""
+    """Maps each action to the statements that cover it. An entry is computed on first use."""
 
     def __init__(self, statements: tuple[Statement, ...]) -> None:
         super().__init__()
@@ -108,10 +116,10 @@ class _Index(dict[str, tuple[Statement, ...]]):
 
 
 def parse(document: bytes | str, kind: Kind, bucket: str = "", *, level: int = 3) -> Policy:
-    """Compile a document. `bucket` is the name of the bucket that a bucket policy is for. With `level` 2, only what the
-    programs of that feature level can read is accepted.
+    """Validate and compile a policy document. For a bucket policy, `bucket` is the name of its bucket.
 
-    Raises Refused: MalformedPolicy, with the statement, the element, its value and what is allowed.
+    With `level` 2, only documents that the releases of that feature level can read are accepted. Raises Refused
+    (MalformedPolicy) with a message that gives the statement, the element, its value and what is allowed.
     """
     try:
         text = decode(document if isinstance(document, bytes) else document.encode(errors="replace"))
@@ -122,17 +130,17 @@ def parse(document: bytes | str, kind: Kind, bucket: str = "", *, level: int = 3
             raise PolicyFault(f"Version: {shown(version)} is neither {' nor '.join(_VERSIONS)}")
         if "Id" in policy:
             if kind == "identity" and level < 3:
-                raise PolicyFault("Id: only policies of buckets and roles have it")
+                raise PolicyFault("Id: this element is only allowed in bucket policies and trust policies")
             text_of(policy["Id"], "Id")
         given = policy.get("Statement")
         values = [given] if isinstance(given, Object) else given
         if not isinstance(values, list) or not values:
-            raise PolicyFault("Statement: a policy has a statement, or a list of at least one")
+            raise PolicyFault("Statement: a policy needs one statement, or a list of at least one statement")
         reader = StatementReader(kind, bucket, variables=version == "2012-10-17", level=level)
         if DIALECT in policy:
             return _of_minio(text, policy, values, reader)
         statements = tuple(_statement(reader, number, value) for number, value in enumerate(values, 1))
-        if kind != "bucket":  # IAM requires it, S3 does not
+        if kind != "bucket":  # IAM requires unique Sids, but S3 does not
             _require_unique_sids(statements)
     except PolicyFault as fault:
         detail = {"element": "Principal"} if isinstance(fault, PrincipalFault) else None
@@ -141,10 +149,13 @@ def parse(document: bytes | str, kind: Kind, bucket: str = "", *, level: int = 3
 
 
 def _of_minio(text: str, policy: Object, values: Sequence[object], reader: StatementReader) -> Policy:
-    from api.core.access.policies import minio, minio_buckets  # most clusters have no such policy
+    # Imported lazily, because most clusters have no MinIO policy.
+    from api.core.access.policies import minio, minio_buckets
 
     if policy[DIALECT] != "MinIO" or reader.kind == "trust":
-        raise PolicyFault(f"{DIALECT}: only identity and bucket policies have it, with the value MinIO")
+        raise PolicyFault(
+            f"{DIALECT}: this element is only allowed in identity and bucket policies, and its value must be MinIO"
+        )
     if reader.kind == "bucket":
         found = [minio_buckets.statement_for_s3(members(one, "the statement"), reader.bucket) for one in values]
         numbered = [*enumerate(found, 1)]
@@ -164,7 +175,7 @@ def _statement(reader: StatementReader, number: int, value: object) -> Statement
 
 
 def place_of(number: int, sid: str) -> str:
-    """How a message names a statement."""
+    """Return the label that identifies a statement in a message: its number, and its Sid if it has one."""
     return f"statement {number} ({shown(sid)})" if sid else f"statement {number}"
 
 
@@ -173,8 +184,11 @@ def _require_unique_sids(statements: tuple[Statement, ...]) -> None:
     for statement in statements:
         first = seen.setdefault(statement.sid, statement.number)
         if statement.sid and first != statement.number:
-            raise PolicyFault(f"statement {statement.number}: Sid: statement {first} has {shown(statement.sid)} too")
+            raise PolicyFault(
+                f"statement {statement.number}: Sid: statement {first} has {shown(statement.sid)} too; "
+                "each Sid must be unique"
+            )
 
 
 EVERYTHING = parse('{"Statement": {"Effect": "Allow", "Action": "*", "Resource": "*"}}', "identity")
-"""Allows every action: the permissions of root."""
+"""A policy that allows every action, which represents the permissions of an account's root."""

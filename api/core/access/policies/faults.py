@@ -1,16 +1,17 @@
-"""What is wrong with a policy document, as the modules that compile its elements report it."""
+"""The errors that the modules raise while they compile the elements of a policy document."""
 
 
 class PolicyFault(ValueError):
-    """The reason why an element is refused. `document.parse` adds the place and turns it into Refused."""
+    """An invalid element in a policy. `document.parse` adds the statement's number to the message, and converts the
+    error to Refused."""
 
 
 class PrincipalFault(PolicyFault):
-    """A fault of `Principal` or `NotPrincipal`."""
+    """An invalid `Principal` or `NotPrincipal` element."""
 
 
 def shown(value: object) -> str:
-    """A JSON value for a message. Strings are quoted and cut, because clients choose them."""
+    """Format a JSON value for an error message. Strings are quoted and truncated, because clients control them."""
     match value:
         case str():
             return repr(str(value)) if len(value) <= 100 else f"{value[:100]!r}..."

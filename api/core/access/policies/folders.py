@@ -1,4 +1,5 @@
-"""Decides whether a caller may do an action on every key below a prefix, also on keys that do not exist yet. Pure."""
+"""Decides whether a caller may perform an action on every key under a prefix, including keys that do not exist yet.
+Does no I/O."""
 
 from api.core.access.policies.decision import Bucket, Caller, Decision, decide
 from api.core.access.policies.patterns import Context
@@ -6,11 +7,13 @@ from api.core.access.policies.statements import Statement
 from cluster.limits import KEY_BYTES_MAX
 
 _ANY_REST = "\0" * KEY_BYTES_MAX
-"""No key has this text. So a pattern matches it by a `*`, which then also matches every other end of a key."""
+"""A key suffix that no real key has. A pattern can only match it with a `*`, which then also matches every other
+suffix."""
 
 
 def decide_folder(caller: Caller, action: str, start: str, context: Context, bucket: Bucket) -> Decision:
-    """As `decide`, for all objects whose ARN begins with `start`. In doubt it refuses."""
+    """Decide whether an action is allowed on all objects whose ARN begins with `start`. If that is uncertain, the
+    action is denied."""
     decision = decide(caller, action, start + _ANY_REST, context, bucket)
     if not decision.allowed:
         return decision
@@ -29,7 +32,8 @@ def decide_folder(caller: Caller, action: str, start: str, context: Context, buc
 
 
 def _may_exclude(statement: Statement, start: str, facts: Context) -> bool:
-    """Whether a statement may deny, or leave out of its Allow, only some of the objects below `start`."""
+    """Return whether a statement may deny, or exclude from its Allow, some of the objects whose ARN begins with
+    `start`."""
     patterns = (statement.resources,) if statement.arns is None else (statement.resources, statement.arns)
     names_some = any(one.may_match_below(start, facts) for one in patterns)
     if any(key.startswith("s3:existingobjecttag/") for key in statement.keys):

@@ -1,4 +1,5 @@
-"""Reads the JSON text of a policy as editors save it, and refuses what two readers could understand differently."""
+"""Parses the JSON text of a policy in the encodings that editors use, and refuses anything that two parsers could
+interpret differently."""
 
 import json
 from typing import NoReturn
@@ -6,37 +7,42 @@ from typing import NoReturn
 from api.core.access.policies.faults import PolicyFault, shown
 
 TEXT_BYTES_MAX = 20 * 1024
-"""The size limit of a bucket policy in S3; those of IAM policies are smaller. Here it holds for all kinds."""
+"""The maximum size of a policy of any kind. It is S3's limit for bucket policies; the limits of IAM policies are
+smaller."""
 
 
 class Number(str):
-    """A JSON number, as written."""
+    """A JSON number, kept as the text in which it was written."""
 
     __slots__ = ()
 
 
 class Object(dict[str, object]):
-    """A JSON object that remembers a key given twice."""
+    """A JSON object that records the first duplicate key in its text."""
 
     repeated: str | None = None
 
 
 def decode(data: bytes) -> str:
-    """The text in UTF-8, UTF-16 or UTF-32, without byte-order mark and surrounding white space. Raises PolicyFault."""
+    """Decode a policy from UTF-8, UTF-16 or UTF-32, and strip the byte-order mark and surrounding white space.
+
+    Raises PolicyFault if the text is too large or cannot be decoded.
+    """
     if len(data) > 4 * TEXT_BYTES_MAX:
         raise _too_large(len(data))
     encoding = json.detect_encoding(data)
     try:
         text = data.decode(encoding).removeprefix("\ufeff").strip()
     except UnicodeDecodeError as error:
-        raise PolicyFault(f"the text is not in {encoding}: byte {error.start} is wrong; save it in UTF-8") from None
+        raise PolicyFault(f"the policy is not valid {encoding} at byte {error.start}; save it in UTF-8") from None
     if (size := len(text.encode())) > TEXT_BYTES_MAX:
         raise _too_large(size)
     return text
 
 
 def read(text: str) -> object:
-    """The value of a JSON text: Object, list, str, Number, bool or None. Raises PolicyFault."""
+    """Parse a JSON text into an Object, list, str, Number, bool or None. Raises PolicyFault if the text is
+    malformed."""
     try:
         return json.loads(
             text, object_pairs_hook=_object, parse_int=Number, parse_float=Number, parse_constant=_refuse_constant
@@ -48,19 +54,27 @@ def read(text: str) -> object:
 
 
 def members(value: object, what: str, allowed: tuple[str, ...] = ()) -> Object:
-    """A value that must be an object, with keys of `allowed` alone if it is not empty. Raises PolicyFault."""
+    """Check that a value is a JSON object without duplicate keys, and return it. If `allowed` is not empty, only those
+    keys may occur.
+
+    Raises PolicyFault otherwise.
+    """
     if not isinstance(value, Object):
         raise PolicyFault(f"{what}: {shown(value)} is not a JSON object")
     if value.repeated is not None:
         raise PolicyFault(f"{shown(value.repeated)} is given twice in {what}")
     if allowed and (unknown := [key for key in value if key not in allowed]):
-        raise PolicyFault(f"{shown(unknown[0])} is no element of {what}; it can have {', '.join(allowed)}")
+        raise PolicyFault(
+            f"{shown(unknown[0])} is not an element of {what}; the allowed elements are {', '.join(allowed)}"
+        )
     return value
 
 
 def texts(value: object, what: str, *, scalars: bool = False) -> list[str]:
-    """A value that must be a string or a list of at least one; with `scalars`, also numbers and booleans. Raises
-    PolicyFault."""
+    """Return a string or a non-empty list of strings as a list. With `scalars`, numbers and booleans are accepted too.
+
+    Raises PolicyFault for any other value.
+    """
     values = value if isinstance(value, list) else [value]
     if not values:
         raise PolicyFault(f"{what}: the list is empty")
@@ -68,7 +82,8 @@ def texts(value: object, what: str, *, scalars: bool = False) -> list[str]:
 
 
 def text_of(value: object, what: str, *, scalars: bool = False) -> str:
-    """A value that must be a string. Raises PolicyFault."""
+    """Return a value that must be a string. With `scalars`, numbers and booleans are accepted too. Raises PolicyFault
+    for any other value."""
     if scalars and isinstance(value, bool):
         return "true" if value else "false"
     if not isinstance(value, str) or (isinstance(value, Number) and not scalars):
@@ -76,7 +91,9 @@ def text_of(value: object, what: str, *, scalars: bool = False) -> str:
     try:
         value.encode()
     except UnicodeEncodeError:
-        raise PolicyFault(f"{what}: {shown(value)} has half of a character") from None
+        raise PolicyFault(
+            f"{what}: {shown(value)} is not valid Unicode, because it has half of a surrogate pair"
+        ) from None
     return str(value)
 
 
@@ -89,7 +106,7 @@ def _object(pairs: list[tuple[str, object]]) -> Object:
 
 
 def _refuse_constant(name: str) -> NoReturn:
-    raise PolicyFault(f"not JSON: {shown(name)} is not a value")
+    raise PolicyFault(f"not JSON: {shown(name)} is not a JSON value")
 
 
 def _too_large(size: int) -> PolicyFault:

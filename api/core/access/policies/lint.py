@@ -1,7 +1,7 @@
-"""Finds the parts of a valid policy that do not have the effect that their author expects. Pure.
+"""Finds the parts of a valid policy that do not have the effect that their author expects. Does no I/O.
 
-A misspelt action, or a condition key that no request has, is stored as in AWS. A Deny that rests on one refuses
-nothing or everything, and no error shows that.
+As in AWS, a policy with a misspelled action, or with a condition key that no request has, is stored without an error. A
+Deny that depends on such a part then denies either nothing or everything.
 """
 
 import re
@@ -23,15 +23,18 @@ from api.core.access.policies.faults import PolicyFault, shown
 from api.core.access.policies.statements import Kind, Statement, require_applicable
 
 WARNINGS_MAX = 50
-"""Warnings about one policy (the search for a similar action takes milliseconds)."""
+"""The maximum number of warnings about one policy. It is limited because each search for a similar action takes
+milliseconds."""
 
 _VARIABLE = re.compile(r"\$\{[^}]*\}")
 _MISPLACED_BUCKET = re.compile(r"arn:[^:]*:s3:(?!\**:\**:)")
-"""An ARN of S3 with a region or an account, which no bucket has. A missing colon puts the bucket's name there."""
+"""Matches an S3 ARN with a region or an account, which no bucket's ARN has. A missing colon puts the bucket's name into
+one of those fields."""
 
 
 def lint(policy: Policy, kind: Kind, providers: Collection[str]) -> list[str]:
-    """The first warnings about a policy. `providers`: the configured issuers, as condition keys name them."""
+    """Return up to `WARNINGS_MAX` warnings about a policy. `providers` are the configured OpenID Connect issuers, as
+    they appear in condition keys."""
     found = (
         f"{place_of(statement.number, statement.sid)}: {warning}"
         for statement in policy.statements
@@ -52,14 +55,20 @@ def _of_actions(statement: Statement) -> Iterator[str]:
         except PolicyFault as fault:
             yield f"{element}: {fault}"
     if foreign:
-        yield f"{element}: {', '.join(map(shown, foreign))} of another service: no request here matches"
+        yield (
+            f"{element}: no request to this cluster matches {', '.join(map(shown, foreign))} (actions of another "
+            "service)"
+        )
 
 
 def _of_resources(statement: Statement) -> Iterator[str]:
     element = "NotResource" if statement.except_resources else "Resource"
     for resource in statement.written_resources:
         if resource != resource.rstrip():
-            yield f"{element}: {shown(resource)} ends in white space, so it matches only names that end in it too"
+            yield (
+                f"{element}: {shown(resource)} ends in white space, so it matches only names that also end in white "
+                "space"
+            )
         if _MISPLACED_BUCKET.match(_VARIABLE.sub("*", resource)):
             yield f"{element}: {shown(resource)} matches nothing; write arn:aws:s3:::BUCKET, with three colons"
     if not statement.except_actions and not statement.except_resources:
@@ -84,7 +93,8 @@ def _of_keys(statement: Statement, kind: Kind, providers: Collection[str]) -> It
 
 
 def _why_missing(key: str, statement: Statement, kind: Kind, providers: Collection[str]) -> str | None:
-    """Why no request that a statement is about has a key; None if one may have it."""
+    """Return the reason why no request that a statement covers can have this condition key, or None if some request
+    can."""
     if (family := family_of(key)) in SUPPLIED:
         is_idle = statement.actions.isdisjoint(actions_with(family))
         return "no request for these actions has this key" if is_idle else None
@@ -94,7 +104,7 @@ def _why_missing(key: str, statement: Statement, kind: Kind, providers: Collecti
         if (claim := key.removeprefix(f"{provider.lower()}:")) != key:
             if kind == "trust" or claim in SESSION_CLAIMS:
                 return None
-            return f"only trust policies see this claim; a session has {', '.join(SESSION_CLAIMS)}"
+            return f"only trust policies can use this claim; a session keeps only {', '.join(SESSION_CLAIMS)}"
     if key.rpartition(":")[2] in SESSION_CLAIMS:
         return "no configured issuer has this name"
-    return "no request here has this key"
+    return "no request to this cluster has this key"

@@ -1,4 +1,4 @@
-"""Decides whether a caller could find a key in a listing, and so may learn that the key is missing. Pure."""
+"""Decides whether a caller could find a key in a listing, and so may be told that the key is missing. Does no I/O."""
 
 from collections.abc import Iterator
 from itertools import accumulate
@@ -9,20 +9,22 @@ from api.core.access.policies.patterns import Context
 READS = frozenset(
     f"s3:GetObject{version}{what}" for version in ("", "Version") for what in ("", "Acl", "Attributes", "Tagging")
 )
-"""Actions that report a missing object to those who could list it."""
+"""The read actions that report a missing object to callers who may list its key."""
 
 _OF_LISTINGS = ("s3:prefix", "s3:delimiter", "s3:max-keys")
 
 _FOLDERS_MAX = 16
-"""Folders above a key that are tried as the prefix, from the top: each costs a decision."""
+"""The maximum number of a key's parent folders that are tried as the listing prefix, from the top. Each folder costs
+one decision."""
 
 
 def decide_listing(
     caller: Caller, action: str, arn: str, context: Context, bucket: Bucket | None, key: str
 ) -> Decision:
-    """Whether `decide` allows some listing that shows a key. The parameters of listings in `context` do not count.
+    """Decide whether the caller may request some listing that shows a key. The listing parameters in `context` are
+    ignored.
 
-    S3 takes the key itself as the prefix, so a Deny of that prefix decides unless it only asks for a delimiter.
+    S3 uses the key itself as the prefix, so a Deny of that prefix is final, unless the Deny only requires a delimiter.
     """
     general = {name: value for name, value in context.items() if name not in _OF_LISTINGS} | {"s3:max-keys": "1"}
 
@@ -40,7 +42,7 @@ def decide_listing(
 
 
 def _wider(key: str) -> Iterator[tuple[str, str]]:
-    """Prefix and delimiter of the listings of folders that show a key."""
+    """Yield the prefix and delimiter of each listing of a parent folder that would show a key."""
     yield key[: key.rfind("/") + 1], "/"
     for folder in accumulate((f"{name}/" for name in key.split("/", _FOLDERS_MAX)[:-1]), initial=""):
         yield folder, ""

@@ -1,8 +1,8 @@
-"""Policies that were written for MinIO. Pure.
+"""Supports policies that were written for MinIO. Does no I/O.
 
-Such a policy is stored as it was given, with the additional element `"Dialect": "MinIO"`. It is translated to the
-statements of IAM when it is compiled, so decisions know only IAM's actions. A request that one of MinIO's own actions
-decides names that action in the condition key `CALL`.
+Such a policy is stored as it was given, with the additional element `"Dialect": "MinIO"`. It is translated to IAM
+statements when it is compiled, so decisions only deal with IAM's actions. A request that needs a MinIO-specific action
+carries that action in the condition key `CALL`.
 """
 
 import json
@@ -25,27 +25,32 @@ from cluster.text import decode_json
 from metaraft.protocol.iam.model import DIALECT
 
 OF_ROOT = "/keys-of-root/"
-"""The path of the users that stand for additional keys of the root user. They have the policy `ADMINISTRATOR`."""
+"""The IAM path of the users that represent additional access keys of MinIO's root user. They have the policy
+`ADMINISTRATOR`."""
 ADMINISTRATOR = "arn:aws:iam::aws:policy/ClusterAdministrator"
 
 type Json = dict[str, Any]
 
 _VERSION = "2012-10-17"
 _EVERYTHING = {"Action": ["*", "trilith:*"], "Resource": "*"}
-_NOTHING = {"Effect": "Allow", "Action": "kms:Status", "Resource": "*"}  # a policy of IAM needs a statement
+# A statement without effect, because an IAM policy needs at least one.
+_NOTHING = {"Effect": "Allow", "Action": "kms:Status", "Resource": "*"}
 
 _WHOLE_BUCKET = re.compile(r"(arn:aws:s3:::[^/]+)/\**")
-"""MinIO matches a request for a bucket as `BUCKET/`, so this resource also covers the bucket."""
+"""Matches a resource such as `BUCKET/*`. MinIO matches a request for a bucket as `BUCKET/`, so this resource also
+covers the bucket itself."""
 _ALL = re.compile(r"\*|arn:aws:s3:::\*+(/\**)?")
 _KEY = "arn:minio:kms:::"
 
 _NEVER_MISSING = ("aws:referer", "aws:useragent", "s3:versionid")
-"""In MinIO, a request without one of these condition keys has the empty text as its value."""
+"""The condition keys that MinIO treats as an empty string when a request lacks them."""
 
 
 def from_minio(text: bytes) -> str:
-    """The document to store for an identity policy that a client of MinIO sends. Such a client shows no warning, so a
-    mistyped name is an error. Raises Refused (MalformedPolicy)."""
+    """Validate an identity policy from a MinIO client, and return the document to store.
+
+    MinIO clients do not display warnings, so a mistyped action is an error. Raises Refused (MalformedPolicy).
+    """
     try:
         stored = marked(decode_json(text, dict[str, Any]))
     except ValueError as error:
@@ -57,7 +62,8 @@ def from_minio(text: bytes) -> str:
 
 
 def marked(document: Mapping[str, Any]) -> str:
-    """The document to store for a policy of MinIO. Raises Refused (MalformedPolicy)."""
+    """Normalize a MinIO policy, add the `Dialect` element, and return the document to store. Raises Refused
+    (MalformedPolicy)."""
     try:
         policy: Json = {DIALECT: "MinIO", "Version": _VERSION} | _elements(document, ("Version", "Id", "Statement"))
         policy["Statement"] = [_elements(one, ELEMENTS) for one in listed(policy.get("Statement"))]
@@ -67,13 +73,13 @@ def marked(document: Mapping[str, Any]) -> str:
 
 
 def as_given(stored: str) -> str:
-    """A stored policy as MinIO's clients read it."""
+    """Return a stored policy without its `Dialect` element, as MinIO clients expect to read it."""
     policy = json.loads(stored)
     return msgspec.json.encode(policy).decode() if isinstance(policy, dict) and policy.pop(DIALECT, None) else stored
 
 
 def unknown_actions(stored: str) -> Iterator[str]:
-    """The actions in a result of `marked` that neither MinIO nor this server has."""
+    """Yield the actions in a stored MinIO policy that neither MinIO nor Trilith has."""
     for statement in json.loads(stored)["Statement"]:
         for action in map(str, listed(statement.get("Action")) + listed(statement.get("NotAction"))):
             try:
@@ -85,7 +91,7 @@ def unknown_actions(stored: str) -> Iterator[str]:
 
 
 def is_administrator(document: Mapping[str, Any]) -> bool:
-    """Whether a policy allows everything in MinIO, as the built-in `consoleAdmin` does."""
+    """Return whether a policy allows everything in MinIO, as the built-in `consoleAdmin` does."""
     if has_deny(document):
         return False
     general = [one for one in listed(document.get("Statement")) if not one.get("Condition") and _is_about_all(one)]
@@ -94,30 +100,34 @@ def is_administrator(document: Mapping[str, Any]) -> bool:
 
 
 def has_deny(document: Mapping[str, Any]) -> bool:
-    """Whether the policy has a Deny statement. A user who loses such a policy may gain permissions."""
+    """Return whether the policy has a Deny statement. A user who loses such a policy may gain permissions."""
     return any(not isinstance(one, dict) or one.get("Effect") != "Allow" for one in listed(document.get("Statement")))
 
 
 def merged_policy(documents: Iterable[str]) -> str:
-    """One document with the statements of several, to be shown."""
+    """Merge the statements of several policies into one document, for display."""
     statements = [one for document in documents for one in listed(json.loads(document)["Statement"])]
     return json.dumps({"Version": _VERSION, "Statement": statements})
 
 
 def listed(value: Any) -> list[Any]:
-    """An element that has no value, one value or a list, as a list."""
+    """Convert a policy element that is empty, a single value or a list into a list."""
     return value if isinstance(value, list) else [value] if value else []
 
 
 def _elements(given: object, known: tuple[str, ...]) -> Json:
-    """MinIO ignores the letter case of elements, and drops unknown ones. A mistyped `Condition` must not be dropped."""
+    """Return the known, non-empty elements of a JSON object under their standard names.
+
+    MinIO ignores the letter case of elements, and drops unknown elements. Here a likely typo raises PolicyFault,
+    because a mistyped `Condition` must not be dropped.
+    """
     if not isinstance(given, Mapping):
         raise PolicyFault(f"{shown(given)} is not a JSON object")
     names, found = {name.lower(): name for name in known}, {}
     for written, value in given.items():
         name = names.get(written.lower())
         if name is None and (near := get_close_matches(written.lower(), names, 1, cutoff=0.75)):
-            raise PolicyFault(f"{shown(written)} is no element; did you mean {names[near[0]]}?")
+            raise PolicyFault(f"{shown(written)} is not a policy element; did you mean {names[near[0]]}?")
         if name in found:
             raise PolicyFault(f"{name} is given twice")
         if name and value:
@@ -129,13 +139,14 @@ def _elements(given: object, known: tuple[str, ...]) -> Json:
 
 
 def translated(policy: Object) -> list[tuple[int, Json]]:
-    """The statements of IAM for a policy, each with the number of its origin. Raises PolicyFault."""
+    """Translate a MinIO identity policy into IAM statements, each with the number of the statement that it came from.
+    Raises PolicyFault if the policy is invalid."""
     found: list[tuple[int, Json]] = []
     for number, value in enumerate(listed(policy["Statement"]), 1):
         try:
             given = members(value, "the statement", ELEMENTS)
             if given.get("Effect") not in ("Allow", "Deny") or ("Action" in given) == ("NotAction" in given):
-                raise PolicyFault("it needs the Effect Allow or Deny, and either Action or NotAction")
+                raise PolicyFault("the statement needs the Effect Allow or Deny, and either Action or NotAction")
             conditions = _conditions(given.get("Condition", Object()))
             for part in (*_of_storage(given), *_of_administration(given)):
                 both = {operator: dict(keys) for operator, keys in conditions.items()}
@@ -150,7 +161,7 @@ def translated(policy: Object) -> list[tuple[int, Json]]:
 
 
 def _of_storage(given: Object) -> Iterator[Json]:
-    """The statements for all actions but `admin:` and `kms:`."""
+    """Yield the IAM statements for all actions of a MinIO statement except its `admin:` and `kms:` actions."""
     element = "Action" if "Action" in given else "NotAction"
     written = texts(given[element], element)
     actions = [one for one in written if not own_actions([one]) or (actions_of(one) and not one.startswith("kms:"))]
@@ -180,9 +191,10 @@ def _of_storage(given: Object) -> Iterator[Json]:
 
 
 def _on_resources(given: Object, part: Json, actions: set[str]) -> Iterator[Json]:
-    """A part of a statement with its resources. `actions` are all actions that the part covers."""
+    """Yield a partial statement, completed with the resources of the MinIO statement `given`. `actions` are all actions
+    that the part covers."""
     if len(found := _resources(given)) != 1:
-        raise PolicyFault("it needs either Resource or NotResource")
+        raise PolicyFault("the statement needs either Resource or NotResource")
     [(element, resources)] = found.items()
     buckets = [whole[1] for one in resources if (whole := _WHOLE_BUCKET.fullmatch(one))]
     with_buckets = [*dict.fromkeys(resources + buckets)]
@@ -197,7 +209,8 @@ def _on_resources(given: Object, part: Json, actions: set[str]) -> Iterator[Json
 
 
 def _objects_of_buckets(given: Object) -> dict[str, list[str]]:
-    """The element for all objects of the buckets that a statement covers; empty if it covers no bucket."""
+    """Return the Resource or NotResource element for all objects in the buckets that a statement covers. It is empty if
+    the statement covers no bucket."""
     [(element, resources)] = _resources(given).items()
     grants, found = (given["Effect"] == "Allow") == (element == "Resource"), []
     for one in resources:
@@ -214,12 +227,13 @@ def _resources(given: Object) -> dict[str, list[str]]:
     found = {name: texts(given[name], name) for name in ("Resource", "NotResource") if name in given}
     for resource in (one for resources in found.values() for one in resources):
         if resource != "*" and not re.match(r"arn:aws:(s3:::[^/]|(iam|kms|sts):)", resource):
-            raise PolicyFault(f"Resource: {shown(resource)} is not like arn:aws:s3:::BUCKET")
+            raise PolicyFault(f"Resource: {shown(resource)} is not a valid resource; write it like arn:aws:s3:::BUCKET")
     return {name: [*map(_with_variables, resources)] for name, resources in found.items()}
 
 
 def _of_administration(given: Object) -> Iterator[Json]:
-    """The statements for `admin:` and `kms:` actions. As with `trilith:` actions, `NotAction` allows none of them."""
+    """Yield the IAM statements for the `admin:` and `kms:` actions of a MinIO statement. As with `trilith:` actions,
+    `NotAction` never allows them."""
     denies, is_about_all = given["Effect"] == "Deny", _is_about_all(given)
     keys = [one.removeprefix(_KEY) for one in map(str, listed(given.get("Resource"))) if one.startswith(_KEY)]
     if "Action" in given:
@@ -247,7 +261,8 @@ def _conditions(given: object) -> dict[str, Json]:
 
     def add(operator: str, key: str, values: list[str]) -> None:
         keys = found.setdefault(operator, {})
-        free = [one for one in (key, key.upper()) if one not in keys]  # IAM ignores the letter case of keys
+        # IAM ignores the letter case of keys, so upper case lets a key appear twice.
+        free = [one for one in (key, key.upper()) if one not in keys]
         if not free:
             raise PolicyFault(f"Condition: {operator} has {shown(key)} twice")
         keys[free[0]] = values
@@ -273,7 +288,8 @@ def _conditions(given: object) -> dict[str, Json]:
 
 
 def _with_variables(text: str) -> str:
-    """In MinIO the id of a user is its name, and what is no variable is plain text."""
+    """Translate the policy variables in a MinIO string to IAM. In MinIO a user's id is its name, and a malformed
+    variable is plain text."""
     return re.sub(r"\$(?=\{(?![^\s,'{}]+(,\s*'[^']*')?\}))", "${$}", text.replace("${aws:userid}", "${aws:username}"))
 
 

@@ -1,4 +1,4 @@
-"""MinIO's actions, and the actions that the same requests need here. Pure.
+"""MinIO's policy actions, and the actions that the same requests need in Trilith. Does no I/O.
 
 Sources: MinIO's documentation, 'Access Management'; the responses of MinIO 2025-01 to a user with each single action.
 """
@@ -20,13 +20,13 @@ COVERED = ON_VERSIONS | {
     "s3:GetBucketPolicy": "s3:GetBucketAcl s3:GetBucketWebsite",
     "s3:PutBucketPolicy": "s3:PutBucketAcl",
 }
-"""The additional actions of S3 that an action covers in MinIO, on the same resources."""
+"""Maps an action to the additional S3 actions that it implies in MinIO, on the same resources."""
 
 ON_ALL_OBJECTS = {
     "s3:GetBucketPolicy": ("s3:GetObjectAcl", "s3:GetObjectVersionAcl"),
     "s3:PutBucketPolicy": ("s3:PutObjectAcl", "s3:PutObjectVersionAcl"),
 }
-"""The actions on objects that MinIO decides by an action on their bucket."""
+"""Maps a bucket action to the object actions that it implies in MinIO, on all objects of the bucket."""
 
 _ATTACHING = "AttachGroupPolicy AttachUserPolicy DetachGroupPolicy DetachUserPolicy"
 
@@ -60,14 +60,15 @@ ADMINISTRATION = {
     "admin:UpdatePolicyAssociation": _ATTACHING,
     "admin:UpdateServiceAccount": "UpdateAccessKey",
 }
-"""What an action stands for outside MinIO's admin API, as in the console. Names without a service are IAM's."""
+"""Maps each MinIO admin action to the actions that it grants outside MinIO's admin API, such as in the console. Names
+without a service prefix are IAM actions."""
 
 PARTS = {
     "s3:DeleteBucketCors": "s3:PutBucketCORS",
     "s3:ForceDeleteBucket": "s3:DeleteBucket",
     "s3:ListenBucketNotification": "s3:ListBucket",
 }
-"""Actions for only some of the requests that need an action of S3."""
+"""Maps each MinIO action that covers only some of the requests of an S3 action to that S3 action."""
 
 _OTHERS = {
     "admin": """
@@ -91,6 +92,6 @@ OWN = (*ADMINISTRATION, *PARTS, *(f"{service}:{name}" for service, names in _OTH
 
 
 def own_actions(patterns: Iterable[str]) -> set[str]:
-    """The actions of `OWN` that strings of `Action` match."""
+    """Return the MinIO-specific actions that these `Action` patterns match."""
     lower = [pattern.lower() for pattern in patterns if "[" not in pattern]
     return {name for name in OWN for pattern in lower if fnmatchcase(name.lower(), pattern)}

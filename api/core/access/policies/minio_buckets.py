@@ -1,4 +1,4 @@
-"""Bucket policies that were written for MinIO. Pure."""
+"""Adapts bucket policies that were written for MinIO to the stricter rules of S3. Does no I/O."""
 
 from fnmatch import fnmatchcase
 from typing import Any
@@ -12,13 +12,15 @@ from cluster.text import decode_json
 _ARN = "arn:aws:s3:::"
 _NOT_IN_S3 = ("s3:ListAllMyBuckets", *(action for action in OWN if action.startswith("s3:")))
 _NO_REQUEST = ("s3:PauseReplication", "s3:InitiateReplication")
-"""An action on a bucket and one on objects that no request needs."""
+"""A bucket action and an object action that no request needs. They fill a statement that would otherwise have no
+action."""
 
 
 def policy_for_s3(document: bytes, bucket: str) -> bytes | None:
-    """The document to set, or None if it has no statements. What S3 accepts stays as it was sent."""
+    """Return the document to store for a MinIO bucket policy, or None if it has no statements. A document that S3 would
+    accept is returned unchanged."""
     if (policy := decoded_policy(document)) is None:
-        return document  # the parser of policies names the fault
+        return document  # the policy parser will report what is wrong
     if not policy["Statement"]:
         return None
     is_same = "ID" not in policy and all(statement_for_s3(one, bucket) == one for one in policy["Statement"])
@@ -26,11 +28,13 @@ def policy_for_s3(document: bytes, bucket: str) -> bytes | None:
 
 
 def statement_for_s3(given: Json, bucket: str) -> Json:
-    """A statement without what MinIO accepts and S3 refuses. The result allows no more than the original."""
+    """Return a statement without the parts that MinIO accepts and S3 refuses. The result allows no more than the
+    original."""
     statement, actions, resources = dict(given), listed(given.get("Action")), listed(given.get("Resource"))
     if (own := [one for resource in resources for one in _in_bucket(resource, bucket)]) != resources:
         statement["Resource"] = own
-    # The parser refuses a Deny of a part of an action, because that Deny would be lost.
+    # A Deny of an action in `PARTS` is kept, so that the parser refuses it. Dropping the action would silently lose the
+    # Deny.
     dropped = [one for one in actions if one in _NOT_IN_S3 and (given.get("Effect") == "Allow" or one not in PARTS)]
     if dropped:
         idle = _NO_REQUEST[all("/" in str(one) for one in own)]
@@ -39,7 +43,8 @@ def statement_for_s3(given: Json, bucket: str) -> Json:
 
 
 def _in_bucket(resource: object, bucket: str) -> list[object]:
-    """A resource with the name of the bucket in place of a pattern for that name."""
+    """If the bucket part of a resource is a pattern that matches `bucket`, replace the pattern with the bucket's name.
+    Return the resulting resources."""
     name, slash, key = str(resource).removeprefix(_ARN).partition("/")
     if not str(resource).startswith(_ARN) or name.startswith(bucket) or not fnmatchcase(bucket, name):
         return [resource]
@@ -49,7 +54,7 @@ def _in_bucket(resource: object, bucket: str) -> list[object]:
 
 
 def decoded_policy(document: bytes) -> Json | None:
-    """A policy with a list of statements; None for any other document."""
+    """Decode a policy that has a list of statements, or return None for any other document."""
     try:
         policy = decode_json(document, dict[str, Any])
         msgspec.convert(policy.get("Statement"), list[dict[str, Any]])

@@ -1,10 +1,10 @@
-"""Keeps the policies that come from a MinIO from allowing more than they did there. Pure.
+"""Prevents policies that are imported from MinIO from allowing more than they did there. Does no I/O.
 
-A policy from `mc admin` does what it says (`api.core.access.policies.minio`). MinIO ignores some of what a policy says,
-and its owner may never have noticed. So an import removes what MinIO ignores, and names what can still allow more.
+A policy that is set with `mc admin` applies exactly as written (`api.core.access.policies.minio`). But MinIO ignores
+some parts of a policy, and its owner may never have noticed. So an import removes the parts that MinIO ignores, and
+reports the parts that can still allow more.
 
-Sources: the responses of MinIO 2023-08 to 2025-01, which `tests/migration/test_permissions.py` compares with this
-server's.
+Sources: the responses of MinIO 2023-08 to 2025-01, which `tests/migration/test_permissions.py` compares with Trilith's.
 """
 
 import re
@@ -26,13 +26,13 @@ _IDLE_ALONE = {
     for current, version in ON_VERSIONS.items()
     if version not in ("s3:GetObjectVersion", "s3:ListBucketVersions")
 }
-"""The actions on versions that allow nothing in MinIO, each with the action that decides these requests there."""
+"""Maps each version action that has no effect in MinIO to the action that controls those requests there."""
 
 _OF_ANY_CALLER = frozenset(
     {"aws:currenttime", "aws:epochtime", "aws:referer", "aws:securetransport", "aws:sourceip", "aws:useragent"}
     | {"s3:delimiter", "s3:max-keys", "s3:prefix"}
 )
-"""The condition keys that have the same value in both servers, and with or without a signature."""
+"""The condition keys that have the same value in MinIO and in Trilith, for both signed and anonymous requests."""
 
 _OF_ANONYMOUS: dict[str, tuple[str, ...]] = dict.fromkeys(OF_MINIO, ()) | {
     "aws:principaltype": ("Anonymous",),
@@ -43,37 +43,41 @@ _OF_ANONYMOUS: dict[str, tuple[str, ...]] = dict.fromkeys(OF_MINIO, ()) | {
 """The condition keys about the caller, with the values that an anonymous request has in MinIO."""
 
 _NAME_OF_CALLER = re.compile(r"\$(?=\{(aws:user|aws:groups|jwt:|ldap:))")
-"""The start of a variable that has no value in an anonymous request. MinIO then takes the variable as plain text."""
+"""Matches the start of a policy variable that has no value in an anonymous request. MinIO then treats the variable as
+plain text."""
 
 _FOR_USERS_TOO = (
-    "users get with their keys what it makes public, and see the bucket in their lists, whereas MinIO gives that only "
-    "to requests without a key"
+    "users get with their access keys what the policy makes public, and see the bucket in their bucket lists, "
+    "whereas MinIO applies the policy only to anonymous requests"
 )
 
 
 def narrowed(policy: Mapping[str, Any]) -> Json:
-    """An identity policy without the actions that allow nothing in MinIO."""
+    """Return an identity policy without the actions that have no effect in MinIO."""
     statements = [_without_idle_actions(one) if isinstance(one, dict) else one for one in _statements(policy)]
     return {**policy, "Statement": statements} if statements != _statements(policy) else {**policy}
 
 
 def differences(policy: Mapping[str, Any]) -> Iterator[str]:
-    """How the result of `narrowed` differs from the policy in MinIO, or can allow other requests than that did."""
+    """Yield a description of each way in which the imported policy differs from the original, or can allow other
+    requests than in MinIO."""
     equal_keys = _OF_ANY_CALLER | _OF_ANONYMOUS.keys() - {"aws:principaltype"}
     for statement in (one for one in _statements(policy) if isinstance(one, dict)):
         yield from _differences(statement, equal_keys)
 
 
 def imported_policy(document: bytes, bucket: str) -> tuple[bytes, list[str]]:
-    """The document to set for a bucket policy of MinIO, and a clause for each difference. The document is empty if no
-    statement has an effect in MinIO.
+    """Convert a bucket policy from MinIO. Return the document to store, and a description of each difference in
+    behavior.
 
-    MinIO asks a bucket policy only about anonymous requests. So the statements get a condition that limits them to
-    those requests. A policy that only makes something public stays as it is, because `mc anonymous` could not revoke
-    it otherwise. Such a policy gives users nothing that they cannot have without a signature.
+    The document is empty if no statement has an effect in MinIO.
+
+    MinIO applies a bucket policy only to anonymous requests. So the statements get a condition that limits them to
+    those requests. A policy that only makes something public stays unchanged, because `mc anonymous` could not revoke
+    it otherwise. Such a policy gives users nothing that they could not get without a signature.
     """
     if (policy := decoded_policy(document)) is None:
-        return document, []  # the parser of policies names the fault
+        return document, []  # the policy parser will report what is wrong
     try:
         found = [_for_anonymous(one) for one in policy["Statement"]]
         statements = [_with_actions_of_minio(one) for one in found if one]
@@ -90,7 +94,7 @@ def imported_policy(document: bytes, bucket: str) -> tuple[bytes, list[str]]:
     except (PolicyFault, msgspec.ValidationError):
         return document, []
     if idle := [str(number) for number, one in enumerate(found, 1) if not one]:
-        lines.append(f"statement {', '.join(idle)} is left out, because it fits no anonymous request")
+        lines.append(f"statement {', '.join(idle)} is left out, because it matches no anonymous request")
     if statements != policy["Statement"]:
         document = msgspec.json.encode(policy | {"Version": "2012-10-17", "Statement": statements})
     return policy_for_s3(document, bucket) or b"", [*dict.fromkeys(lines)]
@@ -105,12 +109,13 @@ def _matched(patterns: list[str]) -> set[str]:
 
 
 def _granting_element(statement: Json) -> str:
-    """The element in which an additional action would allow more."""
+    """Return the name of the element, `Action` or `NotAction`, in which an additional action would allow more."""
     return "Action" if statement.get("Effect") == "Allow" else "NotAction"
 
 
 def _idle_actions(statement: Json) -> list[str]:
-    """The entries of a statement that would allow a request on a version here, and allow none in MinIO."""
+    """Return the actions of a statement that would allow requests on versions in Trilith, but have no effect in
+    MinIO."""
     written = [*map(str, listed(statement.get(_granting_element(statement))))]
     matched = _matched(written)
     idle = {version for version, current in _IDLE_ALONE.items() if current not in matched}
@@ -121,26 +126,29 @@ def _without_idle_actions(statement: Json) -> Json:
     if not (idle := _idle_actions(statement)):
         return statement
     element = _granting_element(statement)
-    # A statement needs an action, and no request needs this one.
+    # A statement needs at least one action, so fall back to s3:ReplicateTags, which no request needs.
     return statement | {element: [one for one in listed(statement[element]) if one not in idle] or ["s3:ReplicateTags"]}
 
 
 def _conditions(statement: Json) -> Iterator[tuple[str, str, Any]]:
-    """The operator, the key and the values of each condition."""
+    """Yield the operator, the key and the values of each condition of a statement."""
     operators = statement.get("Condition")
     for operator, keys in operators.items() if isinstance(operators, dict) else ():
         yield from ((operator, key, values) for key, values in (keys.items() if isinstance(keys, dict) else ()))
 
 
 def _differences(statement: Json, equal_keys: frozenset[str]) -> Iterator[str]:
-    """`equal_keys` are the condition keys whose values are the same in both servers."""
+    """Yield a description of each way in which a statement behaves differently than in MinIO.
+
+    `equal_keys` are the condition keys whose values are the same in both servers.
+    """
     yield from (f"{action} is left out, because MinIO ignores it" for action in _idle_actions(statement))
     for operator, key, _ in _conditions(statement):
         if operator == "Null" or key.lower() not in equal_keys:
-            yield f"the condition {operator} on {key} can hold for other requests than in MinIO"
+            yield f"the condition {operator} on {key} can match different requests than in MinIO"
     for resource in map(str, listed(statement.get("Resource")) + listed(statement.get("NotResource"))):
         if re.fullmatch(r"[^/]*[*?][^/]*", resource) and not resource.endswith("*"):
-            yield f"the resource {resource} also covers buckets, which MinIO may not match with it"
+            yield f"the resource {resource} also covers buckets here, which it may not do in MinIO"
     actions = [*map(str, listed(statement.get("Action")))]
     matched = _matched(actions or ["s3:*"])
     if statement.get("Effect") != "Allow":
@@ -151,17 +159,24 @@ def _differences(statement: Json, equal_keys: frozenset[str]) -> Iterator[str]:
         if action in matched and part not in own_actions(actions):
             yield f"{action} also allows {part} here"
     if "s3:GetObjectVersion" in matched and "s3:GetObject" not in matched:
-        yield "s3:GetObjectVersion alone allows reading, which it does not in MinIO's releases of 2023"
+        yield "s3:GetObjectVersion alone allows reading here, but not in MinIO's releases of 2023"
     if "s3:GetObjectAcl" in matched or "s3:PutObjectAcl" in matched:
-        yield "the rights on objects include their ACLs, for which MinIO needs a right on the bucket's policy"
+        yield (
+            "the permissions on objects include their ACLs here, whereas MinIO requires a permission on the bucket's "
+            "policy for ACLs"
+        )
 
 
 # ---- bucket policies
 
 
 def _for_anonymous(given: Json) -> Json | None:
-    """A statement as it applies to an anonymous request in MinIO, without conditions and variables about the caller.
-    None if it applies to no such request. Raises PolicyFault or msgspec.ValidationError if it is malformed."""
+    """Return a statement as it applies to anonymous requests in MinIO, without conditions and variables about the
+    caller.
+
+    Returns None if it applies to no anonymous request. Raises PolicyFault or msgspec.ValidationError if it is
+    malformed.
+    """
     principal = given.get("Principal")
     names = listed(principal.get("AWS") if isinstance(principal, dict) else principal)
     if not any(set(str(name)) == {"*"} for name in names):
@@ -183,7 +198,8 @@ def _for_anonymous(given: Json) -> Json | None:
 
 
 def _with_actions_of_minio(given: Json) -> Json:
-    """A statement that bars all requests that its actions bar in MinIO, and grants no additional ones."""
+    """Adjust a statement's actions so that it denies every request that it denies in MinIO, and allows no additional
+    request."""
     element = "NotAction" if _granting_element(given) == "Action" else "Action"
     if not (written := [*map(str, listed(given.get(element)))]):
         return _without_idle_actions(given)

@@ -1,11 +1,12 @@
-"""Strings of a policy with wildcards and variables, compiled.
+"""Compiles and matches the strings of a policy, which may contain wildcards and variables.
 
-`*` matches any characters, `?` exactly one. `${aws:username}` stands for the value of that condition key,
+`*` matches any characters, and `?` matches exactly one. `${aws:username}` stands for the value of that condition key,
 `${aws:username, 'x'}` for x if the request has no value, and `${*}`, `${?}` and `${$}` for the character itself. The
 value of a variable is plain text: wildcards in it match only themselves. A variable without a value matches nothing.
 
-Matching never goes back: what stands between two `*` is searched once, from left to right. Text with `?` is searched
-for at all places at once, by integers with a bit for each.
+Matching never backtracks: the text between two `*` is searched for once, from left to right. Text with `?` is searched
+for at all positions simultaneously, using integers with one bit for each position.
+
 Source: IAM User Guide, 'IAM policy elements: Variables and tags'.
 """
 
@@ -19,18 +20,18 @@ from typing import NamedTuple
 from api.core.access.policies.faults import PolicyFault, shown
 
 type Context = Mapping[str, str | tuple[str, ...]]
-"""Values of condition keys, by the key in lower case. A tuple has the values of a multivalued key."""
+"""The values of condition keys, by lower-case key. A multivalued key has a tuple of values."""
 
 
 class Wildcard(Enum):
-    """A special character of a pattern."""
+    """A wildcard character in a pattern."""
 
     ONE = "?"
     MANY = "*"
 
 
 class Variable(NamedTuple):
-    """A condition key in lower case, and what stands for it if the request has no value."""
+    """A policy variable: a lower-case condition key, and the default to use if the request has no value for the key."""
 
     key: str
     default: str | None
@@ -43,7 +44,7 @@ _VARIABLE = re.compile(r"((?:\S*:)?[^,'\s]+)(?:,\s*'([^']*)')?")
 
 
 def tokens(text: str, *, wildcards: bool = True, variables: bool = True) -> tuple[Token, ...]:
-    """The parts of a pattern. Raises PolicyFault for a malformed variable."""
+    """Split a pattern into text, wildcards and variables. Raises PolicyFault for a malformed variable."""
     found: list[Token] = []
     end = 0
     for match in _SPECIAL.finditer(text):
@@ -56,7 +57,7 @@ def tokens(text: str, *, wildcards: bool = True, variables: bool = True) -> tupl
 
 
 def _joined(parts: Iterable[Token]) -> tuple[Token, ...]:
-    """The parts with adjacent texts as one, and without empty ones."""
+    """Merge adjacent text tokens, and drop empty ones."""
     joined: list[Token] = []
     for part in parts:
         if isinstance(part, str) and joined and isinstance(joined[-1], str):
@@ -81,7 +82,7 @@ def _token(special: str, inner: str | None) -> Token:
 
 
 class _Segment:
-    """Text between two `*`. `parts` has None for each `?`."""
+    """The part of a pattern between two `*`. In `parts`, None represents a `?`."""
 
     __slots__ = ("_characters", "_text", "length")
 
@@ -100,11 +101,11 @@ class _Segment:
         return start + self.length <= len(text) and all(text[start + at] == wanted for at, wanted in self._characters)
 
     def find_end(self, text: str, start: int, stop: int) -> int:
-        """The end of its first occurrence in text[start:stop], or -1."""
+        """Return the index after the segment's first occurrence in text[start:stop], or -1 if it does not occur."""
         if self._text is not None:
             at = text.find(self._text, start, stop)
             return at if at < 0 else at + self.length
-        found, positions = -1 << start, _positions(text)  # bit i: it may stand at i
+        found, positions = -1 << start, _positions(text)  # bit i of `found` is set if the segment may start at index i
         for at, wanted in self._characters:
             found &= positions.get(wanted, 0) >> at
             if not found:
@@ -115,7 +116,7 @@ class _Segment:
 
 @lru_cache(maxsize=16)
 def _positions(text: str) -> dict[str, int]:
-    """Where each character stands in a text: bit i is set if it is at i."""
+    """Return a bit mask for each character of a text, in which bit i is set if the character occurs at index i."""
     found: dict[str, int] = {}
     for at, character in enumerate(text):
         found[character] = found.get(character, 0) | 1 << at
@@ -123,7 +124,7 @@ def _positions(text: str) -> dict[str, int]:
 
 
 class Glob:
-    """A pattern without variables."""
+    """A compiled wildcard pattern without variables."""
 
     __slots__ = ("_first", "_last", "_middle")
 
@@ -152,7 +153,8 @@ class Glob:
 
 
 class PatternSet:
-    """Patterns of which one must match. Plain text and prefixes, which most policies have, need no search."""
+    """A set of patterns, any of which may match. Plain text and prefixes, which most policies use, are matched without
+    a search."""
 
     __slots__ = ("_exact", "_globs", "_patterns", "_prefixes", "_variable", "variables")
 
@@ -178,7 +180,7 @@ class PatternSet:
         self.variables = frozenset(part for pattern in variable for part in pattern if isinstance(part, Variable))
 
     def matches(self, text: str, context: Context) -> bool:
-        """Whether a pattern matches the whole text."""
+        """Return whether any pattern matches the entire text."""
         if text in self._exact or text.startswith(self._prefixes):
             return True
         if self._globs and any(glob.matches(text) for glob in self._globs):
@@ -186,12 +188,14 @@ class PatternSet:
         return bool(self._variable) and any(_matches(pattern, text, context) for pattern in self._variable)
 
     def may_match_below(self, start: str, context: Context) -> bool:
-        """False only if no pattern matches any text that begins with `start`."""
+        """Return whether some pattern may match a text that begins with `start`. A False result is certain; a True
+        result is not."""
         return any(_may_match_below(pattern, start, context) for pattern in self._patterns)
 
 
 def _may_match_below(pattern: tuple[Token, ...], start: str, context: Context) -> bool:
-    """Compares the text before the first wildcard."""
+    """Return whether a pattern may match a text that begins with `start`, judging only by the pattern's text before its
+    first wildcard."""
     head = ""
     for token in pattern:
         if isinstance(token, Wildcard):
@@ -204,9 +208,9 @@ def _may_match_below(pattern: tuple[Token, ...], start: str, context: Context) -
 
 
 def _matches(pattern: tuple[Token, ...], text: str, context: Context) -> bool:
-    """Whether a pattern with variables matches."""
+    """Return whether a pattern with variables matches the text."""
     if isinstance(start := pattern[0], str) and not text.startswith(start):
-        return False  # which is what most patterns of a policy come to
+        return False  # fast path: most patterns of a policy already fail on their leading text
     parts: list[str | Wildcard] = []
     for token in pattern:
         if isinstance(token, Variable):
@@ -220,7 +224,7 @@ def _matches(pattern: tuple[Token, ...], text: str, context: Context) -> bool:
 
 
 class ArnPatterns:
-    """ARNs with wildcards of which one must match, each of its six components by itself."""
+    """A set of ARN patterns, any of which may match. Each of the six components of an ARN is matched separately."""
 
     __slots__ = ("_patterns", "variables")
 
@@ -229,7 +233,7 @@ class ArnPatterns:
         self.variables = frozenset[Variable]().union(*(part.variables for arn in self._patterns for part in arn))
 
     def matches(self, text: str, context: Context) -> bool:
-        """Whether a pattern matches all components of an ARN."""
+        """Return whether any pattern matches all components of an ARN."""
         parts = text.split(":", 5)
         return len(parts) == 6 and any(
             all(pattern.matches(part, context) for pattern, part in zip(arn, parts, strict=True))
@@ -237,14 +241,16 @@ class ArnPatterns:
         )
 
     def may_match_below(self, start: str, context: Context) -> bool:
-        """As `PatternSet.may_match_below`. `start` ends within the last component."""
+        """Return whether some pattern may match an ARN that begins with `start`, which must end inside the ARN's last
+        component."""
         return any(arn[5].may_match_below(start.split(":", 5)[5], context) for arn in self._patterns)
 
 
 def split_arn(text: str) -> list[str]:
-    """The six components of an ARN pattern; colons within variables do not separate. Raises PolicyFault."""
+    """Split an ARN pattern into its six components, ignoring colons inside variables. Raises PolicyFault if it is not
+    an ARN."""
     colons = [match.start() for match in re.finditer(r"\$\{[^}]*\}|:", text) if match.group() == ":"][:5]
     if len(colons) < 5 or not text.startswith("arn:"):
-        raise PolicyFault(f"{shown(text)} is not an ARN: arn:PARTITION:SERVICE:REGION:ACCOUNT:RESOURCE")
+        raise PolicyFault(f"{shown(text)} is not an ARN of the form arn:PARTITION:SERVICE:REGION:ACCOUNT:RESOURCE")
     edges = [-1, *colons, len(text)]
     return [text[start + 1 : end] for start, end in pairwise(edges)]

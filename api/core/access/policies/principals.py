@@ -1,10 +1,11 @@
-"""The `Principal` element, and the names under which it can mean a caller.
+"""The `Principal` element, and the names with which it can refer to a caller.
 
-Each principal has one name, whichever way a policy writes it: `123456789012` for an account, the ARN of a user, role or
-session, `CanonicalUser:ID`, `Federated:PROVIDER`, `Service:NAME`, and `*` for everybody.
+Each principal has one canonical name, however a policy writes it: `123456789012` for an account, the ARN of a user,
+role or session, `CanonicalUser:ID`, `Federated:PROVIDER`, `Service:NAME`, and `*` for everybody.
 
-A name can pass to another user or role. So a stored policy is bound to the incarnations of those that it names, and a
-caller has two names: its ARN, and its ARN with its incarnation (`bound_name`).
+The name of a deleted user or role can be reused. So a stored policy is bound to the incarnations (unique ids) of the
+users and roles that it lists. A caller therefore has two names: its ARN, and its ARN with its incarnation
+(`bound_name`).
 
 Source: IAM User Guide, 'AWS JSON policy elements: Principal' and '... NotPrincipal'.
 """
@@ -19,7 +20,7 @@ from api.core.access.policies.faults import PolicyFault, shown
 EVERYBODY = "*"
 
 ANONYMOUS_ID = "anonymous"
-"""`aws:PrincipalAccount` and `aws:userid` of a request without credentials."""
+"""The value of `aws:PrincipalAccount` and `aws:userid` for a request without credentials."""
 
 _NAME = r"[\w+=,.@-]{1,128}"
 _IDENTITY = re.compile(
@@ -35,7 +36,7 @@ _OTHERS = {
 
 
 def principal(kind: str, value: str) -> str:
-    """The name of a principal, from an entry of `Principal`. Raises PolicyFault."""
+    """Return the canonical name for an entry of `Principal`. Raises PolicyFault if the entry is invalid."""
     if kind == "AWS":
         if re.fullmatch(r"arn:aws:iam::[0-9]{12}:root", value):
             return value[13:25]
@@ -53,22 +54,26 @@ def principal(kind: str, value: str) -> str:
 
 
 def is_reusable(name: str) -> bool:
-    """Whether the name can pass to somebody else: it is that of a user, a role or a role's session."""
+    """Return whether a principal's name can later belong to somebody else, which applies to users, roles and role
+    sessions."""
     return name.startswith("arn:") and not name.split(":", 5)[5].startswith("federated-user/")
 
 
 def bound_name(arn: str, incarnation: str) -> str:
-    """The name of one incarnation. No document can contain it, because an ARN has no spaces."""
+    """Return a name that combines an ARN with the unique id of one specific user or role. No policy document can
+    contain it, because an ARN has no spaces."""
     return f"{arn} {incarnation}"
 
 
 type Reach = Literal["self", "parent", "account"]
-"""Whom a policy names: the caller itself or everybody; the role or user of a session; or only the account."""
+"""How directly a policy refers to a caller: the caller itself or everybody, the role or user of its session, or only
+its account."""
 
 
 @dataclass(frozen=True)
 class Names:
-    """The names of a caller: its own, those of the role or user whose session it is, and those of its account."""
+    """The principal names that refer to a caller: its own names, the names of the role or user behind its session, and
+    the names of its account."""
 
     own: frozenset[str]
     parent: frozenset[str] = frozenset()
@@ -76,19 +81,22 @@ class Names:
 
     @cached_property
     def every(self) -> frozenset[str]:
-        """All of them."""
+        """The union of the caller's own, parent and account names."""
         return self.own | self.parent | self.account
 
     def reach(self, listed: frozenset[str]) -> Reach:
-        """How closely `Principal` names a caller that it means."""
+        """Return how directly the `listed` principals refer to the caller. They must contain at least one of the
+        caller's names."""
         if not listed.isdisjoint(self.own):
             return "self"
         return "account" if listed.isdisjoint(self.parent) else "parent"
 
     def excepted(self, listed: frozenset[str], *, allows: bool) -> bool:
-        """Whether `NotPrincipal` excepts the caller. An Allow excepts who has any of the names. A Deny must list the
-        account, the role of a session, and the caller itself, because who denies an account or a role denies all who
-        act for it."""
+        """Return whether a `NotPrincipal` element exempts the caller from its statement.
+
+        An Allow exempts a caller if it lists any of the caller's names. A Deny must list the account, the role of a
+        session, and the caller itself, because denying an account or a role denies everybody who acts for it.
+        """
         if allows or EVERYBODY in listed:
             return EVERYBODY in listed or not listed.isdisjoint(self.every)
         chain = [names for names in (self.own - {EVERYBODY}, self.parent, self.account) if names]

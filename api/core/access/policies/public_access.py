@@ -32,18 +32,20 @@ _RESTRICTING = frozenset(
         "s3:x-amz-server-side-encryption-aws-kms-key-id",
     }
 )
-"""Keys that make a statement non-public if it requires fixed values of them. Three more have rules of their own."""
+"""The condition keys that make a statement non-public if it requires fixed values for them. `_restricts` handles other
+keys that have special rules."""
 
 _OPERATORS = ("StringEquals", "StringEqualsIgnoreCase", "StringLike", "ArnEquals", "ArnLike")
 
 
 def is_public(policy: Policy) -> bool:
-    """Whether a bucket policy allows something to more than fixed principals and networks."""
+    """Return whether a bucket policy is public, which means that it grants access beyond fixed principals and
+    networks."""
     return any(map(opens, policy.statements))
 
 
 def opens(statement: Statement) -> bool:
-    """Whether a statement makes its policy public."""
+    """Return whether a statement makes its policy public."""
     everybody = statement.except_principals or any(
         name == EVERYBODY or name.startswith("Federated:") for name in statement.principals
     )
@@ -74,15 +76,15 @@ def _is_narrow(value: str) -> bool:
 
 
 def blocks_acl(block: PublicAccessBlock, acl: Acl) -> bool:
-    """Whether a request that sets this list is refused with AccessDenied."""
+    """Return whether the public access block refuses a request that sets this ACL (with AccessDenied)."""
     return block.block_acls and bool(public_grants(acl))
 
 
 def effective_acl(block: PublicAccessBlock, acl: Acl) -> Acl:
-    """The grants that count."""
+    """Return the grants of an ACL that take effect, which excludes public grants if the block ignores them."""
     return tuple(grant for grant in acl if grant.grantee not in PUBLIC_GROUPS) if block.ignore_acls else acl
 
 
 def blocks_policy(block: PublicAccessBlock, policy: Policy) -> bool:
-    """Whether a request that sets this bucket policy is refused with AccessDenied."""
+    """Return whether the public access block refuses a request that sets this bucket policy (with AccessDenied)."""
     return block.block_policy and is_public(policy)

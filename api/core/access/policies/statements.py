@@ -1,8 +1,8 @@
-"""Statements of a policy: reads, checks and compiles them.
+"""Reads, validates and compiles the statements of a policy.
 
 S3 refuses a bucket policy with an unknown action or condition key, or with an action that applies to none of its
-resources. IAM stores such policies, and what is unknown matches nothing; `lint` finds these parts. The programs of
-feature level 2 are as strict with all policies as with those of buckets.
+resources. IAM stores such policies, and the unknown parts match nothing; `lint` finds these parts. The releases of
+feature level 2 are as strict with all policies as with bucket policies.
 """
 
 import re
@@ -47,47 +47,51 @@ _FEDERATED_AT_LEVEL_2 = re.compile(r"Federated:[\w.:/~-]+", re.ASCII)
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Statement:
-    """One statement, compiled."""
+    """One compiled statement of a policy."""
 
     number: int
-    """From 1, as in the document."""
+    """The statement's position in the document, starting at 1."""
     sid: str
     allows: bool
     actions: frozenset[str] = field(repr=False)
     principals: frozenset[str]
-    """Names as in `principals`; none in an identity policy."""
+    """The canonical names of the statement's principals (see the module `principals`). Empty in an identity policy."""
     except_principals: bool
-    """The statement has `NotPrincipal`."""
+    """Whether the statement has `NotPrincipal` instead of `Principal`."""
     resources: PatternSet
     arns: ArnPatterns | None
-    """Resources with wildcards before the last component."""
+    """The resources that have wildcards before the last component of the ARN."""
     except_resources: bool
     conditions: tuple[Condition, ...]
     needed: frozenset[str]
-    """Keys of variables in negated elements of an Allow. It does not apply to a request without one of them, to which
-    it would allow more than to any other."""
+    """The condition keys that are used as variables in the negated elements of an Allow.
+
+    The statement does not apply to a request that lacks one of these keys, because it would allow that request more
+    than any other.
+    """
     keys: frozenset[str]
-    """Condition keys that it depends on."""
+    """The condition keys that the statement depends on."""
     written_actions: tuple[str, ...]
-    """The strings of `Action` or `NotAction`."""
+    """The strings of `Action` or `NotAction`, as written in the document."""
     except_actions: bool
     written_resources: tuple[str, ...]
-    """The strings of `Resource` or `NotResource`."""
+    """The strings of `Resource` or `NotResource`, as written in the document."""
 
     def means(self, names: Names) -> bool:
-        """Whether it is about a caller."""
+        """Return whether the statement's principals include the caller with these names."""
         if self.except_principals:
             return not names.excepted(self.principals, allows=self.allows)
         return not self.principals.isdisjoint(names.every)
 
     def may_cover(self, arn: str) -> bool:
-        """Whether its resources match for some request."""
+        """Return whether the statement's resources could match this ARN for some request."""
         if self.resources.variables or self.arns is not None:
             return True
         return self.resources.matches(arn, {}) is not self.except_resources
 
     def applies(self, arn: str, context: Context) -> bool:
-        """Whether resource and conditions match. The action is looked up before, see `document.Policy`."""
+        """Return whether the statement's resources and conditions match a request. `document.Policy` has already
+        matched the action."""
         matched = self.resources.matches(arn, context) or (self.arns is not None and self.arns.matches(arn, context))
         if matched is self.except_resources:
             return False
@@ -96,8 +100,11 @@ class Statement:
         return not self.needed or all(isinstance(context.get(key), str) for key in self.needed)
 
     def is_met(self, context: Context) -> bool:
-        """Whether all conditions hold. If the client may have any of several addresses, an Allow must hold for each
-        address, and a Deny for one."""
+        """Return whether all conditions of the statement hold.
+
+        If the client may have any of several addresses, an Allow must hold for every address, and a Deny for at least
+        one.
+        """
         if _SOURCE_IP in self.keys and isinstance(addresses := context.get(_SOURCE_IP), tuple) and addresses:
             return (all if self.allows else any)(self.is_met({**context, _SOURCE_IP: one}) for one in addresses)
         for condition in self.conditions:  # noqa: SIM110 - all() with a generator takes twice the time
@@ -108,19 +115,19 @@ class Statement:
 
 @dataclass(frozen=True, slots=True)
 class StatementReader:
-    """Reads the statements of one policy. All methods raise PolicyFault."""
+    """Compiles the statements of one policy. All methods raise PolicyFault for an invalid element."""
 
     kind: Kind
     bucket: str
-    """The name of the bucket of a bucket policy."""
+    """For a bucket policy, the name of its bucket."""
     variables: bool
-    """Whether the version of the policy has variables."""
+    """Whether the policy's language version supports variables."""
     level: int
-    """The feature level whose programs must be able to read the policy."""
+    """The feature level whose releases must be able to read the policy."""
 
     @property
     def strict(self) -> bool:
-        """Whether parts that can have no effect are refused."""
+        """Whether parts of a statement that can have no effect are refused."""
         return self.kind == "bucket" or self.level < 3
 
     def read(self, number: int, value: object) -> Statement:
@@ -128,7 +135,7 @@ class StatementReader:
         given = members(value, "the statement", ELEMENTS)
         sid = text_of(given["Sid"], "Sid") if "Sid" in given else ""
         if self.kind != "bucket" and sid and not (sid.isascii() and sid.isalnum()):
-            raise PolicyFault(f"Sid: {shown(sid)} has other characters than A-Z, a-z and 0-9")
+            raise PolicyFault(f"Sid: {shown(sid)} may only contain the characters A-Z, a-z and 0-9")
         effect = given.get("Effect")
         if effect not in ("Allow", "Deny"):
             raise PolicyFault(f"Effect: {shown(effect)} is neither Allow nor Deny" if effect else "Effect is missing")
@@ -139,7 +146,7 @@ class StatementReader:
             raise PrincipalFault(str(fault)) from None
         names, except_actions = _either(given, "Action")
         if except_actions and self.kind == "trust":
-            raise PolicyFault("NotAction: a trust policy names its actions")
+            raise PolicyFault("NotAction: this element is not allowed in a trust policy; list the actions in Action")
         resources, except_resources = self._resources(given)
         actions = [self._actions(name) for name in names]
         if self.strict and not except_actions and not except_resources:
@@ -149,7 +156,8 @@ class StatementReader:
         if allows:
             matched -= CLUSTER_ACTIONS if except_actions else CLUSTER_ACTIONS - cluster_actions_in(names)
             matched -= PAST_ACTIONS if except_actions else self._withheld(names)
-        elif not except_actions and "s3:*" in map(str.lower, names):  # reads are denied by their action of S3
+        # READ_SNAPSHOTS is left out, because snapshot reads are denied by their S3 action.
+        elif not except_actions and "s3:*" in map(str.lower, names):
             matched |= PAST_ACTIONS - {READ_SNAPSHOTS}
         plain, arns = self._compile(resources)
         conditions = self._conditions(given.get("Condition", Object()))
@@ -178,7 +186,8 @@ class StatementReader:
         )
 
     def _withheld(self, names: list[str]) -> frozenset[str]:
-        """The `PAST_ACTIONS` that an Allow with these strings of `Action` lacks, although they may match."""
+        """Return the `PAST_ACTIONS` that an Allow with these `Action` patterns does not grant, even if a pattern
+        matches them."""
         if self.kind == "identity":
             return frozenset()
         is_named = any(actions_of(name) == {READ_SNAPSHOTS} for name in names)
@@ -187,28 +196,30 @@ class StatementReader:
     def _principals(self, given: Object) -> tuple[frozenset[str], bool]:
         if self.kind == "identity":
             if found := {"Principal", "NotPrincipal"} & given.keys():
-                raise PolicyFault(f"{found.pop()}: only policies of buckets and roles have it")
+                raise PolicyFault(f"{found.pop()}: this element is only allowed in bucket policies and trust policies")
             return frozenset(), False
         element, excepted = _which(given, "Principal")
         if given[element] == "*":
             return frozenset({"*"}), excepted
         listed = members(given[element], element)
         if not listed:
-            raise PolicyFault(f"{element}: it names nobody; write *, or an object such as {{'AWS': '123456789012'}}")
+            raise PolicyFault(
+                f"{element}: the element names nobody; write *, or an object such as {{'AWS': '123456789012'}}"
+            )
         names = {_named(element, principal, kind, each) for kind in listed for each in texts(listed[kind], kind)}
         for name in names:
             if self.level < 3 and name.startswith("Federated:") and not _FEDERATED_AT_LEVEL_2.fullmatch(name):
-                raise PolicyFault(f"{element}: {shown(name)} has other characters than letters, digits and _.:/~-")
+                raise PolicyFault(f"{element}: {shown(name)} may only contain letters, digits and _.:/~-")
         return frozenset(names), excepted
 
     def _actions(self, name: str) -> frozenset[str]:
         found = _named("Action", matching_actions if self.strict else actions_of, name)
         if self.kind == "bucket" and name != "*" and not name.lower().startswith("s3:") and found != {READ_SNAPSHOTS}:
-            raise PolicyFault(f"Action: {shown(name)} is not an action of s3, which alone a bucket policy controls")
+            raise PolicyFault(f"Action: {shown(name)} is not an action of s3; a bucket policy controls only s3 actions")
         if self.level < 3 and cluster_actions_in([name]):
-            raise PolicyFault(f"Action: {shown(name)} is an action of administrators")
+            raise PolicyFault(f"Action: {shown(name)} is an action for cluster administrators")
         if self.level < 3 and name != "*" and found & PAST_ACTIONS:
-            raise PolicyFault(f"Action: {shown(name)} is an action on a bucket's past")
+            raise PolicyFault(f"Action: {shown(name)} is an action on a bucket's snapshots or history")
         if self.kind == "trust" and not all(each.startswith("sts:") and ACTIONS[each] == "role" for each in found):
             raise PolicyFault(f"Action: {shown(name)} is not an action that a role's trust policy controls")
         return found
@@ -216,7 +227,9 @@ class StatementReader:
     def _resources(self, given: Object) -> tuple[list[str], bool]:
         if self.kind == "trust":
             if found := {"Resource", "NotResource"} & given.keys():
-                raise PolicyFault(f"{found.pop()}: a trust policy is about its role alone, and has none")
+                raise PolicyFault(
+                    f"{found.pop()}: this element is not allowed in a trust policy, which applies only to its role"
+                )
             return ["*"], False
         resources, excepted = _either(given, "Resource")
         if not self.strict:
@@ -235,7 +248,7 @@ class StatementReader:
         if not is_valid:
             raise PolicyFault(f"{shown(resource)} does not start with arn:aws: and a service such as s3 or iam")
         if self.strict and self.variables and "$" in region + account:
-            raise PolicyFault(f"{shown(resource)} has a variable before the last component")
+            raise PolicyFault(f"{shown(resource)} has a variable before the last component of the ARN")
         if self.kind == "bucket":
             after = last.removeprefix(self.bucket)
             if service != "s3" or after == last or after[:1] not in ("", "/", "*", "?"):
@@ -253,7 +266,7 @@ class StatementReader:
         for variable in sorted(variables, key=lambda each: each.key):
             key, element = variable.key, "Condition" if variable in of_conditions else "Resource"
             if not known_key(key, self.level) or (self.level < 3 and not {*key}.isdisjoint(",'")):
-                message = f"the variable {shown(f'${{{key}}}')} names no condition key{spelling_hint(key)}"
+                message = f"the variable {shown(f'${{{key}}}')} is not a known condition key{spelling_hint(key)}"
                 raise PolicyFault(f"{element}: {message}")
 
     def _compile(self, resources: list[str]) -> tuple[PatternSet, ArnPatterns | None]:
@@ -282,25 +295,26 @@ class StatementReader:
 
 
 def require_applicable(names: Sequence[str], resources: Sequence[str], *, each: bool) -> None:
-    """Raises PolicyFault if none of the actions applies to the resources, or with `each` if one of them does not."""
+    """Check that at least one of the actions applies to the resources, or with `each`, that every action does. Raises
+    PolicyFault otherwise."""
     types = frozenset[str]().union(*map(resource_types, resources))
     idle = [name for name in names if (found := actions_of(name)) and not any(ACTIONS[one] in types for one in found)]
     if idle and (each or len(idle) == len(names)):
         raise PolicyFault(
             f"Action: {shown(idle[0])} never applies to Resource {shown(resources[0])}"
-            + (" or another of the statement" if len(resources) > 1 else "")
-            + "; actions on objects need BUCKET/KEY, those on buckets BUCKET alone"
+            + (" or to any other resource of the statement" if len(resources) > 1 else "")
+            + "; actions on objects need BUCKET/KEY, and actions on buckets need only BUCKET"
         )
 
 
 def _completed(resource: str) -> str:
-    """An ARN with `*` for the components that are missing at its end (IAM User Guide, 'Identify AWS resources with
+    """Append `*` for each component that is missing at the end of an ARN (IAM User Guide, 'Identify AWS resources with
     Amazon Resource Names')."""
     return resource + ":*" * (5 - resource.count(":")) if resource.startswith("arn:") else resource
 
 
 def resource_types(resource: str) -> frozenset[str]:
-    """The types of resources that a pattern can match, as in ACTIONS."""
+    """Return the resource types, as used in `ACTIONS`, that a resource pattern can match."""
     if resource == "*":
         return frozenset(ACTIONS.values())
     _, _, service, _, _, last = split_arn(resource)
@@ -322,10 +336,11 @@ def resource_types(resource: str) -> frozenset[str]:
 
 
 def _which(given: Object, element: str) -> tuple[str, bool]:
-    """Which of an element and its negation a statement has, and whether it is the negation."""
+    """Return the name under which a statement has an element (`X` or `NotX`), and whether it is the negated name.
+    Raises PolicyFault unless it has exactly one."""
     negation = f"Not{element}"
     if (element in given) == (negation in given):
-        raise PolicyFault(f"{element}: a statement has either {element} or {negation}")
+        raise PolicyFault(f"{element}: a statement needs either {element} or {negation}, but not both")
     return (negation, True) if negation in given else (element, False)
 
 
@@ -335,7 +350,7 @@ def _either(given: Object, element: str) -> tuple[list[str], bool]:
 
 
 def _named[**P, T](element: str, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
-    """Call a function, and put the element before the fault that it finds."""
+    """Call a function, and prefix the message of any PolicyFault that it raises with the element's name."""
     try:
         return function(*args, **kwargs)
     except PolicyFault as fault:

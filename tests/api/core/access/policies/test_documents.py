@@ -46,11 +46,11 @@ def test_a_document_is_read_as_editors_save_it(encoding: str) -> None:
         (b'{"Statement": [\n {"Effect": }]}', "line 2, column 13"),
         (b"", "line 1, column 1"),
         (b"[]", "is not a JSON object"),
-        (b'{"Statement": NaN}', "'NaN' is not a value"),
-        (b"\xff\xfe\xfd", "not in utf-16"),
-        (codecs.BOM_UTF8 + b"\xff", "not in utf-8"),
+        (b'{"Statement": NaN}', "'NaN' is not a JSON value"),
+        (b"\xff\xfe\xfd", "not valid utf-16"),
+        (codecs.BOM_UTF8 + b"\xff", "not valid utf-8"),
         (b"[" * 20_000, "nested too deeply"),
-        (b'{"Statement":' * 1000 + b"1" + b"}" * 1000, "'Statement' is no element of the statement"),
+        (b'{"Statement":' * 1000 + b"1" + b"}" * 1000, "'Statement' is not an element of the statement"),
         (b'{"Statement":{"Effect":' + b"[" * 900 + b"]" * 900 + b"}}", "Effect: a list is neither"),
         (b" " * 100_000, "100000 bytes; at most 20480"),
         (b'"' + b"a" * 20_479 + b'"', "20481 bytes; at most 20480"),
@@ -75,7 +75,7 @@ def test_an_element_given_twice_is_refused_wherever_it_is() -> None:
     [
         ({"Effect": "allow"}, "Effect: 'allow' is neither Allow nor Deny"),
         ({"Effect": ["Allow"]}, "Effect: "),
-        ({"Efect": "Allow"}, "'Efect' is no element of the statement; it can have Sid"),
+        ({"Efect": "Allow"}, "'Efect' is not an element of the statement; the allowed elements are Sid"),
         ({"Action": []}, "Action: the list is empty"),
         ({"Action": 5}, "Action: '5' is not a string"),
         ({"Action": [["s3:GetObject"]]}, "is not a string"),
@@ -86,7 +86,7 @@ def test_an_element_given_twice_is_refused_wherever_it_is() -> None:
         ({"Resource": "arn:aws-cn:s3:::photos/*"}, "does not start with arn:aws:"),
         ({"Resource": "arn:aws:*:::photos/*"}, "does not start with arn:aws:"),
         ({"Resource": "arn:aws:${aws:userid}:::photos/*"}, "does not start with arn:aws:"),
-        ({"Resource": "\ud800"}, "half of a character"),
+        ({"Resource": "\ud800"}, "half of a surrogate pair"),
         ({"Condition": {"StringEquals": {}}}, "StringEquals has no condition key"),
         ({"Condition": {"StringEquals": {"s3:prefix": []}}}, "the list is empty"),
         ({"Condition": {"StringEquals": {"s3:prefix": None}}}, "is not a string"),
@@ -103,7 +103,7 @@ def test_a_wrong_element_is_refused_in_each_kind_of_policy(change: dict, message
 @pytest.mark.parametrize(
     ("kind", "statement", "message"),
     [
-        ("identity", SHARE, "Principal: only policies of buckets and roles have it"),
+        ("identity", SHARE, "Principal: this element is only allowed in bucket policies and trust policies"),
         ("identity", {**ALLOW, "Sid": "not alphanumeric"}, "Sid: "),
         ("identity", [{**ALLOW, "Sid": "A"}, {**ALLOW, "Sid": "A"}], "Sid: statement 1 has 'A' too"),
         ("bucket", ALLOW, "either Principal or NotPrincipal"),
@@ -120,9 +120,9 @@ def test_a_wrong_element_is_refused_in_each_kind_of_policy(change: dict, message
         ("bucket", {**SHARE, "Resource": "arn:aws:s3:::photos2/*"}, "outside this bucket"),
         ("bucket", {**SHARE, "Resource": "arn:aws:s3:::*"}, "outside this bucket"),
         ("bucket", {**SHARE, "NotResource": "arn:aws:s3:::photos/a"}, "either Resource or NotResource"),
-        ("trust", {**TRUST, "Resource": "*"}, "has none"),
+        ("trust", {**TRUST, "Resource": "*"}, "not allowed in a trust policy"),
         ("trust", {**TRUST, "Sid": "with spaces"}, "Sid: "),
-        ("trust", {"Effect": "Allow", "Principal": "*", "NotAction": "sts:AssumeRole"}, "names its actions"),
+        ("trust", {"Effect": "Allow", "Principal": "*", "NotAction": "sts:AssumeRole"}, "list the actions in Action"),
         ("trust", {**TRUST, "Action": "sts:*"}, "trust policy controls"),
         ("trust", {**TRUST, "Action": "s3:GetObject"}, "trust policy controls"),
     ],
@@ -142,8 +142,8 @@ def test_each_kind_of_policy_has_rules_of_its_own(kind: str, statement: dict, me
         ({"Resource": "arn:*:s3:::photos/*"}, "does not start with arn:aws:"),
         ({"Resource": "arn:aws:s3"}, "is not an ARN"),
         ({"Resource": "arn:aws:s3::${aws:userid}:photos/*"}, "variable before the last component"),
-        ({"Resource": "arn:aws:s3:::photos/${aws:user}"}, "names no condition key"),
-        ({"Condition": {"StringLike": {"s3:prefix": "${aws:user}"}}}, "names no condition key"),
+        ({"Resource": "arn:aws:s3:::photos/${aws:user}"}, "is not a known condition key"),
+        ({"Condition": {"StringLike": {"s3:prefix": "${aws:user}"}}}, "is not a known condition key"),
         ({"Condition": {"StringEquals": {"s3:prefixes": "a"}}}, "is not a condition key"),
         ({"Condition": {"StringEquals": {"s3:ExistingObjectTag/": "a"}}}, "is not a condition key"),
         ({"Condition": {"StringLike": {"kms:ViaService": "s3.*"}}}, "'kms:ViaService' is not a condition key"),
@@ -166,7 +166,7 @@ def test_version_id_and_statement_are_checked() -> None:
     assert "Version" in refusal("bucket", SHARE, Version="2012-10-18")
     assert "Version" in refusal("bucket", SHARE, Version=["2012-10-17"])
     assert "Id: '5' is not a string" in refusal("bucket", SHARE, Id=5)
-    with pytest.raises(Refused, match="Id: only"):
+    with pytest.raises(Refused, match="Id: this element is only allowed"):
         parse(json.dumps({"Id": "x", "Statement": ALLOW}), "identity", level=2)
     assert parse(json.dumps({"Id": "x", "Statement": ALLOW}), "identity").statements
     for nothing in ([], None, "x"):

@@ -202,7 +202,7 @@ def test_a_public_folder_stays_as_mc_wrote_it_and_the_difference_is_named():
     given = text(rule("s3:GetObject", "x-logs/*", Principal={"AWS": ["*"]}))
     document, lines = imported_policy(given, "x-logs")
     assert document == given
-    assert "users get with their keys what it makes public" in " ".join(lines)
+    assert "users get with their access keys what the policy makes public" in " ".join(lines)
 
 
 def test_an_import_removes_an_action_on_versions_that_minio_ignores():

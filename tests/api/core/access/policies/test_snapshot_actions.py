@@ -48,7 +48,7 @@ def test_a_bucket_policy_cannot_grant_a_change_of_snapshots(action):
 
 @pytest.mark.parametrize("kind", ["identity", "bucket"])
 def test_older_programs_get_no_policy_that_names_these_actions(kind):
-    with pytest.raises(Refused, match="an action on a bucket's past"):
+    with pytest.raises(Refused, match="an action on a bucket's snapshots or history"):
         covered(kind, "Allow", "Action", READ, level=2)
 
 
@@ -63,5 +63,5 @@ def test_the_right_past_extends_other_rights_and_is_no_part_of_all():
     assert rights_in(policy.text) == rights
     assert all(policy.allow(READ, f"arn:aws:s3:::{name}", {}) for name in ("photos", "logs"))
     assert not parse(policy_of(rights_of(Grant(("photos",), ("all",)))), "identity").allowing(READ)
-    with pytest.raises(Refused, match="give one of them too"):
+    with pytest.raises(Refused, match="only extend the other permissions"):
         rights_of(Grant(("photos",), ("past",)))
