@@ -199,9 +199,7 @@ def health_blueprint(health: Health, ids: Iterator[str], config: Config, process
     async def authority() -> Response:
         """Return the certificate of the CA that issued the cluster's TLS certificate for clients."""
         if not has_authority(tls):
-            return Response(
-                "this cluster has not issued a TLS certificate for clients\n", 404, content_type="text/plain"
-            )
+            return Response("this cluster has issued no certificate for clients\n", 404, content_type="text/plain")
         return Response((tls / AUTHORITY).read_bytes(), content_type="application/x-pem-file")
 
     @blueprint.get(PORTS_PATH)

@@ -44,12 +44,6 @@ def _prerequisites(declaration: Declaration) -> list[str]:
     keys = {bucket.encrypt for bucket in buckets if isinstance(bucket.encrypt, str)} - {DEFAULT_KEY}
     classes = {move.to for rule in rules for moves in (rule.move, rule.move_noncurrent) for move in moves}
     return [
-        *(
-            f"to apply this file to another cluster, first create the key {name} there; see `trilith kms add`"
-            for name in sorted(keys)
-        ),
-        *(
-            f"to apply this file to another cluster, first create the class {name} there; see `trilith class add`"
-            for name in sorted(classes)
-        ),
+        *(f"another cluster first needs the key {name}; see `trilith kms add`" for name in sorted(keys)),
+        *(f"another cluster first needs the class {name}; see `trilith class add`" for name in sorted(classes)),
     ]

@@ -235,7 +235,7 @@ async def explain_down(chunkds: list[ChunkdFacts], config: Config, memory: Memor
 
 def _folder_fault(config: Config, node: ChunkdConfig) -> str:
     if node.directory.startswith(f"{MISSING}/"):
-        return "its folder does not respond, or was not passed to `trilith server`"
+        return "its folder hangs, or was not passed to `trilith server`"
     if not node.listen.startswith("unix:") and not os.path.exists(config.log_file(node.name)):
         return ""  # the daemon may run in another container, with other mounts
     folder = os.path.realpath(config.path(node.directory))

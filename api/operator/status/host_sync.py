@@ -11,7 +11,7 @@ from cluster.node_keys.host_keys import reloaded
 from metaraft.protocol.model import SpaceInfo
 from metaraft.protocol.node_keys import NODE_KEYS_LEVEL, HostState
 
-_NOT_LOCKED_OUT = "a removed host cannot be locked out of the cluster"
+_NOT_LOCKED_OUT = "a host that was removed is not locked out"
 
 
 async def read(survey: Survey, _space: SpaceInfo, report: Report) -> None:

@@ -95,7 +95,7 @@ async def test_a_user_without_a_key_is_explained_as_with_one_and_with_a_note() -
         await iam.attach_group_policy(GroupName="staff", PolicyArn="arn:aws:iam::aws:policy/AmazonS3ReadOnlyAccess")
         without = await answers()
         assert [answer["allowed"] for answer in without] == [True, True, True, False, False]
-        assert all("has no access key" in str(answer.pop("note")) for answer in without)
+        assert all("has no usable access key" in str(answer.pop("note")) for answer in without)
         await iam.create_access_key(**app)
         assert await answers() == without
 
@@ -118,12 +118,12 @@ async def test_a_policy_is_checked_as_if_it_were_set() -> None:
         assert (await operator(cluster, "POST", "/access/check", policy(own))).json == {"statements": 1}
         quoting = await operator(cluster, "POST", "/access/check", policy(own | {"Effect": "Principal: "}))
         assert "Principal: " in quoting.json["message"]
-        assert "name the bucket" not in quoting.json["message"]
+        assert "specify the bucket" not in quoting.json["message"]
         for target, body, words in (
             ("?bucket=anns", policy(READ | {"Action": "s3:GetObjekt"}), ["statement 1 ('Read')", "s3:GetObject?"]),
             ("?bucket=anns", policy(READ | {"Principal": {"AWS": "1" * 12}}), ["111111111111"]),
             ("?bucket=anns", b'{"Version": "2012-10-17",\n "Statement": [}', ["line 2"]),
-            ("", policy(READ), ["Principal", "name the bucket"]),
+            ("", policy(READ), ["Principal", "specify the bucket"]),
             ("", b"", ["JSON"]),
         ):
             answer = await operator(cluster, "POST", f"/access/check{target}", body)

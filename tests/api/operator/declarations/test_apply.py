@@ -30,7 +30,7 @@ IMPOSSIBLE = {
     "[bucket.many]\ncopies = 9": "with 3 disks",
     "[bucket.locked]\nlock = true": "bucket.locked.lock: object lock needs versioning",
     '[bucket.sealed]\nencrypt = "nokey"': "nokey",
-    "[bucket.zero]\nquota = 0": '"none" removes it',
+    "[bucket.zero]\nquota = 0": 'use "none" to remove it',
     '[bucket.cold]\nlifecycle = [{ move = [{ to = "GLACIER", days = 1 }] }]': "GLACIER",
     '[bucket.loud]\nnotification = [{ target = "nohook" }]': "nohook",
     '[bucket.cross]\ncors = [{ origins = ["*"], methods = ["FETCH"] }]': "FETCH",
@@ -66,7 +66,7 @@ async def test_a_plan_has_the_changes_that_apply_makes_and_makes_none(tmp_path):
         assert (await put_status(site, "first-secret"), await put_status(site, "second-secret")) == (401, 200)
 
         done = await site.apply('[bucket.photos]\n[user.app]\nrights = { photos = ["read"] }')
-        assert "so they stay: bucket.photos.versioning, key.app-key" in done.stderr
+        assert "were left unchanged: bucket.photos.versioning, key.app-key" in done.stderr
         assert await put_status(site, "second-secret") == 403
 
 
@@ -99,7 +99,7 @@ async def test_empty_values_remove_settings_but_no_data(tmp_path):
         await site.cluster.put("/objects/a", b"old")
         await site.cluster.put("/objects/a", b"new")
         before = await site.export()
-        assert "also expire the objects that it has already" in (await site.apply(on)).stderr
+        assert "also expire the objects that the bucket already has" in (await site.apply(on)).stderr
         await site.apply(off)
         assert "deletes data" in (await site.apply('[bucket.default]\nhistory = "none"', code=1)).stderr
         assert await site.export() == before
@@ -185,9 +185,12 @@ async def test_the_examples_of_the_manual_work(tmp_path):
         ("[[bucket.a.lifecycle]]\nprefx = 'a'", "'bucket.a.lifecycle.prefx'; did you mean 'prefix'"),
         ('[bucket.a]\ncopies = "two"', "bucket.a.copies: Expected `int`"),
         ("[bucket.a]\ncopies = 99999999999999999999999", "too large"),
-        ('[key.a]\nsecret = { env = "NOT_SET_ANYWHERE" }', "key.a.secret: the variable NOT_SET_ANYWHERE is not set"),
+        (
+            '[key.a]\nsecret = { env = "NOT_SET_ANYWHERE" }',
+            "key.a.secret: the environment variable NOT_SET_ANYWHERE is not set",
+        ),
         ('[key.a]\nsecret = { file = "missing" }', "No such file"),
-        ('[key.a]\nsecret = { file = "a", env = "B" }', "give one of"),
+        ('[key.a]\nsecret = { file = "a", env = "B" }', "specify exactly one of"),
     ],
 )
 def test_a_mistake_in_the_file_is_refused_with_its_place(tmp_path, text, reason):
@@ -208,8 +211,8 @@ async def test_an_interrupted_command_says_that_the_cluster_may_go_on(tmp_path, 
 
     async with running_site(tmp_path) as site:
         monkeypatch.setattr(Client, "send_json", interrupt)
-        assert "may go on" in (await site.apply("[bucket.photos]", code=130)).stderr
-        assert "may go on" not in (await site.apply("[bucket.photos]", "--plan", code=130)).stderr
+        assert "may continue" in (await site.apply("[bucket.photos]", code=130)).stderr
+        assert "may continue" not in (await site.apply("[bucket.photos]", "--plan", code=130)).stderr
 
 
 async def test_refusals_name_the_valid_rights_and_the_needed_key(tmp_path):

@@ -39,7 +39,7 @@ def is_unlocked(config) -> bool:
 async def test_only_a_check_that_exits_with_0_is_ok(monkeypatch, tmp_path, code, state) -> None:
     config = with_program(monkeypatch, tmp_path, f"echo report; echo note >&2; exit {code}")
     if state is None:
-        with pytest.raises(Refused, match="ended with code 1: note"):
+        with pytest.raises(Refused, match="exited with code 1: note"):
             await checks.run_check(config, CheckRequest(), "a")
     else:
         assert await checks.run_check(config, CheckRequest(), "a") == CheckOutcome(state, "report\n", ("note",))
@@ -54,7 +54,7 @@ async def test_a_stopped_check_leaves_no_process_that_holds_the_lock(monkeypatch
         nursery.cancel_scope.cancel()
     RequestedWork(config, CHECK).stop()
     await until(lambda: is_unlocked(config))
-    assert checks.latest_check(config).error == "the check was stopped before its end"
+    assert checks.latest_check(config).error == "the check was stopped before it finished"
 
 
 async def test_a_check_outlives_its_connection_and_the_command_gets_its_result(monkeypatch, tmp_path) -> None:

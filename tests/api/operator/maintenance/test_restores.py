@@ -39,7 +39,7 @@ async def admin(monkeypatch, tmp_path):
 
 async def test_a_restore_outlives_its_request_and_a_repetition_waits_for_it(admin, monkeypatch, tmp_path):
     assert latest_restore(admin.config).running
-    with pytest.raises(Refused, match="already brings other objects back"):
+    with pytest.raises(Refused, match="another restore is already running"):
         await run_restore(admin, BackupGet("/saved", bucket="other"), "b")
     wait = requested_work.RequestedWork.wait
     monkeypatch.setattr(
@@ -55,4 +55,4 @@ async def test_a_restore_ends_with_its_host_and_says_so(admin, tmp_path):
     (tmp_path / FILE_NAME).write_text(dump(admin.config))
     _stop_requested_work(tmp_path)
     await until(lambda: not latest_restore(admin.config).running)
-    assert "stopped before its end" in latest_restore(admin.config).error
+    assert "stopped before it finished" in latest_restore(admin.config).error

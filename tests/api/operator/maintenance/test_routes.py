@@ -140,7 +140,7 @@ async def test_a_client_that_goes_away_while_the_server_stops_does_not_fail_the_
 async def test_the_status_names_a_removed_disk_until_its_host_has_dropped_it() -> None:
     async def commands():
         findings = (await cluster.call("GET", "/status", app=cluster.apps.operator)).json["findings"]
-        return [one["command"] for one in findings if "is removed" in one["text"]]
+        return [one["command"] for one in findings if "was removed, but" in one["text"]]
 
     async with remote_commands(stewards=1) as (trilith, cluster):
         cluster.config.path(FILE_NAME).write_text(dump(cluster.config))

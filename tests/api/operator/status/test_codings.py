@@ -23,7 +23,9 @@ async def test_the_status_shows_room_protection_and_what_cannot_be_read():
             "ok", 0, "for new objects coded 2+1, which take 1.5 times their size", "the loss of any one disk"
         )
         await seen.commit(ChangeDisk(disk_id(1), weight=0))
-        assert "survive" not in await seen.shows("degraded", 0, "too few disks for 1 coded bucket (default): 2+1 needs")
+        assert "survive" not in await seen.shows(
+            "degraded", 0, "too few disks for 1 bucket with erasure coding (default): 2+1 needs"
+        )
         await seen.commit(ChangeDisk(disk_id(1), weight=100))
         await seen.shows("ok", 0)
         await seen.cluster.put("/objects/k", random_bytes(CODED_BYTES_MIN))
@@ -39,12 +41,15 @@ async def test_a_former_coding_is_shown_until_its_objects_are_rewritten():
         await seen.commit(SetScheme("default", Coded(2, 1)))
         await seen.cluster.put("/objects/k", random_bytes(CODED_BYTES_MIN))
         await seen.commit(SetScheme("default", Replicated(3)))
-        await seen.shows("ok", 0, "objects keep their former protection until they are converted")
+        await seen.shows("ok", 0, "objects keep their previous protection until they are converted")
         await seen.commit(Convert(1000))
-        texts = "objects that are still coded 2+1 survive", "former protection until they are rewritten: default"
+        texts = (
+            "objects that still have erasure coding 2+1 survive",
+            "previous protection until they are rewritten: default",
+        )
         assert "for new objects coded" not in await seen.shows("ok", 0, *texts)
         await seen.commit(ChangeDisk(disk_id(1), weight=0))
-        await seen.shows("degraded", 0, "too few disks for objects that await their rewrite: 2+1 needs")
+        await seen.shows("degraded", 0, "too few disks for objects that are waiting to be rewritten: 2+1 needs")
 
 
 @pytest.mark.parametrize("coded_bytes", [900, 1100])

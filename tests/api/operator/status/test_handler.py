@@ -40,7 +40,7 @@ def test_disks_of_a_single_zone_accept_no_writes() -> None:
         found = [facts_of(ChunkdFacts, up=True, disk_id=f"{n:02x}", zone=disks[n].zone, state="ok") for n in up]
         return too_few_disks(found, SpaceInfo(1, 1, 0, tuple(disks)), 3)
 
-    assert blocked(0, 1) == ("unavailable", "only disks of the zone a take new chunks; a write needs two zones")
+    assert blocked(0, 1) == ("unavailable", "only disks of the zone a accept new chunks; a write needs two zones")
     assert blocked(0, 2) is None
 
 

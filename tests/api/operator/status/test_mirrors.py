@@ -37,7 +37,9 @@ async def test_a_mirror_on_the_own_drive_promises_no_more_than_it_keeps_and_a_me
     run, mended = keeper.MirrorKeeper.run, Mended(int(1000 * time.time()), "a bad row", ("its journal",))
     monkeypatch.setattr(keeper.MirrorKeeper, "run", lambda self: self.serve_mending(mended) or run(self))
     async with watched(members=1) as w:
-        _, shown = await until(lambda: w.status("--all"), lambda shown: "only a backup outlasts that drive" in shown[1])
+        _, shown = await until(
+            lambda: w.status("--all"), lambda shown: "only a backup survives the loss of that drive" in shown[1]
+        )
         assert "meta-1 mended itself from its journal (a bad row); no change was lost; check its drive" in shown
 
 
@@ -70,7 +72,7 @@ async def test_a_check_that_reads_finds_a_damaged_mirror(monkeypatch):
         with (folder / "base").open("r+b") as base:  # the member's next write would notice another size
             base.write(bytes(4096))
         [fault], unchecked = await check_mirrors(meta, read=True)
-        assert (fault.startswith(f"meta-1 replaces its mirror: {folder}"), unchecked) == (True, [])
+        assert (fault.startswith(f"meta-1 is replacing its corrupt metadata mirror: {folder}"), unchecked) == (True, [])
 
 
 async def test_the_steward_removes_unused_mirrors_only_from_a_host_without_a_member(monkeypatch):

@@ -58,7 +58,11 @@ def no_host(host: str, why: str) -> str:
             cluster("a1 b1 c1", "a1x b1y c1z"),
             True,
             False,
-            [THREE_HOSTS, "all hosts store their data on the same drive of one machine, whose loss is not survived"],
+            [
+                THREE_HOSTS,
+                "all hosts store their data on the same drive of one machine, "
+                "so there is no protection against its loss",
+            ],
         ),
         *(
             (
@@ -111,10 +115,13 @@ def test_a_layout_survives_what_its_hardware_survives(layout: Cluster, host: boo
 
 def test_only_the_first_buckets_with_one_copy_are_named() -> None:
     found = protection(cluster("a1 b2 c3", "a1x b2y c3z"), list("abcdefg"))
-    assert found.summary == [THREE_HOSTS, "buckets with one copy survive no loss: a, b, c, d, e and 2 more"]
+    assert found.summary == [
+        THREE_HOSTS,
+        "buckets with one copy do not survive the loss of a disk: a, b, c, d, e and 2 more",
+    ]
 
 
-CODED = "buckets coded 4+2 survive the loss of any 2 disks"
+CODED = "buckets with erasure coding 4+2 survive the loss of any 2 disks"
 
 
 @pytest.mark.parametrize(
@@ -132,11 +139,13 @@ def test_a_coding_survives_the_loss_of_m_disks(disks, host, drive, last):
 
 def test_a_drive_with_more_than_m_disks_is_not_survived():
     layout = replace(cluster("a7 a8 a9", "a1p a2q a2r a3s a4t", copies=5), codings={Coded(4, 1): ["photos"]})
-    why = "objects coded 4+1 may have too many fragments on chunk-2, chunk-3"
+    why = "objects with erasure coding 4+1 may have too many fragments on chunk-2, chunk-3"
     assert f"no protection against the loss of the drive of chunk-2: {why}" in protection(layout, []).summary
 
 
 def test_no_host_may_be_lost_while_chunks_are_not_spread() -> None:
     facts = protection(cluster("a1 b2 c3", "a1a b2b c3c"), [], is_spread=False)
     assert not facts.survives_host
-    assert facts.summary == ["no host may be lost yet: the steward is still spreading chunks over the hosts"]
+    assert facts.summary == [
+        "the loss of a host cannot be tolerated yet: the steward is still spreading chunks over the hosts"
+    ]

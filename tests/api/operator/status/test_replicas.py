@@ -44,7 +44,7 @@ async def test_a_sample_without_chunks_of_a_stopped_disk_proves_nothing(monkeypa
         await w.cluster.apps.read_revision()
         await w.fill(3)
         await w.cluster.stop("chunk-4")
-        await w.shows("degraded", 8, "chunks may have too few replicas; the steward has not counted them yet")
+        await w.shows("degraded", 8, "chunks may have too few replicas; the steward has not scanned them yet")
 
 
 async def test_a_replica_on_its_way_is_missing_only_once_its_writer_has_reported_it(
@@ -81,7 +81,7 @@ async def test_a_bucket_with_one_copy_is_named_and_its_chunks_go_with_their_disk
     async with watched() as w:
         await w.cluster.put("/buckets/scratch", b'{"copies": 1}')
         await w.cluster.put("/buckets/scratch/objects/k", random_bytes(5000))
-        await w.shows("ok", 0, "buckets with one copy survive no loss: scratch\n")
+        await w.shows("ok", 0, "buckets with one copy do not survive the loss of a disk: scratch\n")
         await w.cluster.stop(w.files()[0].disk.name)
         output = await w.shows("degraded", 8, "1 chunk cannot be read until a disk that has it is back")
         assert "have no replica" not in output
@@ -110,7 +110,7 @@ async def test_the_steward_counts_the_crowded_chunks_beyond_the_sample(
 async def test_the_status_is_not_ok_during_a_search_or_after_an_incomplete_count():
     async with watched() as w:
         await w.commit(ReportRepair(RepairProgress(b"", "restoring", 0, 1000, made_bytes=9, left=5, left_bytes=90)))
-        await w.shows("degraded", 8, "the steward has not counted them yet", "5 (90 B) left, 9 B/s, about 10 seconds")
+        await w.shows("degraded", 8, "the steward has not scanned them yet", "5 (90 B) left, 9 B/s, about 10 seconds")
         await w.commit(ReportRepair(RepairProgress(b"", "counting", 0, 0, unanswered=("chunk-2",))))
         await w.shows("degraded", 0, "incomplete: chunk-2 did not answer in time")
 

@@ -77,9 +77,10 @@ async def _(monkeypatch: pytest.MonkeyPatch) -> None:
         await w.cluster.start("steward-1")
         skip_idle_time()
         await until(w.status, lambda shown: shown[0] == 0)
-        await w.shows("degraded", 0, f"{lost} is down; its replicas are made on other disks")
+        await w.shows("degraded", 0, f"{lost} is down; its replicas are being recreated on other disks")
         await w.commit(RemoveDisk(disk_id(int(lost[-1]))))
-        advice = f"{lost} is removed, but its host keeps its process", f"disk remove {lost}"  # it has no supervisor
+        # It has no supervisor.
+        advice = f"{lost} was removed, but its chunk daemon is still set up on its host", f"disk remove {lost}"
         assert (await w.shows("ok", 0, *advice)).count(lost) == len(advice)
 
 

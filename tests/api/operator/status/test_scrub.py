@@ -41,9 +41,9 @@ async def test_the_status_shows_the_real_periods_of_long_passes(monkeypatch):
     monkeypatch.setattr(members, "member_facts", lambda *given: replace(facts(*given), walk_s=9.0 * DAY_S))
     async with watched(0) as w:
         await w.commit(ReportRepair(await slow_count()))
-        _, shown = await until(lambda: w.status("--all"), lambda shown: "are counted" in shown[1])
+        _, shown = await until(lambda: w.status("--all"), lambda shown: "are scanned" in shown[1])
         assert "the metadata is verified every 9 days, not every 6 hours" in shown
-        assert "all replicas are counted every 5 days, because a count takes 6 hours" in shown
-        assert "counting the replicas of chunk-1 after a restart or a pause: 7 so far" in shown
+        assert "all replicas are scanned every 5 days, because a scan takes 6 hours" in shown
+        assert "scanning the replicas of chunk-1 after a restart or a pause: 7 so far" in shown
         found = await scrape(w.cluster)
     assert value(found, "trilith_repair_count_period_seconds") == 5 * DAY_S

@@ -49,6 +49,6 @@ def test_a_node_stays_stopped_in_order_while_its_extra_processes_complete_their_
 async def test_stalled_restarts_are_not_ok() -> None:
     async with watched() as w:
         w.cluster.apps.nodes.workers.phase = "waiting"
-        await w.shows("ok", 0, "earlier settings are still in use")
+        await w.shows("ok", 0, "the previous settings are still in use")
         w.cluster.apps.nodes.workers.restarts_stalled = True
         await w.shows("degraded", 0, "a change of settings is stalled", "trilith settings list")

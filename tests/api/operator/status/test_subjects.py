@@ -192,7 +192,7 @@ async def a_worker_of_the_steward_always_fails(_patch):
         assert value(found, "trilith_worker_error_timestamp_seconds", **worker) > 0
 
 
-@breaks("slices", "no steward works on 64 of 64 slices", "process restart steward-1")
+@breaks("slices", "no steward works on 64 of 64 partitions", "process restart steward-1")
 async def the_only_steward_knows_no_slices(patch):
     hold = StewardLease.hold
     patch.setattr(StewardLease, "hold", lambda lease, work, _share_workers: hold(lease, work))
@@ -231,7 +231,7 @@ async def a_disk_is_in_a_wrong_zone(patch):
         yield w
 
 
-@breaks("codings", "too few disks for 1 coded bucket", "disk add NEW_FOLDER")
+@breaks("codings", "too few disks for 1 bucket with erasure coding", "disk add NEW_FOLDER")
 async def a_coding_lacks_a_disk(_patch):
     async with watched() as w:
         await w.commit(SetScheme("default", Coded(2, 1)))
@@ -288,7 +288,7 @@ async def a_target_responds_but_takes_no_version(_patch):
         yield w
 
 
-@breaks("replication", "searching for existing versions; it does not advance", None)
+@breaks("replication", "searching for existing versions; it is making no progress", None)
 async def a_replication_stands_still_without_an_error(patch):
     patch.setattr(report, "STALLED_S", 0.0)
     async with two_sites() as (near, _), watching(near.cluster) as w:
@@ -302,7 +302,7 @@ async def a_webhook_is_down(_patch):
         yield w
 
 
-@breaks("feeds", "the bucket default refuses changes", "target list")
+@breaks("feeds", "the bucket default rejects writes", "target list")
 async def a_feed_is_full(_patch):
     async with dead_webhook(blocks=True, limits=Limits(disk_reserve_bytes=0, feed_bytes_max=1000)) as w:
         yield w
@@ -324,7 +324,7 @@ async def no_steward_takes_a_snapshot(patch):
         yield w
 
 
-@breaks("jobs", "0 keys done; it does not advance", "process restart steward-1", is_dated=True)
+@breaks("jobs", "0 keys done; it is making no progress", "process restart steward-1", is_dated=True)
 async def no_steward_restores(patch):
     patch.setattr(jobs, "STALLED_S", 0)
     async with watched(stewards=1) as w:
@@ -333,7 +333,9 @@ async def no_steward_restores(patch):
         yield w
 
 
-@breaks("inventory", "1 inventory report: 0 objects listed; the work does not advance", "process restart steward-1")
+@breaks(
+    "inventory", "1 inventory report: 0 objects listed; the work is making no progress", "process restart steward-1"
+)
 async def no_steward_makes_a_report(patch):
     patch.setattr(report, "STALLED_S", 0.0)
     async with watched(stewards=1) as w:
@@ -351,7 +353,7 @@ async def the_destination_of_an_inventory_is_gone(_patch):
         yield w
 
 
-@breaks("rewrites", "1 version left; it waits", "bucket show default")
+@breaks("rewrites", "1 version left; it is blocked", "bucket show default")
 async def the_steward_lacks_the_key_for_a_rewrite(_patch):
     async with watched(1, stewards=1) as w, watching(w.cluster, operator=False) as objects:
         assert (await objects.run("bucket", "set", "default", "--encrypt", "--existing"))[0] == 0
@@ -380,7 +382,7 @@ async def a_host_cannot_apply_a_setting(_patch):
                 yield w
 
 
-@breaks("edges", "the edge near is silent", "edge remove near", is_dated=True)
+@breaks("edges", "the edge near has stopped reporting", "edge remove near", is_dated=True)
 async def an_edge_falls_silent(patch):
     async with watched() as w:
         await send(w, "POST", "/edges", {"name": "near"})
@@ -411,12 +413,12 @@ async def a_scheduled_backup_fails(_patch):
         yield w
 
 
-@breaks("backups", "is not finished: busy", "backup add /mnt/b --full --keep 3", is_dated=True)
+@breaks("backups", "did not finish: busy", "backup add /mnt/b --full --keep 3", is_dated=True)
 async def old_runs_stay(_patch):
     async with watched() as w:
         await record_backup(w, BackupProgress(mended_files=2, damaged_runs=1), ended=True)
         await w.commit(SetBackupSchedule("/mnt/b", BackupSchedule(86400, 3)))
-        await w.shows("ok", 0, "has mended 2 damaged files", "1 earlier run incomplete")
+        await w.shows("ok", 0, "repaired 2 damaged files", "1 earlier run incomplete")
         await w.commit(NoteOldRuns("/mnt/b", "busy"))
         yield w
 
@@ -466,7 +468,7 @@ async def the_public_url_is_one_of_three_hosts(patch):
 async def a_host_lacks_the_password_for_the_directory(_patch):
     ldap = LdapConfig(urls=("ldaps://127.0.0.1",), bind_password_file="missing", policies={"cn=a": ("typo",)})
     async with watched(ldap=ldap) as w:
-        await w.shows("degraded", 0, "names the policy typo, which does not exist")
+        await w.shows("degraded", 0, "refers to the policy typo, which does not exist")
         yield w
 
 
@@ -486,7 +488,7 @@ async def a_takeover_has_left_objects_out(_patch):
         yield w
 
 
-@breaks("pause", "none is freed during the pause", "resume")
+@breaks("pause", "none is freed while the cluster is paused", "resume")
 async def a_restored_cluster_fills_its_disks(patch):
     patch.setattr("api.core.data.nodes.NodeState.nearly_full", True)
     async with watched(restored=True) as w:
@@ -514,7 +516,7 @@ async def a_restored_cluster_has_undelivered_events(patch):
         yield w
 
 
-@breaks("speed", "the processors of this host are busy: an API process waits for them 60 %", None, "advice")
+@breaks("speed", "the processors of this host are busy: an API process waits for a CPU 60 %", None, "advice")
 async def the_processors_are_busy(_patch):
     async with watched() as w:
         w.cluster.apps.nodes.workers.pressure = Pressure(running=0.2, waiting=0.6)

@@ -124,7 +124,9 @@ async def test_chunks_with_two_replicas_on_one_host_are_named_with_the_remedy(
         capsys.readouterr()
         print_report(report, "/srv/t")
         named, remedy, *_, summary = capsys.readouterr().out.splitlines()
-        assert named.endswith(f"{chunk} has 3 of 3 replicas: one host holds those on {first.name}, {second.name}")
+        assert named.endswith(
+            f"{chunk} has 3 of 3 replicas: the same host stores the replicas on {first.name}, {second.name}"
+        )
         assert f" disk set {second.name} --zone {first.zone} --dir /srv/t`" in remedy
         assert summary.startswith("1 chunk: 1 with several replicas on one host or drive; 1 object ")
 
@@ -192,7 +194,7 @@ async def test_a_surplus_replica_is_no_orphan(o: LocalOperations) -> None:
 def test_a_report_says_if_it_has_left_out_the_orphans():
     lines = [*describe_report(Report(orphans_compared=False), "data")]
     assert [line for line in lines if line not in describe_report(Report(), "data")] == [
-        "not searched for: orphans, because the steward has just made or moved replicas, or is paused"
+        "the search for orphans was skipped, because the steward has just created or moved replicas, or is paused"
     ]
 
 
@@ -462,27 +464,27 @@ def test_each_difference_is_printed_in_a_line(capsys: pytest.CaptureFixture[str]
         objects_affected=3,
         counters=counters,
         silent=["chunk-4"],
-        unchecked=["orphans of chunk-4: gone"],
+        unchecked=["orphaned replicas on chunk-4: gone"],
         beyond=3,
     )
     print_report(report, "data")
     out, err = capsys.readouterr()
     assert out.splitlines() == [
-        "b/k\\n version null: chunk aa has 2 references, and a row that counts 1; "
+        "b/k\\n version null: chunk aa has 2 references, but a stored reference count of 1; "
         "chunk cc has 1 of 3 replicas: missing on chunk-1, corrupt on chunk-2; chunk dd; 2 more chunks",
-        "b/u upload 1f: chunk aa has 2 references, and a row that counts 1",
+        "b/u upload 1f: chunk aa has 2 references, but a stored reference count of 1",
         "b/v version null: chunk ff has 0 of 2 replicas, but can be read: corrupt on chunk-1, chunk-2",
-        "chunk bb has 0 references, and a row that counts 3",
-        "bucket b: the usage counts 2 objects with 9 bytes; there are 2 with 10",
-        "owner ann: the usage counts 1 object with 5 bytes; there are 0 with 0",
+        "chunk bb has 0 references, but a stored reference count of 3",
+        "bucket b: the usage counter shows 2 objects with 9 bytes; there are 2 with 10",
+        "owner ann: the usage counter shows 1 object with 5 bytes; there are 0 with 0",
         "the row MEMBER 47 is missing",
-        "no stored bytes were read; --read verifies them",
+        "the stored bytes were not verified; use --read to verify them",
         "9 chunks: 5 with too few replicas, 2 with wrong reference counts, 2 wrong usage counters, "
-        "1 wrong row of users and policies; "
+        "1 inconsistent user or policy record; "
         "3 objects and uploads are affected",
     ]
     assert err.splitlines() == [
         "chunk-4 did not respond: what it has is unknown",
-        "not compared: orphans of chunk-4: gone",
-        "not examined: 3 more chunks with too few replicas, which --repair restores",
+        "not compared: orphaned replicas on chunk-4: gone",
+        "not examined: 3 more chunks with too few replicas; --repair repairs them too",
     ]

@@ -76,7 +76,7 @@ async def test_a_check_that_is_interrupted_again_and_again_finds_each_difference
         (first, ("n1",), ()),
         (last, (), ("n2",)),
     ]
-    assert any("interrupted check that began" in line for line in describe_report(report, ""))
+    assert any("interrupted check that started" in line for line in describe_report(report, ""))
     assert (await run_check(o, tmp_path)).continued_ms == 0
 
 
@@ -142,7 +142,7 @@ async def test_a_failed_disk_that_serves_an_only_copy_is_a_difference(o, known_t
     assert (report.failed, report.endangered_ids) == ({"n1": "a write: I/O error"}, [chunk])
     first, second, *_, summary = describe_report(report, "")
     assert first.startswith("bucket/only ")
-    assert first.endswith("can be read only with a failed disk")
+    assert first.endswith("can be read only from a failed disk")
     assert second == "the disk of n1 has failed: a write: I/O error"
     assert summary.startswith("2 chunks: 1 readable only from failed disks, 1 with too few replicas, 1 failed disk;")
 

@@ -83,8 +83,8 @@ async def test_replicas_of_a_stopped_or_older_daemon_are_counted_as_unread(
         assert not report.complete
         assert report.read.replicas == 2
         assert report.read.unread == [
-            Unread("n1", "it did not respond", 2),
-            Unread("n2", "it runs an earlier release, which cannot verify on request; upgrade its host", 2),
+            Unread("n1", "the chunk daemon did not respond", 2),
+            Unread("n2", "the chunk daemon runs an older release, which cannot verify on request; upgrade its host", 2),
         ]
 
 

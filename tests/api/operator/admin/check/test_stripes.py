@@ -56,7 +56,7 @@ async def test_reading_finds_corrupt_fragments_and_their_valid_blocks_count(tmp_
         stripe = await c.put("k")
         await c.put("other")
         assert printed(await read_and_compare(c.o), capsys).endswith(
-            "none corrupt; decoded 2 stripes: none wrong\n2 chunks: no differences\n"
+            "none corrupt; decoded 2 stripes: none inconsistent\n2 chunks: no differences\n"
         )
         for index in range(3):
             c.flip(stripe, index, index * BLOCK_BYTES)
@@ -76,7 +76,7 @@ async def test_reading_finds_parity_that_was_computed_wrongly(tmp_path, monkeypa
         report = await read_and_compare(c.o)
         assert not report.equal
         assert "bucket/k version null" in printed(report, capsys)
-        assert "has fragments that disagree" in printed(report, capsys)
+        assert "has inconsistent fragments" in printed(report, capsys)
 
 
 @pytest.mark.exhaustive

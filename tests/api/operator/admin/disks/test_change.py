@@ -19,7 +19,7 @@ async def test_a_disk_that_is_needed_is_emptied_only_by_force(tmp_path):
             before = await disks_of(o)
             plan = await planning(admin, "n1")
             assert (plan.risk.refusal_code, plan.moved) == ("CannotDrain", Movement(1, size))
-            with pytest.raises(Refused, match=r"has 3 copies of each\. Add a disk first, or use --force"):
+            with pytest.raises(Refused, match=r"needs 3 copies of each chunk\. Add a disk first, or use --force"):
                 await apply_change(admin, plan)
             assert await disks_of(o) == before
             await apply_change(admin, plan, force=True)
@@ -35,12 +35,12 @@ async def test_a_warning_stops_no_change_and_a_capacity_needs_the_daemon(tmp_pat
         assert "fewer than 3 zones" in plan.warnings[-1]
         await apply_change(admin, plan)
         assert (await disks_of(o))[0].zone == "b"
-        with pytest.raises(Refused, match="a capacity is at least"):
+        with pytest.raises(Refused, match="the capacity must be at least"):
             await plan_change(admin, "n1", capacity=1)
         await apply_change(admin, await plan_change(admin, "n1", capacity=2**40))
         assert (await disks_of(o))[0].capacity == 2**40
         plan = await plan_change(admin, "n1", capacity=0, weight=7)
         await stop_daemon(o, 0)
-        with pytest.raises(Unavailable, match="stores its capacity on its disk"):
+        with pytest.raises(Unavailable, match="because its chunk daemon does not respond"):
             await apply_change(admin, plan)
         assert (await disks_of(o))[0].weight != 7

@@ -51,7 +51,7 @@ async def test_a_change_is_refused_after_which_the_disks_do_not_carry_a_coding(t
         assert (await plan_change(admin_of(o), second.node, zone=first.zone)).risk.refusal_code == "CodingNotCarried"
         await c.put("k")
         await c.commit(SetScheme("bucket", Replicated(3)))
-        assert "await their rewrite" in await why_needed(admin_of(o), second, 0)
+        assert "are waiting to be rewritten" in await why_needed(admin_of(o), second, 0)
 
 
 async def test_a_lost_disk_is_removed_unless_a_stripe_needs_its_fragment(tmp_path):

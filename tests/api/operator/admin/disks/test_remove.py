@@ -33,7 +33,7 @@ async def test_a_node_that_serves_is_drained_first(tmp_path: Path) -> None:
         with pytest.raises(Refused, match=r"has 1 chunk. `trilith disk drain n1`") as raised:
             await apply_removal(admin_of(o), made)
         assert raised.value.code == "NotDrained"
-        assert "must be drained first; 0 of them are on no other disk" in made.describe()
+        assert "must be drained first; 0 of them are not on any other disk" in made.describe()
         await admin_of(o).meta.commit(ChangeDisk(made.disk.disk_id, state="draining"))
         with pytest.raises(Refused, match="It is being drained, and `trilith disk list` shows"):
             await apply_removal(admin_of(o), await removal(o))
@@ -45,7 +45,7 @@ async def test_a_lost_node_is_removed_unless_it_has_the_last_replica(tmp_path: P
         (chunk,) = rows(o)
         await stop_daemon(o, 0)
         (made := await removal(o)).refuse_risk()
-        assert "until a disk is added: 2 other disks take chunks" in made.warnings[0]
+        assert "until a disk is added: only 2 other disks accept new chunks" in made.warnings[0]
         await leave_on(o, 0, chunk)
         made = await removal(o)
         with pytest.raises(Refused, match="1 object or upload has chunks whose last good replica is on n1") as raised:
@@ -64,7 +64,7 @@ async def test_a_disk_returns_if_an_upload_ended_while_it_was_removed(tmp_path: 
             await leave_on(o, 0, *rows(o))
 
         o.meta.before = once(RemoveDisk, end_upload)
-        with pytest.raises(Refused, match="an upload ended meanwhile"):
+        with pytest.raises(Refused, match="an upload finished during the removal"):
             await apply_removal(admin_of(o), without_risk(made))
         assert (await disks_of(o))[0].state == "draining"
 
@@ -76,17 +76,17 @@ async def test_an_interrupted_removal_is_completed(tmp_path: Path) -> None:
         await stored(o, "late")
         (chunk,) = rows(o)
         await o.meta.commit(RemoveDisk(first), deadline=trio.current_time() + 5)
-        assert (await removal(o)).describe() == "n1 was removed before"
+        assert (await removal(o)).describe() == "n1 has already been removed"
         elsewhere = Admin(msgspec.structs.replace(config, chunkd=()), o.meta, o.disks.nodes)
         assert (await plan_removal(elsewhere, "n1")).disk is None
-        with pytest.raises(Refused, match="no disk in use is called n9"):
+        with pytest.raises(Refused, match="no disk in use is named n9"):
             await plan_removal(admin_of(o), "n9")
         await apply_removal(admin_of(o), await removal(o))
         assert [disk.state for disk in await disks_of(o)] == ["removed", "active", "active"]
         await o.meta.commit(RemoveDisk(first, restore=True), deadline=trio.current_time() + 5)
         await leave_on(o, 0, chunk)
         await o.meta.commit(RemoveDisk(first), deadline=trio.current_time() + 5)
-        with pytest.raises(Refused, match="whose chunks are on n1 alone"):
+        with pytest.raises(Refused, match="its chunks are only on n1"):
             await apply_removal(admin_of(o), await removal(o))
         assert [disk.state for disk in await disks_of(o)] == ["draining", "active", "active"]
 
@@ -123,8 +123,10 @@ async def test_a_plan_counts_the_replicas_that_move(tmp_path: Path) -> None:
 async def test_an_empty_node_is_not_removed_while_its_copies_are_needed(tmp_path: Path) -> None:
     async with running_operations(tmp_path) as o:
         made = await removal(o)
-        assert "no chunks left, but 2 other disks take chunks" in made.describe()
-        with pytest.raises(Refused, match="n1 is needed: 2 other disks take chunks, and bucket bucket has 3 copies"):
+        assert "no chunks left, but only 2 other disks accept new chunks" in made.describe()
+        with pytest.raises(
+            Refused, match="n1 is still needed: only 2 other disks accept new chunks, but bucket bucket needs 3 copies"
+        ):
             await apply_removal(admin_of(o), made)
         drain = ChangeDisk(o.disks.clients[0].disk_id, state="draining")
         await o.meta.commit(drain, deadline=trio.current_time() + 5)
@@ -142,7 +144,10 @@ async def test_a_node_is_needed_while_too_few_others_work(tmp_path: Path) -> Non
         await stop_daemon(o, 3)
         assert await why("n1") is None
         await stop_daemon(o, 2)
-        assert await why("n1") == "a write to bucket bucket needs 2 disks, and 1 other works: n3, n4 take no chunks"
+        assert (
+            await why("n1")
+            == "a write to bucket bucket needs 2 disks, and 1 other works: n3, n4 cannot store new chunks"
+        )
         assert await why("n3") is None
 
 
@@ -155,10 +160,13 @@ async def test_a_node_is_needed_as_the_third_zone_or_as_the_second_that_works(tm
 
         await o.disks.nodes.wait_answered()
         assert await why("n3") == ""
-        assert "no other disk of zone c takes chunks" in await why("n5")
+        assert "no other disk in zone c accepts new chunks" in await why("n5")
         await stop_daemon(o, 3)
         await stop_daemon(o, 4)
-        assert await why("n3") == "a write to bucket bucket needs disks in more than one zone: n4, n5 take no chunks"
+        assert (
+            await why("n3")
+            == "a write to bucket bucket needs disks in more than one zone: n4, n5 cannot store new chunks"
+        )
 
 
 async def test_a_disk_returns_if_an_upload_that_ended_meanwhile_has_no_other_second_zone(tmp_path: Path) -> None:
@@ -168,6 +176,6 @@ async def test_a_disk_returns_if_an_upload_that_ended_meanwhile_has_no_other_sec
         await o.disks.nodes.wait_answered("n3")
         made = await removal(o, 2)
         o.meta.before = once(RemoveDisk, lambda: stored(o, "late"))
-        with pytest.raises(Refused, match="an upload ended meanwhile"):
+        with pytest.raises(Refused, match="an upload finished during the removal"):
             await apply_removal(admin_of(o), without_risk(made))
         assert {disk.node for disk in await disks_of(o) if disk.state == "draining"} == {"n3"}

@@ -61,7 +61,7 @@ async def test_an_interrupted_replacement_is_completed(tmp_path: Path) -> None:
         await apply_replacement(admin_of(o), Replacement("n1", old, None, Report(), ()), NEW, lose_chunks=True)
         replaced = removed_disks(await space_of(o), "n1", old.disk_id)
         assert replaced == [old.disk_id]
-        with pytest.raises(Refused, match="counts again"):
+        with pytest.raises(Refused, match="is registered again"):
             await complete_replacement(admin_of(o), o.disks.config.chunkd[0])
 
 
@@ -71,7 +71,7 @@ async def test_a_replacement_is_refused_for_a_disk_in_use_and_for_the_last_repli
         admin, node, before = admin_of(o), o.disks.config.chunkd[0], await disks_of(o)
         await o.disks.nodes.wait_answered()
         plan = await plan_replacement(admin, node)
-        with pytest.raises(Refused, match="n1 runs on its disk"):
+        with pytest.raises(Refused, match="n1 is still using its registered disk"):
             await apply_replacement(admin, plan, plan.found)
         await stop_daemon(o, 0)
         plan = await plan_replacement(admin, node)

@@ -70,7 +70,7 @@ def test_a_host_cannot_leave_if_zones_copies_or_members_would_be_too_few() -> No
         plan("10.0.0.2", members(1, 2, 3), [*three, replace(fourth, zone="rack-1")])
     with pytest.raises(Refused, match="only 2 hosts"):
         plan("10.0.0.2", members(1, 2, 3), [*three, replace(fourth, state="draining")])
-    with pytest.raises(Refused, match="a bucket has 4 copies"):
+    with pytest.raises(Refused, match="a bucket needs 4 copies"):
         plan("10.0.0.2", members(1, 2, 3), disks(4), copies=4)
     with pytest.raises(Refused, match="only 2 members"):
         plan("10.0.0.2", members(1, 2, 3), disks(4), down=(4,))
@@ -85,7 +85,7 @@ def test_a_host_whose_disks_are_removed_is_still_found() -> None:
 @pytest.mark.parametrize("name", ["10.0.0.9", "", "rack-1"])
 def test_a_name_must_mean_one_host(name: str) -> None:
     *three, fourth = disks(4)
-    with pytest.raises(Refused, match=r"no host is called .*; there are: 10\.0\.0\.1, "):
+    with pytest.raises(Refused, match=r"there is no host named .*; the hosts are: 10\.0\.0\.1, "):
         plan(name, members(1, 2, 3), [*three, replace(fourth, zone="rack-1")])
 
 
@@ -97,7 +97,7 @@ def test_a_host_that_has_only_keys_can_be_removed(node: str, host: str) -> None:
 
 @pytest.mark.parametrize(("node", "host"), [("chunk-2", "second.example"), ("meta-2", "meta-2")])
 def test_the_keys_of_a_disk_or_a_member_are_not_withdrawn_under_another_name(node: str, host: str) -> None:
-    with pytest.raises(Refused, match="no host is called"):
+    with pytest.raises(Refused, match="there is no host named"):
         plan(host, members(1, 2, 3), disks(4), keys=[(node, host)])
 
 

@@ -35,5 +35,5 @@ async def test_a_lost_host_with_a_last_replica_leaves_only_if_the_loss_is_accept
             await apply_host_removal(admin, plan, hand_over, steps.append)
         assert (await disks_of(o), steps) == (before, [])
         await apply_host_removal(admin, plan, hand_over, steps.append, lose_chunks=True)
-        assert steps == [f"meta-{number}", f"{before[number].node} is removed"]
+        assert steps == [f"meta-{number}", f"{before[number].node} was removed"]
         assert (await disks_of(o))[number].state == "removed"
