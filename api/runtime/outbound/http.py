@@ -132,7 +132,7 @@ async def _read(response: "httpx2.Response") -> bytes:
             if len(body) > RESPONSE_BYTES_MAX:
                 reading.cancel()  # `break` would not close the inner generators of httpx2
     if reading.cancel_called:
-        raise OSError(f"the response has more than the allowed {RESPONSE_BYTES_MAX} bytes")
+        raise OSError(f"the response has more than {RESPONSE_BYTES_MAX} bytes")
     return bytes(body)
 
 

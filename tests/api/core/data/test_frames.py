@@ -63,7 +63,7 @@ def test_a_compressor_that_changes_a_byte_is_caught(monkeypatch):
             return real.compress(bytes(frame[:-1]) + b"\xff")
 
     monkeypatch.setattr(module.zstandard, "ZstdCompressor", lambda *_, **__: Faulty())
-    with pytest.raises(Corrupt, match="differs"):
+    with pytest.raises(Corrupt, match="does not decompress to its original content"):
         compressed(LOGS)
 
 

@@ -19,7 +19,7 @@ async def test_a_request_has_one_place_until_its_response_begins(monkeypatch, au
 
     for ticket in served * 2:
         await take(ticket)
-    with pytest.raises(Unavailable, match="4 listings"):
+    with pytest.raises(Unavailable, match="4 concurrent listings"):
         await take(late)
     served[0].leave_large_place()
     await take(served[0])  # as a zip file does, which lists while it is sent
