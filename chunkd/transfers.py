@@ -295,16 +295,18 @@ class Transfers:
 
     @contextmanager
     def _buffer(self, *, is_direct: bool = False) -> Iterator[memoryview]:
-        """The buffer of a transfer: a large one from a pool, or a small one if the budget allows no more of those.
+        """Yield a buffer for a transfer: a large buffer from the pool, or a small one if the memory budget allows no
+        more large ones.
 
-        A write that `is_direct` takes half the time from huge pages, because it has few segments then (measured).
+        If `is_direct`, the buffer uses huge pages. A direct write from huge pages takes half the time, because it has
+        fewer segments (measured).
         """
         if not self._large_left:
             yield piece_buffer(max(messages.EAGER_BYTES_MAX, messages.CALL_BYTES_MAX))
             return
         buffer = self._buffers.pop() if self._buffers else piece_buffer(self._large_bytes)
         if is_direct and isinstance(buffer.obj, mmap.mmap):
-            with suppress(OSError):  # a kernel without huge pages
+            with suppress(OSError):  # fails on a kernel without huge pages
                 buffer.obj.madvise(_MADV_HUGEPAGE)
         self._large_left -= 1
         try:
@@ -316,4 +318,4 @@ class Transfers:
 
 def _check_small(size: int) -> None:
     if size > messages.CALL_BYTES_MAX:
-        raise Refused("BadRequest", f"a call has at most {messages.CALL_BYTES_MAX} bytes of a chunk, not {size}")
+        raise Refused("BadRequest", f"a call may carry at most {messages.CALL_BYTES_MAX} bytes of a chunk, not {size}")

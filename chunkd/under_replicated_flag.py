@@ -1,8 +1,8 @@
-"""Keeps the file `short` on a disk while its daemon has reports of chunks with too few replicas, or has lost some.
+"""Keeps the flag file `short` on a disk while its daemon holds reports of under-replicated chunks, or has lost some.
 
-Reports are in memory only. A daemon that finds a file which it has not written itself counts them as lost, so the
-status is degraded until the steward has counted all chunks. That file is from before the daemon's start, or from a
-writer that has stopped while the daemon did not respond (`cluster.lost_reports`).
+The reports are only in memory. A daemon that finds a flag file which it did not write itself assumes that reports were
+lost, so the status is degraded until the steward has completed a replica scan. Such a file dates from before the
+daemon's start, or comes from a writer that stopped while the daemon did not respond (`cluster.lost_reports`).
 """
 
 from contextlib import suppress
@@ -19,7 +19,10 @@ from cluster.lost_reports import SHORT_NAME
 
 
 class ShortFlag:
-    """Writes in the background, so that a daemon whose drive hangs or is full still takes reports."""
+    """Maintains the flag file that shows that under-replicated chunks were reported.
+
+    The file is written in the background, so that a daemon whose drive hangs or is full still accepts reports.
+    """
 
     def __init__(self, short: ShortChunks, directory: Path, health: Health, threads: Threads) -> None:
         self._short = short
@@ -35,26 +38,28 @@ class ShortFlag:
         short.add((), dropped=self._known is not None)
 
     def note_change(self, *, of_folder: bool = False) -> None:
-        """The reports have changed, or the disk's folder has."""
+        """Schedule an update of the flag file, because the reports have changed or, with `of_folder`, the disk's folder
+        has."""
         self._may_be_foreign |= of_folder
         self._changed.set()
 
     def has_folder_changed(self) -> bool:
-        """Whether a file was made in the disk's folder since the last call. This blocks, but wakes no drive."""
+        """Return whether the disk's folder was modified since the last call. Blocks, but does not wake a sleeping
+        drive."""
         before = self._folder_ns
         with suppress(OSError):
             self._folder_ns = self._layout.root.stat().st_mtime_ns
         return before != self._folder_ns
 
     async def run(self) -> None:
-        """Save after each change, until cancelled."""
+        """Update the flag file after each change, until cancelled."""
         while True:
             await self._changed.wait()
             self._changed = trio.Event()
             await self.save()
 
     async def save(self) -> None:
-        """Create or remove the file, if that is due and the disk takes writes."""
+        """Create or remove the flag file if it does not match the reports, provided that the disk accepts writes."""
         async with self._saving:
             if self._may_be_foreign or self._is_due:
                 self._may_be_foreign = False
@@ -84,7 +89,8 @@ class ShortFlag:
                 self._known = self._version()
             elif self._version() in (None, self._known):
                 with suppress(FileNotFoundError):
-                    disk.unlink(self._file)  # no sync: if the file returns, it only costs a count
+                    # No sync needed: if the file reappears, it only causes an extra replica scan.
+                    disk.unlink(self._file)
                 self._known = None
         except OSError as error:
             self._health.classify_error(error, f"writing {self._file}")

@@ -1,4 +1,5 @@
-"""The background work of a chunk daemon on its store: trash, compaction and tables. The scrub is `chunkd.verifier`."""
+"""The background maintenance of a chunk daemon's store: trash, compaction and tables. The scrub is in
+`chunkd.verifier`."""
 
 from collections.abc import Callable
 
@@ -10,20 +11,20 @@ from cluster.errors import Unavailable
 from cluster.log import get_logger
 
 UPKEEP_S = 60.0
-"""Interval of emptying the trash and of the look at packs and folders."""
+"""How often the daemon empties the trash and checks its packs and folders for changes."""
 
 GATHER_S = 0.2
-"""Compaction waits this long after a deletion, so that it does not copy what the next call deletes."""
+"""Compaction waits this long after a deletion, so that it does not copy records that the next call will delete."""
 
 GRACE_S = 600.0
-"""After a start, a disk with a trash and with room erases nothing for this time. It may be an old copy whose
-metadata still needs deleted chunks (`chunkd.store.undelete`)."""
+"""For this long after startup, a disk that has a trash and enough free space erases nothing. The disk may be part of an
+old copy of a cluster whose metadata still needs deleted chunks (`chunkd.store.undelete`)."""
 
 _log = get_logger("chunkd")
 
 
 class Upkeep:
-    """The upkeep of one store. `close_sources` closes the idle connections to other daemons."""
+    """Runs the background maintenance of one store. `close_sources` closes the idle connections to other daemons."""
 
     def __init__(self, store: Store, threads: Threads, close_sources: Callable[[], None]) -> None:
         self._close_sources = close_sources
@@ -35,7 +36,7 @@ class Upkeep:
         self._grace_until = trio.current_time() + min(GRACE_S, store.packs.table.trash_s)
 
     async def run(self) -> None:
-        """Work until cancelled."""
+        """Run the maintenance tasks until cancelled."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._compact_forever)
             while True:
@@ -45,7 +46,8 @@ class Upkeep:
                 await self._update_tables()
 
     async def _pause(self) -> None:
-        """Wait for the next turn. A drive that sleeps gets none, unless it needs room or has a table to save."""
+        """Wait until the next maintenance round. A sleeping drive is skipped, unless it is low on space or has a pack
+        table to save."""
         while True:
             with trio.move_on_after(UPKEEP_S):
                 await self._became_low.wait()
@@ -55,13 +57,16 @@ class Upkeep:
                 return
 
     def note_space(self, *, is_low: bool) -> None:
-        """Work at once when the disk becomes nearly full, because it does not report `full` while it has a trash."""
+        """Record whether the disk is nearly full, and start maintenance immediately when it becomes so.
+
+        This is urgent because the disk does not report `full` while its trash has files.
+        """
         if is_low and not self._is_low:
             self._became_low.set()
         self._is_low = is_low
 
     def wake_compaction(self) -> None:
-        """Records may have expired."""
+        """Wake the compaction task, because records may have expired."""
         self._woken.set()
 
     async def _may_erase(self) -> bool:

@@ -1,11 +1,12 @@
-"""Verifies the replicas of a disk beside the work for clients: for the scrub, after reads, and on request.
+"""Verifies the replicas of a disk alongside client work: for the scrub, after reads, and on request.
 
 Rules:
-* All three run in turns of the disk's budget (`chunkd.budget`).
-* After a start, the headers of chunk files are compared with the files' sizes, which finds those that are cut short.
+* All three kinds of verification run in time slices (turns) of the disk's budget (`chunkd.budget`).
+* After startup, the headers of chunk files are compared with the files' sizes, which finds truncated files.
 * A corrupt replica goes to quarantine, where the steward finds it and has it replaced.
-* Reads cause one verification of a replica in `REMEMBERED_S`, and `limits.verified_after_read_max` verifications in
-  all. Additional replicas are left to the scrub. A restart forgets which replicas were verified.
+* Within `REMEMBERED_S`, reads cause at most one verification of each replica, and at most
+  `limits.verified_after_read_max` verifications in total. Additional replicas are left to the scrub. A restart forgets
+  which replicas were verified.
 """
 
 import random
@@ -28,23 +29,25 @@ from cluster.log import get_logger
 from cluster.memory import memory_budget
 
 REST_AFTER_READ = 9.0
-"""The rest after a turn for replicas that were read, in multiples of its duration. The budget does not see
-clients that read from the page cache."""
+"""The pause after each time slice that verifies recently read replicas, as a multiple of the slice's duration. It is
+needed because the disk budget is not aware of clients that read from the page cache."""
 
 REMEMBERED_S = 86_400.0
-"""One day."""
+"""After a read has caused a replica to be verified, more reads do not cause another verification for this long (one
+day)."""
 
 BATCH = 1000
-"""The most replicas in a turn after reads."""
+"""Maximum number of recently read replicas that are verified in one time slice."""
 
 MEASURED_S = 10.0
-"""The time of all turns that look for cut files after a start. The scrub finds those among the other files."""
+"""Total disk time spent searching for truncated files after startup. The scrub covers the files that this search does
+not reach."""
 
 _log = get_logger("chunkd")
 
 
 class Verifier:
-    """All routine verification of one disk. `scrub` is None until `run` has read its position."""
+    """Runs all routine verification of one disk. `scrub` is None until `run` has read the saved scrub position."""
 
     def __init__(self, store: Store, directory: Path, config: Config, threads: Threads) -> None:
         self.scrub: Scrub | None = None
@@ -55,8 +58,9 @@ class Verifier:
         self._threads = threads
         self._counts = VerifierStatus()
         self._queue: deque[Name] = deque()
-        self._waiting: set[Name] = set()  # the queue and the present turn, without chunks that were deleted since
-        self._verified_at: OrderedDict[Name, float] = OrderedDict()  # after reads, oldest first
+        self._waiting: set[Name] = set()  # queued or being verified, minus the chunks deleted since
+        # When each replica was verified after a read, oldest first.
+        self._verified_at: OrderedDict[Name, float] = OrderedDict()
         self._queued = trio.Event()
 
     async def run(self) -> None:
@@ -67,7 +71,7 @@ class Verifier:
             nursery.start_soon(self._verify_read_forever)
 
     def status(self) -> VerifierStatus:
-        """The counts since the start."""
+        """Return the verification statistics since the daemon started."""
         self._counts.waiting = len(self._waiting)
         if self.scrub is not None:
             self._counts.scrub_per_s = self.scrub.pace.per_s
@@ -75,11 +79,13 @@ class Verifier:
         return self._counts
 
     async def verify(self, names: Sequence[Name]) -> list[Verdict]:
-        """Verify replicas for one turn, and return the verdicts of the first ones: at least one. Raises Unavailable."""
+        """Verify replicas for one time slice, and return the verdicts for a prefix of `names`, which has at least one
+        replica. Raises Unavailable."""
         return (await self._threads.in_turn(self._verify_some, names))[0]
 
     def note_read(self, names: Iterable[Name]) -> None:
-        """Clients have read these chunks, from any disk. Queue the replicas that are due."""
+        """Queue for verification the chunks that clients have read, from any disk, unless they were verified
+        recently."""
         old = trio.current_time() - REMEMBERED_S
         while next(iter(self._verified_at.values()), old + 1) <= old:
             self._verified_at.popitem(last=False)
@@ -94,7 +100,7 @@ class Verifier:
             self._queued.set()
 
     def note_deleted(self, names: Iterable[Name]) -> None:
-        """These replicas are being deleted, so they must not be reported as missing."""
+        """Record that these replicas are being deleted, so that they are not reported as missing."""
         self._waiting.difference_update(names)
 
     async def _scrub_forever(self) -> None:
@@ -102,7 +108,8 @@ class Verifier:
         wait_s = min(IDLE_S, self._scrub_s / 4)
         while True:
             await trio.sleep(wait_s)
-            if wait_s and self._threads.budget.is_asleep and scrub.postpone():  # a scrub that catches up has no wait
+            # `wait_s` is 0 while the scrub catches up; it is then not postponed.
+            if wait_s and self._threads.budget.is_asleep and scrub.postpone():
                 wait_s = min(IDLE_S, self._scrub_s / 100)
                 continue
             try:
@@ -112,7 +119,7 @@ class Verifier:
                 wait_s = IDLE_S
 
     async def _find_cut_files(self) -> None:
-        while self._store.is_loading:  # noqa: ASYNC110 - a thread loads, and has no event
+        while self._store.is_loading:  # noqa: ASYNC110 - loading runs in a thread, which has no event to wait on
             await trio.sleep(1)
         names, left_s = self._files(), MEASURED_S if self._store.count > self._store.packs.table.count else 0
         try:
@@ -134,7 +141,7 @@ class Verifier:
                     await trio.sleep(IDLE_S)
 
     async def _verify_read(self) -> float:
-        """Verify the first replicas of the queue, and return the duration of the turn. Raises Unavailable."""
+        """Verify queued replicas for one time slice, and return its duration. Raises Unavailable."""
         names = [*islice(self._queue, BATCH)]
         verdicts, took_s = await self._threads.in_turn(self._verify_some, names)
         for verdict in verdicts:
@@ -147,10 +154,11 @@ class Verifier:
             self._waiting.discard(name)
         return took_s
 
-    # ---- in the thread of a turn
+    # ---- methods that run in the background thread
 
     def _files(self) -> Iterator[Name]:
-        """All chunk files. Each start takes the folders in another order."""
+        """Yield the names of all chunk files, visiting the folders in random order so that each start covers different
+        files."""
         for space, first in product(self._store.spaces(), random.sample(range(256), 256)):
             after = bytes([first])
             while ids := self._store.file_page(space, after, BATCH, first):
@@ -158,7 +166,8 @@ class Verifier:
                 after = ids[-1]
 
     def _measure_some(self, names: Iterator[Name]) -> float | None:
-        """The duration of one turn; None after the last file."""
+        """Check files for truncation or header damage for one time slice. Return its duration, or None after the last
+        file."""
         began = time.monotonic()
         for name in names:
             if self._store.is_file_suspect(name):
@@ -168,7 +177,7 @@ class Verifier:
         return None
 
     def _verify_some(self, names: Sequence[Name]) -> tuple[list[Verdict], float]:
-        """The verdicts of one turn, and its duration."""
+        """Verify replicas until one time slice has passed, and return their verdicts and the elapsed time."""
         began = time.monotonic()
         verdicts: list[Verdict] = []
         for name in names:
@@ -178,16 +187,18 @@ class Verifier:
         return verdicts, time.monotonic() - began
 
     def _verify(self, name: Name) -> Verdict:
-        """Raises Unavailable (Loading, Overloaded)."""
+        """Verify one replica, update the statistics, and return the verdict. Raises Unavailable (Loading,
+        Overloaded)."""
         errors = self._store.health.errors
         try:
             verdict = self._store.report(name)
         except Unavailable as error:
             if error.code in ("Loading", "Overloaded"):
                 raise
-            verdict = "bad"  # the disk could not move it to quarantine
+            verdict = "bad"  # the replica is corrupt, but could not be moved to quarantine
         self._counts.verified += verdict != "missing"
-        if verdict == "bad" and self._store.health.errors > errors:  # otherwise it was in quarantine already
+        # An unchanged error count means that the replica was already quarantined.
+        if verdict == "bad" and self._store.health.errors > errors:
             self._counts.corrupt += 1
             _log.warning("corruption_found", chunk=name[1].hex(), space=name[0])
         return verdict

@@ -1,6 +1,7 @@
-"""`python -P -m api.steward --config FILE --node NAME`: one steward, which does the background work.
+"""Runs one steward, which does the background work: `python -P -m api.steward --config FILE --node NAME`.
 
-Exit codes are those of `cluster.exit_codes.RoleExit`. If several stewards run, only one works at a time.
+The exit codes are defined in `cluster.exit_codes.RoleExit`. If several stewards run, only one holds the lease at a
+time.
 """
 
 import argparse
@@ -20,8 +21,10 @@ from cluster.process import start_role
 
 
 def main() -> RoleExit:
-    """Run the steward named on the command line; returns the exit code."""
-    parser = argparse.ArgumentParser(prog="python -P -m api.steward", description="One steward of a Trilith cluster.")
+    """Run the steward named on the command line, and return the exit code."""
+    parser = argparse.ArgumentParser(
+        prog="python -P -m api.steward", description="Run one steward (background worker process) of a Trilith cluster."
+    )
     arguments = start_role("steward", parser)
     log = get_logger("steward")
     try:
@@ -29,12 +32,12 @@ def main() -> RoleExit:
         set_proxy(config.outbound)
         node = config.role(arguments.node)
         if not isinstance(node, StewardConfig):
-            raise Refused("BadConfig", f"{node.name} is no steward; see [[steward]] in {arguments.config}")
+            raise Refused("BadConfig", f"{node.name} is not a steward; see [[steward]] in {arguments.config}")
         me = load_identity(config, node.name)
     except Refused as error:
         log.error("refused_to_start", code=error.code, reason=error.message)
         return RoleExit.CONFIG
-    gc.freeze()  # objects that live as long as the process are not scanned again
+    gc.freeze()  # exclude the long-lived startup objects from Python's garbage collector
     gc.set_threshold(20_000, 20, 50)
     try:
         return trio.run(run_role, config, node, me)

@@ -1,4 +1,4 @@
-"""The access control of a steward that acts with the permissions of a client."""
+"""Sets up access control for a steward that acts with the permissions of a client."""
 
 from api.core.access.authorizer import Authorizer
 from api.core.access.keyring import Keyring
@@ -16,10 +16,10 @@ from metaraft.protocol.client import AccessMetadata
 def access_control(
     config: Config, meta: AccessMetadata, sealer: Sealer, root: str
 ) -> tuple[Keyring, KeyService, Authorizer]:
-    """The access control of an API process, for the root account with this id."""
+    """Build the same access control objects that an API process uses, for the root account with the id `root`."""
     try:
         root_key = read_credentials(config.path(config.identity.credentials))
-    except Refused:  # a host without an API; only temporary credentials that root has made need its secret
+    except Refused:  # this host has no API; the root secret is only needed for root's temporary credentials
         root_key = Credentials(root, random_credentials().secret_key)
     regions, external = Regions(config.s3.region), ExternalUsers(config, meta, root_key.account_id)
     return build_access_control(meta, sealer, root_key, regions.of, external.open)

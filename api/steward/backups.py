@@ -1,7 +1,8 @@
-"""Starts scheduled backups, each as a process of its own (`api.host.backup.__main__`).
+"""Starts scheduled backups, each as a separate process (`api.host.backup.__main__`).
 
-Every steward does this, with or without the lease, because a folder may exist on only one host. The metadata gives a
-run to the first host that starts it, and a run whose host is lost expires (`metaraft.state.backups`).
+Every steward does this, with or without the lease, because a destination folder may exist on only one host. The
+metadata assigns a run to the first host that starts it, and a run whose host is lost expires
+(`metaraft.state.backups`).
 """
 
 import os
@@ -23,31 +24,34 @@ from metaraft.protocol.commands.backups import DESTINATIONS_MAX, RETRY_MS, RETRY
 from metaraft.protocol.queries.backups import BackupsFound, ListBackups
 
 ROOT = "trilith-backup"
-"""The folder of a destination that has all its files. Nothing beside it is touched."""
+"""The subfolder of a backup destination that holds all backup files. Nothing outside it is touched."""
 
 POLL_S = 5.0
-"""How often a steward looks for runs that are due."""
+"""How often a steward checks for backup runs that are due."""
 
 AFTER_FAILURE_S = 20.0
 WITHOUT_FOLDER_S = 120.0
-"""How long a host leaves a due run to the others if its own last run has failed, and if it lacks the folder.
-The host of the last good run reports a missing folder after the shorter time."""
+"""How long a host that lacks the destination folder leaves a due backup to the other hosts. The shorter
+`AFTER_FAILURE_S` applies to a host whose last run failed, and to the host of the last successful run, which then
+reports the missing folder."""
 
 UPKEEP_S = 120.0
-"""The first wait before a failed upkeep is repeated. It grows with the age of the failure, up to an hour."""
+"""The initial delay before failed maintenance of a backup destination is retried. The delay grows with the age of the
+failure, up to an hour."""
 
 _log = get_logger("steward")
 
 
 class ScheduledBackups:
-    """The worker of one steward. The tasks that wait for its processes run in `nursery`."""
+    """The steward's worker that starts scheduled backups. The tasks that wait for the backup processes run in
+    `nursery`."""
 
     def __init__(self, config: Config, meta: Metadata, nursery: trio.Nursery) -> None:
         self._config = config
         self._meta = MetaCalls(meta, config.timings)
         self._nursery = nursery
         self._busy: set[str] = set()
-        self._upkeep_ms: dict[str, int] = {}  # the date of the last attempt, by destination
+        self._upkeep_ms: dict[str, int] = {}  # destination -> time of the last maintenance attempt
         self._threads = trio.CapacityLimiter(DESTINATIONS_MAX)
 
     def worker(self) -> Worker:
@@ -79,26 +83,32 @@ class ScheduledBackups:
         except (OSError, subprocess.CalledProcessError) as error:
             reason = error.output or str(error) if isinstance(error, subprocess.CalledProcessError) else str(error)
             _log.warning("backup_failed", destination=record.destination, reason=reason[-2000:])
-            await trio.sleep(RETRY_MS / 1000)  # a process that could not start has recorded no backoff
+            # Back off here, since a process that failed to start has recorded no backoff.
+            await trio.sleep(RETRY_MS / 1000)
         self._busy.remove(record.destination)
 
     def _run(self, record: BackupRecord, late_s: float) -> None:
-        """Blocking. The process ends with this thread."""
+        """Run the backup process and wait for it, unless this host should still leave the run to other hosts.
+
+        Blocks; call it in a thread. The process is terminated when that thread exits.
+        """
         assert record.schedule is not None
         if late_s >= delay_s(record, host_name(self._config)):
             words = (self._config.base, record.destination, str(record.schedule.keep))
             command = [sys.executable, "-P", "-m", "api.host.backup", *words]
-            # ourselves.
+            # The command runs this package's own backup module.
             subprocess.check_output(command, stderr=subprocess.STDOUT, errors="replace", preexec_fn=end_with_parent())  # noqa: S603
 
 
 def host_name(config: Config) -> str:
-    """This host in the record of a run. In a cluster of several hosts, that is its name in the status. Blocking."""
+    """Return the name under which this host is recorded in a backup run. In a cluster of several hosts, that is its
+    name in the status. Blocks; call it in a thread."""
     return own_host(config) or socket.gethostname()
 
 
 def delay_s(record: BackupRecord, host: str) -> float:
-    """How long this host leaves a due run to the others. Blocks while the folder's file system hangs."""
+    """Return how long this host should leave a due backup to the other hosts. Blocks if the destination's file system
+    hangs."""
     if os.path.isabs(record.destination) and not os.path.isdir(os.path.join(record.destination, ROOT)):
         has_lost_it = record.good is not None and record.good.host == host
         return AFTER_FAILURE_S if has_lost_it else WITHOUT_FOLDER_S

@@ -1,7 +1,8 @@
-"""The steward's worker for snapshots and histories: scheduled snapshots, and freeing what nothing covers.
+"""The steward's worker for bucket snapshots and histories. It takes scheduled snapshots, and frees the versions that no
+snapshot or history covers.
 
 The state machine decides what is due and keeps the cursor, so the worker has no state, and another steward neither
-repeats nor misses a snapshot. Buckets take turns, one command each.
+repeats nor misses a snapshot. Buckets are served round-robin, one command each.
 """
 
 from functools import partial
@@ -19,11 +20,11 @@ from metaraft.protocol.commands.bucket_snapshots import TendSnapshots
 from metaraft.protocol.queries.bucket_snapshots import ListSnapshotSummaries
 
 POLL_S = 2.0
-"""How often the steward looks for buckets with work that is due."""
+"""How often the steward checks for buckets with snapshot work that is due."""
 
 
 class SnapshotTending:
-    """The worker of one steward."""
+    """The steward's worker that takes scheduled bucket snapshots and frees the versions that have expired from them."""
 
     def __init__(self, meta: Metadata, timings: Timings) -> None:
         self._meta = MetaCalls(meta, timings)
@@ -32,11 +33,15 @@ class SnapshotTending:
         return Worker("past", partial(self.step, epoch), POLL_S)
 
     async def step(self, epoch: int) -> float:
-        """Work for about `POLL_S`, or until nothing is due. Raises the errors of the metadata client."""
+        """Do snapshot work for about `POLL_S`, or until nothing is due, and return the seconds until the next step.
+
+        Raises the errors of the metadata client.
+        """
         began = trio.current_time()
         pages = await self._meta.all_pages(ListSnapshotSummaries())
         due = [summary.bucket.name for page in pages for summary in page.pasts if summary.due]
-        pause_s = max(POLL_S, 10 * (trio.current_time() - began))  # thousands of buckets take long to list
+        # Poll less often if listing is slow, as with thousands of buckets.
+        pause_s = max(POLL_S, 10 * (trio.current_time() - began))
         until = trio.current_time() + pause_s
         while due:
             due = [bucket for bucket in due if await self._tend(bucket, epoch)]
@@ -45,7 +50,7 @@ class SnapshotTending:
         return until - trio.current_time()
 
     async def _tend(self, bucket: str, epoch: int) -> bool:
-        """Send one command, and return whether the bucket has more to free."""
+        """Commit one snapshot maintenance command for a bucket, and return whether the bucket has more to free."""
         with suppress_refused("NoSuchBucket"):
             async with throttled(SLEEP_PER_COMMAND):
                 return (await self._meta.commit(TendSnapshots(bucket, epoch))).more

@@ -1,4 +1,4 @@
-"""The cluster keys in the steward."""
+"""Gives the steward access to the cluster keys."""
 
 from pathlib import Path
 
@@ -7,10 +7,10 @@ from cluster.sealing import DerivedKey, Sealer
 
 
 class FileSealer(Sealer):
-    """A sealer that has the keys of a file as they are at each use, for the cost of a `stat`.
+    """A sealer that reloads the cluster keys whenever their file changes, at the cost of one `stat` per use.
 
-    So `trilith cluster-key` need not wait for stewards, and a steward without the file does all work that needs no key.
-    Each method raises Refused (NoClusterKey) while the file is missing or invalid.
+    So `trilith cluster-key` need not wait for stewards, and a steward without the file still does all work that needs
+    no key. Each method raises Refused (NoClusterKey) while the file is missing or invalid.
     """
 
     def __init__(self, file: Path) -> None:
@@ -19,7 +19,8 @@ class FileSealer(Sealer):
 
     @property
     def _keys(self) -> list[DerivedKey]:
-        version = file_version(self._file)  # read before the keys, so that the next use finds any later change
+        # Stat before reading the keys, so that the next use detects any later change.
+        version = file_version(self._file)
         if version is None or version != self._version:
             self.replace(*read_cluster_keys(self._file).all)
             self._version = version

@@ -1,9 +1,9 @@
-"""Converts the objects of a bucket after the bucket's scheme or encryption has changed.
+"""Converts the objects of a bucket after the bucket's redundancy scheme or encryption has changed.
 
-Each `Convert` command moves a bounded number of references to the bucket's new scheme. The command stores a cursor,
-from which another steward can continue. Conversion moves no data. Afterwards repair
-(`api.steward.repair.reconciler`) makes the missing replicas and drops the surplus ones. Versions that
-need new files are only queued here, for `api.steward.rewrites`.
+Each `Convert` command moves a bounded number of chunk references to the bucket's new scheme. The command stores a
+cursor, from which another steward can continue. Conversion moves no data. Afterwards, repair
+(`api.steward.repair.reconciler`) creates the missing replicas and drops the surplus replicas. Versions whose data must
+be rewritten are only queued here, for `api.steward.rewrites`.
 """
 
 from collections.abc import Callable
@@ -22,7 +22,7 @@ POLL_S = 2.0
 """How often the steward checks if there is something to convert."""
 
 REFERENCES = 1000
-"""References that one command moves. The metadata allows no more."""
+"""Number of chunk references that one `Convert` command moves. It is the most that the metadata allows."""
 
 _log = get_logger("steward")
 
@@ -44,7 +44,8 @@ class BucketConversion:
         return POLL_S
 
     async def convert(self, epoch: int) -> int:
-        """Finish all conversions, and return the number of moved references. Raises what the metadata raises."""
+        """Finish all pending conversions, and return the number of moved chunk references. Raises the errors of the
+        metadata client."""
         references, more = 0, True
         while more:
             async with throttled():

@@ -1,8 +1,8 @@
-"""Keeps two facts about disks equal in the metadata and on the daemons.
+"""Synchronizes two attributes of disks, their capacity and their drive, between the metadata and the daemons.
 
-* A daemon gets the capacity in the metadata, so a new drive has the capacity of the drive that it replaces. A capacity
-  that only the daemon has, from before level 5, goes into the metadata.
-* Disks of a zone that share a drive get a common label, so that placement separates them. The system's names of drives
+* A daemon receives the capacity stored in the metadata, so a new drive has the capacity of the drive that it replaces.
+  A capacity that only the daemon has, from before feature level 5, is copied into the metadata.
+* Disks of a zone that share a drive get a common label, so that placement separates them. The system's names for drives
   change at each boot, so the label is the lowest id of those disks.
 """
 
@@ -21,7 +21,10 @@ from metaraft.protocol.model import Disk, SpaceInfo
 
 
 async def align_disks(meta: MetaCalls, nodes: Nodes, space: SpaceInfo) -> None:
-    """Compare the disks with the last status of their daemons. Raises the errors of the metadata client."""
+    """Synchronize each disk's capacity and drive label between the metadata and the last status of its daemon.
+
+    Raises the errors of the metadata client.
+    """
     if space.level < Disk.added["capacity"]:
         return
     disks, drives, changes = disks_in_use(space), {}, []
@@ -34,7 +37,7 @@ async def align_disks(meta: MetaCalls, nodes: Nodes, space: SpaceInfo) -> None:
         if status.capacity in (None, disk.capacity or 0) or status.state not in ("ok", "full"):
             continue
         if disk not in (await nodes.space.read(since=trio.current_time())).disks:
-            return  # an operator has just changed the disk
+            return  # an operator has just changed the disk, so the data read here is stale
         if disk.capacity is None:
             changes.append(ChangeDisk(disk.disk_id, capacity=status.capacity))
         else:
@@ -46,11 +49,13 @@ async def align_disks(meta: MetaCalls, nodes: Nodes, space: SpaceInfo) -> None:
 
 
 def drive_changes(disks: Collection[Disk], drives: Mapping[bytes, str]) -> list[ChangeDisk]:
-    """The labels to change. `drives` has the system's name for the drive of each disk that responds. Pure."""
-    if len(drives) < len(disks):  # no chunk moves only because a disk is down
+    """Return the commands that update the disks' drive labels. `drives` has the system's name for the drive of each
+    disk that responds. Does no I/O."""
+    if len(drives) < len(disks):  # keep the labels, so that no chunk moves merely because a disk is down
         return []
     groups = grouped(disks, lambda disk: (disk.zone, drives[disk.disk_id] or disk.disk_id)).values()
-    has_choice = len(groups) > len({disk.zone for disk in disks})  # otherwise the zones already separate the drives
+    # With one drive per zone, the zones already separate the drives.
+    has_choice = len(groups) > len({disk.zone for disk in disks})
     changes = []
     for group in groups:
         label = min(disk.disk_id for disk in group) if has_choice and len(group) > 1 else b""

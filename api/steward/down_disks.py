@@ -26,13 +26,13 @@ _log = get_logger("steward")
 
 
 class DownDisks:
-    """Compares the state of the daemons with the metadata, and records each change."""
+    """The worker that records in the metadata when a disk goes down or comes back."""
 
     def __init__(self, meta: TimedMetadata, nodes: Nodes, timings: Timings) -> None:
         self._meta = MetaCalls(meta, timings)
         self._nodes = nodes
         self._timings = timings
-        self._unknown: dict[bytes, float] = {}  # when each disk was first seen without a daemon
+        self._unknown: dict[bytes, float] = {}  # when each disk was first found to have no daemon
 
     def worker(self, epoch: int) -> Worker:
         return Worker("down_disks", partial(self._step, epoch), self._timings.reconnect_s)
@@ -43,7 +43,8 @@ class DownDisks:
         return self._timings.reconnect_s
 
     async def note(self, epoch: int) -> None:
-        """Record each disk that has gone down or has returned, and `align_disks`. Raises as that function."""
+        """Record each disk that has gone down or come back, then call `align_disks`. Raises the errors of the metadata
+        client."""
         space = await self._nodes.space.read()
         states = {state.disk_id: state for state in self._nodes.status()}
         now = trio.current_time()
@@ -67,11 +68,11 @@ class DownDisks:
         await align_disks(self._meta, self._nodes, space)
 
     async def _commit(self, command: NoteDown) -> None:
-        with suppress_refused("NoSuchDisk"):  # the disk was removed meanwhile
+        with suppress_refused("NoSuchDisk"):  # the disk was removed in the meantime
             await self._meta.commit(command)
 
 
 def _serves(state: NodeState) -> bool:
-    """Whether the daemon has reported that it serves this disk, and that the disk has not failed."""
+    """Return whether the daemon has reported that it serves this disk, and that the disk has not failed."""
     status = state.status
     return status is not None and status.disk_id == state.disk_id and status.state != "failed"

@@ -1,7 +1,8 @@
-"""The steward's worker that keeps change feeds within their retention and their common cap.
+"""The steward's worker that keeps change feeds within their retention time and their shared size limit.
 
-Changes that a subscription still needs have the first claim on the cap, and history gets the rest. Either is shared out
-equally, and what a small feed does not use goes to the larger ones. So only the largest feeds are trimmed.
+Changes that a subscription still needs have priority within the limit, and older history gets the rest. Each of the two
+is divided equally among the feeds, and what a small feed does not use goes to the larger feeds. So only the largest
+feeds are trimmed.
 """
 
 from collections.abc import Sequence
@@ -18,18 +19,18 @@ from metaraft.protocol.commands.feeds import TrimFeed
 from metaraft.protocol.queries.feeds import FeedState
 
 POLL_S = 2.0
-"""How often the steward looks at the feeds."""
+"""How often the steward checks whether change feeds need trimming."""
 
 
 def allowances(feeds: Sequence[FeedState], cap_bytes: int) -> list[int]:
-    """The bytes that each feed may keep."""
+    """Return how many bytes each feed may keep, so that together they stay within `cap_bytes`."""
     backlogs = _shares([state.backlog_bytes for state in feeds], cap_bytes)
     histories = _shares([state.stored.bytes - state.backlog_bytes for state in feeds], cap_bytes - sum(backlogs))
     return [backlog + history for backlog, history in zip(backlogs, histories, strict=True)]
 
 
 def _shares(sizes: Sequence[int], total: int) -> list[int]:
-    """Each size, cut to the highest common limit at which they fit into `total`."""
+    """Cap all sizes at the highest common limit at which their sum fits into `total` (max-min fairness)."""
     for count, size in enumerate(sorted(sizes)):
         limit = total // (len(sizes) - count)
         if size > limit:
@@ -39,7 +40,7 @@ def _shares(sizes: Sequence[int], total: int) -> list[int]:
 
 
 class FeedTrimming:
-    """The trimming worker of one steward."""
+    """The steward's worker that deletes old entries from change feeds."""
 
     def __init__(self, meta: TimedMetadata, limits: Limits, timings: Timings) -> None:
         self._meta = MetaCalls(meta, timings)
@@ -57,7 +58,7 @@ class FeedTrimming:
         for state, allowed in zip(feeds, allowances(feeds, self._cap_bytes), strict=True):
             is_over = state.stored.bytes > allowed
             if is_over or state.feed.full or self._has_outdated(state):
-                # What a feed has recorded since it was listed is left to the next step.
+                # Changes that the feed has recorded since it was listed are left to the next step.
                 excess = state.feed.bytes - allowed if is_over else 0
                 command = TrimFeed(state.feed.bucket_id, self._retention_ms, excess, epoch)
                 is_behind |= (await self._meta.commit(command)).more
@@ -65,8 +66,8 @@ class FeedTrimming:
         return elapsed_s if is_behind else max(self._poll_s, 10 * elapsed_s)
 
     def _has_outdated(self, state: FeedState) -> bool:
-        """Whether a feed has changes or subscriptions that nobody needs. Retention may be exceeded by a hundredth, so
-        that changes are deleted in batches."""
+        """Return whether a feed has changes or subscriptions that are not needed any more. The retention time may be
+        exceeded by 1%, so that changes are deleted in batches."""
         oldest, is_needed = state.stored.oldest, state.backlog_bytes == state.stored.bytes
         if state.feed.state != "on":
             has_finished = any(not (one.backlog.changes or one.subscription.gap) for one in state.subscriptions)

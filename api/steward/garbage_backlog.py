@@ -1,7 +1,7 @@
-"""Measures the garbage that is due and not yet deleted, for the status.
+"""Measures, for the status, the garbage that is due for deletion but not yet deleted.
 
-Garbage is due once the horizon has passed it and no backup holds it. The figures travel with the steward's report of
-its workers, so they cost no command. A new steward counts the age from its own first round.
+Garbage is due once the horizon has passed it and no backup holds it. The figures are sent with the steward's report on
+its workers, so they need no metadata command. A new steward measures the age from its own first round.
 """
 
 import math
@@ -17,36 +17,37 @@ from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.queries.chunks import CountGarbage
 
 RATE_S = 120.0
-"""The rate is the average over this time, or since the start of the round."""
+"""The time window over which the deletion rate is averaged. It starts no earlier than the current round."""
 
 PAUSE_PER_COUNT = 10
-"""Pause after a count of several pages, in multiples of its duration."""
+"""The pause after counting a garbage backlog of several pages, as a multiple of the time that the counting took."""
 
 TIMES_MAX = 1000
-"""Remembered times at which garbage became due. Beyond it every second time is dropped."""
+"""Maximum number of remembered times at which garbage became due. At this limit, every second entry is dropped."""
 
 
 class Backlog:
-    """Keeps `workers.garbage` current. It is None while the leader runs a release that cannot count garbage."""
+    """Keeps the garbage statistics in `workers.garbage` up to date. They are None while the leader runs a release that
+    cannot count garbage."""
 
     def __init__(self, meta: MetaCalls, workers: WorkerStates) -> None:
         self._meta = meta
         self._workers = workers
         self._state = GarbageState()
-        self._due: list[tuple[int, float]] = []  # garbage below the revision has been due since the time
+        self._due: list[tuple[int, float]] = []  # (revision, time since which the garbage below it has been due)
         self._removed = 0
-        self._progress = deque[tuple[float, int]]()  # times, and `_removed` at each
+        self._progress = deque[tuple[float, int]]()  # (time, value of `_removed` at that time)
         self._count_at = -math.inf
 
     def note_due(self, revision: int) -> None:
-        """The chunks that lost their last reference before this revision are due."""
+        """Record that the chunks that lost their last reference before `revision` are now due for deletion."""
         if len(self._due) >= TIMES_MAX:
             del self._due[1::2]
         self._due.append((revision, trio.current_time()))
         self.note_removed(0)
 
     def note_removed(self, chunks: int) -> None:
-        """This number of chunks is gone from all disks."""
+        """Record that this many chunks were deleted from all their disks, and update the deletion rate."""
         now = trio.current_time()
         self._removed += chunks
         self._progress.append((now, self._removed))
@@ -57,12 +58,13 @@ class Backlog:
         self._state.chunks = max(0, self._state.chunks - chunks)
 
     def note_round_ended(self) -> None:
-        """Nothing is deleted until the next round."""
+        """Reset the deletion rate, because nothing is deleted until the next round."""
         self._progress.clear()
         self._state.per_s = 0.0
 
     async def count(self, skipped_disks: list[bytes]) -> None:
-        """Count the due garbage. Between two counts of a large backlog, only its age is read."""
+        """Count the garbage that is due for deletion. A large backlog is counted less often; in between, only its age
+        is updated."""
         due, began, state = self._due[-1][0], trio.current_time(), self._state
         if (first := await self._meta.read_or(CountGarbage(due), None)) is None:
             self._workers.garbage = None

@@ -1,6 +1,6 @@
 """Garbage collection: aborts abandoned uploads, lowers reference counts, and deletes chunks without references.
 
-A round runs these tasks side by side, in small steps. Each step may be repeated or interrupted without harm, because
+A round runs these tasks concurrently, in small steps. Each step may be repeated or interrupted without harm, because
 the next round does what is left. The horizon z is the revision that was the newest `timings.horizon_s` ago. While a
 disk is nearly full, z is only a few minutes old (`api.steward.horizon`).
 
@@ -8,31 +8,32 @@ Why no referenced chunk is deleted, even if a process is paused or restarted, or
 
 * A daemon gets the request to delete a chunk only after `MarkGarbage` was applied, at position p of the log. From p on
   the horizon is z, and at p nothing references the chunk's row. The daemon deletes the chunk only if every
-  acknowledgement that it ever gave for the chunk had `seen < z`. A restarted daemon does not know its earlier
-  acknowledgements. In their place it uses a revision that was read after the restart, which no earlier `seen` exceeds.
-  A daemon that forgets old acknowledgements uses the highest forgotten `seen` in their place.
+  acknowledgement that it ever gave for the chunk had `seen < z`. A restarted daemon has lost its earlier
+  acknowledgements. Instead it uses a revision that was read after the restart, which no earlier `seen` exceeds. A
+  daemon that forgets old acknowledgements uses the highest forgotten `seen` instead.
 * A commit after p that references the chunk is refused unless each of its acknowledgements has `seen >= z`. So each
-  disk that the commit names refuses to delete the chunk under z, however late the call arrives. If the daemon deleted
+  disk that the commit lists refuses to delete the chunk under z, however late the call arrives. If the daemon deleted
   first, it has stored the chunk again since, because it handles put, renew and delete of one chunk one at a time. The
   row was garbage, so those disks are its only holders. A late acknowledgement also needs `seen >= z` to be accepted.
 * If a commit before p still references the chunk, the chunk's reference count is above 0, so the chunk is not marked at
   p. A copy of an object or of a part references only chunks whose count is above 0, and raises that count.
-* On a disk, one file holds the chunk for all schemes. If a live row of another scheme names the disk at p, the disk
-  gets no request to delete. If such a row names the disk later, the disk's acknowledgement has `seen >= z`.
+* On a disk, one file holds the chunk for all schemes. If a live row of another scheme lists the disk at p, the disk
+  gets no request to delete. If such a row lists the disk later, the disk's acknowledgement has `seen >= z`.
 * `DropGarbage`, or `DropHolder` below level 4, removes deleted replicas from their rows. The command also carries z,
   and has no effect on a row that was referenced since p. So a disk that has stored the chunk again stays in the row.
 
 A full backup reads chunks that may lose their references meanwhile. Its run starts at revision h, and saves a later
 state. A chunk that this state references has a count above 0 after h, so its `zero_since` can only be above h. While
-the run is recorded, `MarkGarbage` leaves such chunks out, whatever the horizon is. Their rows keep their holders, so
-these replicas are no orphans either. The collector ends a run that keeps garbage while a disk is nearly full.
+the run is recorded, `MarkGarbage` skips such chunks, whatever the horizon is. Their rows keep their holders, so these
+replicas are not orphans either. The collector aborts a run that retains garbage while a disk is nearly full.
 
 None of this depends on an epoch or a clock. Epochs only keep two stewards from doing the same work, and clocks only
 give writers and readers time to finish.
 
-Marking continues where the last round ended, so a round costs in proportion to the new garbage. A second task marks
-older garbage again: for a disk that was down, failing or slow, once the disk is usable; for a daemon that refused a
-deletion, under a later horizon; and all garbage once an hour, because a late acknowledgement can add a holder to it.
+Marking continues where the last round ended, so the cost of a round is proportional to the new garbage. A second task
+marks older garbage again in three cases: for a disk that was down, failing or slow, once the disk is usable; for a
+daemon that refused a deletion, under a later horizon; and for all garbage once an hour, because a late acknowledgement
+can add a holder to it.
 """
 
 import math
@@ -66,20 +67,22 @@ from metaraft.protocol.queries.chunks import CountGarbage, GetSpace
 from metaraft.protocol.queries.uploads import ListStaleUploads
 
 REFERENCES = 200
-"""References that one command removes. All other commands wait meanwhile: over 100 ms for 1,000 (measured)."""
+"""Number of chunk references that one command removes. It is low because all other commands wait meanwhile: over 100 ms
+for 1,000 references (measured)."""
 
 MARKED = 300
-"""Chunks in one result of `MarkGarbage`. The result is stored, and takes about 100 bytes a chunk."""
+"""Number of chunks that one `MarkGarbage` command returns. The result is stored, and takes about 100 bytes per
+chunk."""
 
 CHUNK_S = 0.0001
-"""A member's time to remove one reference, or to mark and drop one chunk (estimated). Rests follow from this time,
-because the duration of a commit is mostly the wait for the log."""
+"""Estimated time that a member needs to remove one reference, or to mark and drop one chunk. Pauses are computed from
+this time, because the measured duration of a commit is mostly the wait for the log."""
 
 _log = get_logger("steward")
 
 
 class GarbageCollector:
-    """The collector of one steward. Another task adds the samples of `horizon`."""
+    """The steward's garbage collector. Another task adds the revision samples to `horizon`."""
 
     def __init__(self, meta: TimedMetadata, nodes: Nodes, horizon: Horizon, timings: Timings) -> None:
         self._meta = MetaCalls(meta, timings)
@@ -97,19 +100,20 @@ class GarbageCollector:
         self._follow_ups = deque[float]()
 
     def worker(self, epoch: int) -> Worker:
-        """The worker for the steward of that epoch. Its first round begins at once."""
+        """Return the garbage collection worker for the lease with this epoch. Its first round starts immediately."""
         self._began = self._mark_all_at = -math.inf
         self._marked_to = self._nodes.workers.garbage = None
         return Worker("garbage_collection", partial(self._step, epoch), period_s(self._timings, nearly_full=True))
 
     async def step_in_pause(self) -> None:
-        """Send the daemons the horizon of the samples, so that their memory does not grow while no round runs."""
+        """Send the daemons the current horizon while garbage collection is paused, so that they can forget old
+        acknowledgements and their memory does not grow."""
         if (horizon := self._horizon.at(self._meta.client.state_time_ms)) > self._sent_in_pause:
             self._sent_in_pause = horizon
             await send_horizon(self._nodes.responding(), horizon, self._meta.deadline())
 
     async def _step(self, epoch: int) -> float:
-        """Run a round if one is due.
+        """Run a round of garbage collection if one is due, and return the seconds until the next step.
 
         Steps are more frequent than rounds, because a nearly full disk shortens the wait for the next round.
         """
@@ -130,9 +134,12 @@ class GarbageCollector:
         return min(self._began + round_s - trio.current_time(), period_s(self._timings, nearly_full=True))
 
     def _may_find_work(self, now: float) -> bool:
-        """A round writes to the log. An idle steward needs one after activity, one when the horizon has passed that
-        activity, and one in each `horizon_s` for orphans and abandoned uploads. All wait while it sleeps, unless
-        a disk needs room."""
+        """Return whether a round could find work. This avoids needless rounds, since each round writes to the log.
+
+        An idle steward needs one round after activity, one when the horizon has passed that activity, and one every
+        `horizon_s` for orphans and abandoned uploads. All of these wait while the steward sleeps, unless a disk needs
+        free space.
+        """
         if is_asleep() and not self._horizon.nearly_full:
             return False
         horizon_s = self._timings.horizon_s
@@ -148,10 +155,12 @@ class GarbageCollector:
         return period_s(self._timings, nearly_full=self._horizon.nearly_full)
 
     async def round(self, epoch: int, tally: Tally) -> None:
-        """Run one round, and count its work in `tally`. The round ends when all its tasks have ended. Until then it
-        starts them again in each period, so that a long task delays no other.
+        """Run one round of garbage collection, and count its work in `tally`.
 
-        Raises Refused (StaleSteward) when another process is the steward, and the errors of the metadata client. An
+        The round ends when all its tasks have finished. Until then it restarts the tasks in each period, so that a long
+        task does not delay the others.
+
+        Raises Refused (StaleSteward) if another process holds the lease, and the errors of the metadata client. An
         error does not undo the work before it.
         """
         async with trio.open_nursery() as nursery:
@@ -162,17 +171,18 @@ class GarbageCollector:
                     note_round()
         self._backlog.note_round_ended()
         if round_.error is not None:
-            self._mark_all_at = -math.inf  # the queues are lost
+            self._mark_all_at = -math.inf  # the deletion queues are lost, so all garbage must be marked again
             raise round_.error
         await self._count()
 
     async def _run_period(self, round_: Round, queues: DeletionQueues) -> bool:
-        """Start all tasks, and return whether they have ended within one period."""
+        """Start all tasks of a round, and return whether they finished within one period."""
         self._skipped.failed.clear()
         rest = Rest(round_s := self._period_s())
         with trio.move_on_after(round_s):
             round_.start("dereference", partial(self._dereference, round_), rest)
-            # Marking raises the revision. If it comes second, the next sample of the horizon covers these references.
+            # Dereference before marking. Marking raises the revision, so the next sample of the horizon then covers the
+            # removed references.
             with trio.move_on_after(round_s / 4):
                 await round_.wait_until(lambda: "dereference" not in round_.running)
             round_.start("horizon", partial(self._advance, round_, queues), rest)
@@ -184,8 +194,10 @@ class GarbageCollector:
     # ---- uploads and references
 
     async def _abort_abandoned(self, epoch: int, tally: Tally) -> None:
-        """Abort uploads by the time of their creation, not of their last part, as AbortIncompleteMultipartUpload does
-        in S3. An upload to which such a rule applies is left to `api.steward.lifecycle`, however old it is.
+        """Abort abandoned multipart uploads.
+
+        An upload's age counts from its creation, not from its last part, as with AbortIncompleteMultipartUpload in S3.
+        An upload to which such a lifecycle rule applies is left to `api.steward.lifecycle`, however old it is.
         """
         clock = (await self._meta.read(GetSpace())).space.clock
         state_ms = self._meta.client.state_time_ms
@@ -206,7 +218,8 @@ class GarbageCollector:
                 return False
             await self._meta.commit(msgspec.structs.replace(command, lifecycle=lifecycle))
         except (Refused, Corrupt) as error:
-            # Completed or aborted meanwhile, or the rules of the bucket are new or unreadable.
+            # The upload was completed or aborted in the meantime, or the bucket's lifecycle rules are new or
+            # unreadable.
             if error.code in ("NoSuchUpload", "NoSuchBucket", "NotStale", "UnreadableSetting"):
                 return False
             raise
@@ -224,14 +237,15 @@ class GarbageCollector:
     # ---- chunks
 
     async def _advance(self, round_: Round, queues: DeletionQueues, rest: Rest) -> None:
-        """Choose the next horizon, and start the tasks that depend on it.
+        """Choose the next horizon (the revision below which garbage may be deleted), and start the tasks that depend on
+        it.
 
-        The horizon in the metadata is as valid as one from the samples. A new steward uses that horizon to continue the
-        work of the previous steward.
+        The horizon stored in the metadata is as valid as one from the samples. A new steward uses the stored horizon to
+        continue the work of the previous steward.
         """
         space = await self._nodes.space.read(since=trio.current_time())
         horizon = max(space.horizon, self._horizon.at(self._meta.client.state_time_ms))
-        due = min([horizon, *await self._holds()])  # a backup that starts later holds nothing below this horizon
+        due = min([horizon, *await self._holds()])  # a backup that starts later cannot hold garbage below this horizon
         if self._marked_to is None:
             self._marked_to = min(space.horizon, due)
         self._registered = {disk.disk_id for disk in disks_in_use(space)}
@@ -240,7 +254,7 @@ class GarbageCollector:
         idle = [node for node in self._nodes.responding() if node.disk_id not in round_.running]
         round_.start("send", lambda _: send_horizon(idle, space.horizon, self._meta.deadline()), rest)
         round_.start("count", lambda _: self._count(), rest)
-        if "mark" in round_.running:  # it may need hours, and the daemons' memory grows while the horizon stands still
+        if "mark" in round_.running:  # marking may take hours; raise the horizon anyway, or the daemons' memory grows
             await self._meta.commit(MarkGarbage(horizon, 1, garbage_cursor(horizon), round_.epoch))
         round_.start("mark", partial(self._mark_new, round_, queues, horizon, due), rest)
 
@@ -248,11 +262,14 @@ class GarbageCollector:
         await self._backlog.count(sorted(self._registered & self._skipped.cursors.keys()))
 
     async def _holds(self) -> list[int]:
-        """The revisions from which on full backups hold garbage. Fails the backups that keep garbage while a disk is
-        nearly full."""
+        """Return for each running full backup the revision from which it keeps garbage from being deleted. Fail the
+        backups that retain garbage while a disk is nearly full."""
         found, holds = await self._meta.read_or(ListBackups(), BackupsFound()), []
         full = next((node.name for node in self._nodes.status() if node.nearly_full), None)
-        message = f"the disk of {full} is nearly full, and the backup kept deleted content; free space or add a disk"
+        message = (
+            f"the backup was stopped because the disk of {full} is nearly full, "
+            "and the backup prevented deleted data from being freed; free space or add a disk"
+        )
         for record in found.records:
             if (run := record.running) is None or not run.full:
                 continue
@@ -266,12 +283,13 @@ class GarbageCollector:
         return holds
 
     async def _mark_new(self, round_: Round, queues: DeletionQueues, horizon: int, due: int, rest: Rest) -> None:
-        """Raise the horizon, mark the garbage that has become due, and start to mark the skipped garbage again."""
+        """Raise the horizon, mark the garbage that has become due, and start marking previously skipped garbage
+        again."""
         marked_to = self._marked_to or 0
         await self._maybe_mark_all(marked_to)
         skipped = {} if "mark again" in round_.running else self._take_skipped(queues)
         cursor = await self._mark_page(round_, queues, horizon, garbage_cursor(marked_to), rest)
-        if skipped:  # after the first page, so that these deletions get the new horizon
+        if skipped:  # start only after the first page, so that these deletions use the new horizon
             round_.start("mark again", partial(self._mark_again, round_, queues, skipped, marked_to), rest)
         while cursor is not None:
             cursor = await self._mark_page(round_, queues, horizon, cursor, rest)
@@ -285,7 +303,8 @@ class GarbageCollector:
                 self._skipped.note(ALL_DISKS, b"")
 
     def _take_skipped(self, queues: DeletionQueues) -> dict[bytes, bytes]:
-        """The cursors of the skipped garbage that can be deleted. Marking alone frees the garbage of a removed disk."""
+        """Remove and return the cursors of the skipped garbage that can be deleted now. The garbage of a removed disk
+        is included, because marking alone frees it."""
         cursors = self._skipped.cursors
         return {disk_id: cursors.pop(disk_id) for disk_id in cursors.keys() - self._unusable(queues)}
 
@@ -306,7 +325,8 @@ class GarbageCollector:
     async def _mark_page(
         self, round_: Round, queues: DeletionQueues, before: int, cursor: bytes, rest: Rest
     ) -> bytes | None:
-        """Mark and queue a page of the garbage before a revision. Returns the next cursor once that page is needed."""
+        """Mark one page of the garbage older than revision `before`, and queue it for deletion. Wait until the queues
+        need more, and return the next page's cursor."""
         page = await self._meta.commit(MarkGarbage(before, MARKED, cursor, round_.epoch))
         disks = queues.add(page, cursor, rest)
         if page.cursor is not None:

@@ -1,7 +1,8 @@
-"""Deletes marked garbage through one bounded queue for each disk, and removes the deleted replicas from their rows.
+"""Deletes marked garbage through one bounded queue per disk, and removes the deleted replicas from their rows.
 
-A replica keeps the horizon of the `MarkGarbage` that returned it, in the daemon's call and in `DropGarbage`. The chunk
-may be referenced again while the replica waits, so a later horizon would not be safe (`api.steward.garbage_collector`).
+A replica keeps the horizon of the `MarkGarbage` that returned it, both in the call to the daemon and in `DropGarbage`.
+The chunk may be referenced again while the replica waits, so a later horizon would not be safe
+(`api.steward.garbage_collector`).
 """
 
 from collections import defaultdict
@@ -27,22 +28,22 @@ from metaraft.protocol.model import Scheme
 from metaraft.protocol.results import GarbageChunk, GarbageMarked
 
 DELETED = 100
-"""Replicas in one call of a daemon (about two seconds for files on a spinning disk)."""
+"""Number of replicas deleted in one call to a daemon. That takes about two seconds for files on a spinning disk."""
 
 QUEUED_MIN = 300
-"""A disk with fewer replicas in its queue needs more (some calls)."""
+"""More garbage is marked once a disk's deletion queue is shorter than this, which is enough for a few calls."""
 
 QUEUED_MAX = 3000
-"""Replicas in the queue of one disk (about 1 MB)."""
+"""Maximum number of replicas in the deletion queue of one disk (about 1 MB of memory)."""
 
 DROPPED = 300
-"""Chunks in one `DropGarbage` (as many as one `MarkGarbage` returns)."""
+"""Number of chunks in one `DropGarbage` command, which is as many as one `MarkGarbage` returns."""
 
 DROPPED_SINGLY = 50
-"""Concurrent `DropHolder` commands below level 4."""
+"""Number of concurrent `DropHolder` commands, which replace `DropGarbage` below feature level 4."""
 
 ALL_DISKS = b""
-"""Stands for a disk id in `Skipped`, for garbage that is marked again whichever disks are up."""
+"""A placeholder disk id in `Skipped`, for garbage that must be marked again regardless of which disks are up."""
 
 _log = get_logger("steward")
 
@@ -57,29 +58,31 @@ class Mark(NamedTuple):
 
 
 class Skipped:
-    """Where marking must begin again, for replicas that were marked and not deleted.
+    """Remembers where marking must restart for replicas that were marked as garbage but not deleted.
 
-    `failed` has the disks that get no additional call in this period, and `errors` the last error code of each disk.
+    `failed` has the disks that get no more calls in this period, and `errors` has the last error code of each disk.
     """
 
     def __init__(self) -> None:
-        self.cursors: dict[bytes, bytes] = {}  # by disk
+        self.cursors: dict[bytes, bytes] = {}  # disk id -> cursor at which marking restarts
         self.failed: set[bytes] = set()
         self.errors: dict[bytes, str] = {}
         self._revision = 0
-        self._kept: tuple[bytes, int] | None = None  # a cursor, and the newest revision at the first refusal
+        self._kept: tuple[bytes, int] | None = None  # (cursor, newest revision at the first refused deletion)
 
     def note(self, disk_id: bytes, cursor: bytes) -> None:
-        """A disk has garbage after this cursor."""
+        """Record that a disk has undeleted garbage after this cursor."""
         self.cursors[disk_id] = min(cursor, self.cursors.get(disk_id, cursor))
 
     def note_kept(self, cursor: bytes) -> None:
-        """A daemon has refused a deletion. It may do so until the horizon has passed the present revision."""
+        """Record that a daemon refused to delete garbage after this cursor. It may keep refusing until the horizon has
+        passed the current revision."""
         first, revision = self._kept or (cursor, self._revision)
         self._kept = min(first, cursor), revision
 
     def note_revisions(self, horizon: int, newest: int) -> None:
-        """Note the present horizon and revision, which make refused deletions due again."""
+        """Record the current horizon and revision, and schedule refused deletions again once the horizon has advanced
+        far enough."""
         self._revision = newest
         if self._kept is not None and horizon > self._kept[1]:
             self.note(ALL_DISKS, self._kept[0])
@@ -87,7 +90,8 @@ class Skipped:
 
 
 class DeletionQueues:
-    """The queues of one round. Each disk with a queue has a task in that round, under the disk's id."""
+    """The deletion queues of one garbage collection round. Each disk with a queue has a task in the round, named by the
+    disk's id."""
 
     def __init__(
         self, meta: MetaCalls, nodes: Nodes, timings: Timings, round_: Round, skipped: Skipped, backlog: Backlog
@@ -99,15 +103,16 @@ class DeletionQueues:
         self._skipped = skipped
         self._backlog = backlog
         self._queues = defaultdict[bytes, dict[_Row, Mark]](dict)
-        self._deleted: dict[tuple[int, _Row], tuple[bytes, ...]] = {}  # the disks, by horizon and row
+        # (horizon, row) -> disks that have deleted the chunk.
+        self._deleted: dict[tuple[int, _Row], tuple[bytes, ...]] = {}
 
     def usable(self) -> dict[bytes, ChunkClient]:
-        """The daemons that can be asked to delete, by disk."""
+        """Return the daemons that can currently delete chunks, by disk id."""
         return {node.disk_id: node for node in self._nodes.responding() if node.disk_id not in self._skipped.failed}
 
     def add(self, page: GarbageMarked, cursor: bytes, rest: Rest) -> set[bytes]:
-        """Queue the replicas of a page, and return the usable disks that it names. A replica is skipped if its disk is
-        not usable or has a full queue."""
+        """Queue the replicas of a page of marked garbage, and return the usable disks that the page lists. A replica is
+        skipped if its disk is not usable or its queue is full."""
         usable, mark = self.usable(), Mark(page.horizon, cursor)
         for chunk in page.chunks:
             row = chunk.scheme, chunk.chunk_id
@@ -122,12 +127,13 @@ class DeletionQueues:
         return named
 
     def needs_more(self, disks: set[bytes]) -> bool:
-        """Whether the next page should be marked, after one that named these disks. The fastest of them decides."""
+        """Return whether to mark the next page of garbage, after a page that listed these disks. The disk with the
+        shortest queue decides."""
         shortest = min((len(self._queues[disk_id]) for disk_id in disks), default=0)
         return shortest < QUEUED_MIN and len(self._deleted) < QUEUED_MAX
 
     def drop_deleted(self, rest: Rest) -> None:
-        """Begin to remove the replicas that were deleted so far from their rows."""
+        """Start removing the replicas that were deleted so far from their chunks' metadata rows."""
         self._round.start("drop", self._drop, rest)
 
     def _skip(self, disk_id: bytes, mark: Mark) -> None:
@@ -170,7 +176,8 @@ class DeletionQueues:
         note_error(error, node.name)
 
     async def _drop(self, _rest: Rest) -> None:
-        """This task does not rest, because the rests of marking include its work."""
+        """Remove the deleted replicas from their chunks' metadata rows. This task does not pause, because the pauses of
+        marking already account for its work."""
         by_horizon = defaultdict[int, list[GarbageChunk]](list)
         for (horizon, row), disks in self._deleted.items():
             by_horizon[horizon].append(GarbageChunk(*row, disks))
@@ -192,16 +199,18 @@ class DeletionQueues:
 
 
 def next_batch(queue: dict[_Row, Mark]) -> tuple[int, list[_Row]]:
-    """The horizon of the first replica in a queue, and the first replicas that have this horizon."""
+    """Return the horizon of the first replica in a queue, and a batch of the leading replicas that share this
+    horizon."""
     horizon = next(iter(queue.values())).horizon
     return horizon, list(takewhile(lambda row: queue[row].horizon == horizon, islice(queue, DELETED)))
 
 
 async def send_horizon(nodes: list[ChunkClient], horizon: int, deadline: float) -> None:
-    """Let daemons forget old acknowledgements (`chunkd.store.seen_revisions`). Deletes nothing, and raises nothing."""
+    """Send the daemons the horizon, so that they can forget old acknowledgements (`chunkd.store.seen_revisions`).
+    Deletes nothing, and does not raise."""
 
     async def send(node: ChunkClient) -> None:
-        with suppress(TrilithError):  # the daemon gets the next horizon
+        with suppress(TrilithError):  # a daemon that misses this horizon gets the next one
             await node.delete([], horizon, deadline=deadline)
 
     async with trio.open_nursery() as nursery:

@@ -1,4 +1,4 @@
-"""The tasks of one round of garbage collection, which run side by side, and the rests between their steps."""
+"""Runs the concurrent tasks of one round of garbage collection, and throttles them with pauses between their steps."""
 
 from collections.abc import Awaitable, Callable, Hashable
 
@@ -11,8 +11,11 @@ from cluster.errors import TrilithError
 
 
 class Tally(msgspec.Struct):
-    """What a round did. Replicas are counted as `deleted`, as `kept` because they were put or renewed too recently, or
-    as `waiting` for a daemon that is down, has failed or is slow."""
+    """Counts the work of one garbage collection round.
+
+    Replicas count as `deleted`, as `kept` because they were put or renewed too recently, or as `waiting` for a daemon
+    that is down, has failed or is slow.
+    """
 
     uploads: int = 0
     references: int = 0
@@ -22,15 +25,18 @@ class Tally(msgspec.Struct):
 
 
 class Rest:
-    """The rests of a task. They fall from three times the work of a step to none within `period_s`. More work is due by
-    then, so the backlog of a task that still runs is growing."""
+    """Throttles a garbage collection task by pausing after each step.
+
+    The pause shrinks from three times the step's work to zero within `period_s`. By then new work is due, so a task
+    that is still running has a growing backlog.
+    """
 
     def __init__(self, period_s: float) -> None:
         self._period_s = period_s
         self._until = trio.current_time() + period_s
 
     async def after(self, work_s: float) -> None:
-        """Rest after a step that kept a member or a disk busy for `work_s`."""
+        """Pause after a step that kept a member or a disk busy for `work_s` seconds."""
         left_s = max(0.0, self._until - trio.current_time())
         pause_s = min(left_s, SLEEP_PER_STEP * work_s * left_s / self._period_s)
         note_progress(pause_s)
@@ -41,7 +47,8 @@ type Task = Callable[[Rest], Awaitable[None]]
 
 
 class Round:
-    """Runs at most one task for each name. The first TrilithError of a task cancels all tasks, and stays in `error`."""
+    """The tasks of one garbage collection round, at most one per name. The first TrilithError of a task cancels all
+    tasks, and is stored in `error`."""
 
     def __init__(self, nursery: trio.Nursery, epoch: int, tally: Tally) -> None:
         self.epoch = epoch
@@ -53,7 +60,7 @@ class Round:
         self._waiting = trio.lowlevel.ParkingLot()
 
     def start(self, name: Hashable, task: Task, rest: Rest) -> None:
-        """Start a task. If a task of that name is running, the new task follows it and continues its rests."""
+        """Start a task. If a task of that name is running, the new task runs after it and inherits its throttle."""
         self._next[name] = task
         if name not in self.running:
             self.running.add(name)

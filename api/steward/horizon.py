@@ -1,11 +1,11 @@
-"""Chooses the horizon: the revision below which garbage may be deleted. Pure.
+"""Chooses the horizon: the revision below which garbage may be deleted. Does no I/O.
 
 The horizon trails the newest revision by `timings.horizon_s` of state time, or, while a disk is nearly full, by
 `timings.horizon_full_s`. The age of a revision is known only from samples. A sample is a state time and the newest
 revision at about that time.
 
 The shorter time applies only to revisions that were sampled after the disk became nearly full. Writers see the same
-status of the disk. So they have the whole shorter time to renew the chunks that they stored earlier
+status of the disk, so they have all of the shorter time to renew the chunks that they stored earlier
 (`api.core.data.pending_chunks`).
 """
 
@@ -16,34 +16,37 @@ from operator import itemgetter
 from cluster.limits import Timings
 
 SAMPLES = 60
-"""Rounds of garbage collection within `timings.horizon_s`."""
+"""Number of garbage collection rounds per `timings.horizon_s`."""
 
 SAMPLES_FULL = 12
-"""Rounds, and samples, within `timings.horizon_full_s`."""
+"""Number of garbage collection rounds and revision samples per `timings.horizon_full_s`, while a disk is nearly
+full."""
 
 PERIOD_S_MIN = 1.0
 """Shortest time between two rounds of garbage collection, however short the horizon is."""
 
 
 def full_s(timings: Timings) -> float:
-    """Seconds by which the horizon trails the newest revision while a disk is nearly full."""
+    """Return the seconds by which the garbage collection horizon trails the newest revision while a disk is nearly
+    full."""
     return min(timings.horizon_s, timings.horizon_full_s)
 
 
 def period_s(timings: Timings, *, nearly_full: bool) -> float:
-    """Seconds from the start of one round of garbage collection to the next.
+    """Return the seconds from the start of one round of garbage collection to the next.
 
-    Samples are always taken at the period for a nearly full disk.
+    Revision samples are always taken at the shorter period of a nearly full disk.
     """
     period = timings.horizon_s / SAMPLES
     return max(PERIOD_S_MIN, min(period, full_s(timings) / SAMPLES_FULL) if nearly_full else period)
 
 
 class Horizon:
-    """Samples of the newest revision, as far back as they are needed."""
+    """Computes the garbage collection horizon from timestamped samples of the newest revision."""
 
     def __init__(self, behind_ms: int, full_behind_ms: int | None = None) -> None:
-        """`full_behind_ms` replaces `behind_ms` while a disk is nearly full. None means the same as `behind_ms`."""
+        """Create a horizon that trails the newest revision by `behind_ms`, or by `full_behind_ms`, if given, while a
+        disk is nearly full."""
         self._behind_ms = behind_ms
         self._full_behind_ms = behind_ms if full_behind_ms is None else full_behind_ms
         self._full_since_ms: int | None = None
@@ -55,7 +58,8 @@ class Horizon:
         return self._full_since_ms is not None
 
     def note(self, state_time_ms: int, revision: int, *, nearly_full: bool = False) -> None:
-        """Add a sample. State times are estimates, so a time before that of the last sample is raised to match it."""
+        """Add a sample of the newest revision. State times are estimates, so a time earlier than the last sample's is
+        raised to match it."""
         if self._samples:
             state_time_ms = max(state_time_ms, self._samples[-1][0])
         if not nearly_full:
@@ -64,10 +68,10 @@ class Horizon:
             self._full_since_ms = state_time_ms
         self._samples.append((state_time_ms, revision))
         while len(self._samples) > 1 and self._samples[1][0] <= state_time_ms - self._behind_ms:
-            self._samples.popleft()  # the next one is old enough already
+            self._samples.popleft()  # the next sample is already old enough to serve as the horizon
 
     def at(self, state_time_ms: int) -> int:
-        """The newest sampled revision that is old enough to be the horizon, or 0 if there is none."""
+        """Return the newest sampled revision that is old enough to be the horizon, or 0 if there is none."""
         until_ms = state_time_ms - self._behind_ms
         if self._full_since_ms is not None and self._full_since_ms <= state_time_ms - self._full_behind_ms:
             until_ms = max(until_ms, state_time_ms - self._full_behind_ms)

@@ -1,11 +1,12 @@
-"""Makes the disks of a host one zone, after a cluster on one machine has got additional hosts.
+"""Merges the disks of a host into one zone, after a single-machine cluster has gained additional hosts.
 
-On one machine each disk is a zone of its own, `chunk-2` in `zone-2`. Among several hosts these zones would let one host
-keep all replicas of a chunk. Zones that an operator has named stay as they are.
+On a single machine each disk is its own zone: `chunk-2` is in `zone-2`. With several hosts, these zones would allow one
+host to store all replicas of a chunk. Zones that an operator has named are left unchanged.
 
-Fewer zones can stop writes: a coding or a storage class may need more disks than the other hosts have. So the zones are
-merged only if every scheme in use can still be written, also after additional hosts with one disk each have made the
-zones count (`metaraft.protocol.zones`). Until then the status says that the host must not be lost.
+Fewer zones can stop writes: an erasure code or a storage class may need more disks than the other hosts have. So the
+zones are merged only if every scheme in use can still be written. That must also hold once additional hosts, with one
+disk each, have brought the cluster to three zones (`metaraft.protocol.zones`). Until the merge, the status warns that
+the host must not be lost.
 """
 
 from collections.abc import Collection, Iterable
@@ -28,7 +29,8 @@ from metaraft.protocol.model import Coded, Disk, Scheme
 from metaraft.protocol.zones import ZONES_MIN, Zones
 
 BLOCKED_S = 10.0
-"""Pause while a merge would stop writes. Each check lists all buckets."""
+"""How long to wait before checking again if merging the zones would stop writes. It is long because each check lists
+all buckets."""
 
 _log = get_logger("steward")
 
@@ -52,7 +54,7 @@ async def _step(meta: MetaCalls, nodes: Nodes, timings: Timings) -> float:
 
 
 def merged_disks(disks: Collection[Disk]) -> list[Disk]:
-    """The disks whose zone is to change, with their new zone. Pure."""
+    """Return the disks whose zone must change to their host's zone, with the new zone set. Does no I/O."""
     hosts = grouped(disks, host_of_disk)
     if len(hosts) < 2 or "" in hosts:
         return []
@@ -66,9 +68,10 @@ def merged_disks(disks: Collection[Disk]) -> list[Disk]:
 
 
 def stops_writes(schemes: Iterable[Scheme], disks: Collection[Disk], merged: Iterable[Disk]) -> bool:
-    """Whether a scheme could not be written in full with the `merged` disks, at once or with three zones. Pure."""
+    """Return whether merging the zones would leave too few disks to write one of the schemes in full, either
+    immediately or once the cluster has three zones. Does no I/O."""
     after = [*({disk.disk_id: disk for disk in (*disks, *merged)}).values()]
     coming = [Disk(bytes([n]), "", f" {n}", 1) for n in range(ZONES_MIN - Zones.of(after).count)]
-    # Replicas outside the storage classes are written as long as two zones take them.
+    # Plain replicas outside a storage class need no check: they can be written as long as two zones accept them.
     demanding = [scheme for scheme in schemes if scheme.pool or isinstance(scheme, Coded)]
     return new_shortage(demanding, disks, [*after, *coming]) is not None

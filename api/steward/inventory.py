@@ -1,6 +1,6 @@
-"""Makes the reports of inventories when they are due. They take turns, one file each.
+"""Writes the inventory reports that are due. Inventories are served round-robin, one file each.
 
-The worker does not poll: the query for running jobs says when an inventory is due.
+The worker does not poll: the query for running jobs also returns when an inventory is due.
 """
 
 import time
@@ -18,13 +18,13 @@ from metaraft.protocol.client import AccessMetadata
 from metaraft.protocol.queries.inventory import ListInventories
 
 _WAIT_S = 600.0
-"""An idle step ends after this time, so that the status can tell it from a step that hangs."""
+"""Maximum time that one step of the idle worker waits, so that the status can distinguish it from a step that hangs."""
 
 _BACKOFF_S_MAX = 10.0
 
 
 class InventoryReports:
-    """The worker, and the signal that wakes it."""
+    """The steward's worker that writes inventory reports. It sleeps until `note_due` wakes it."""
 
     def __init__(self, config: Config, meta: AccessMetadata, sealer: Sealer, writer: Writer, reader: Reader) -> None:
         self._meta = MetaCalls(meta, config.timings)
@@ -32,12 +32,12 @@ class InventoryReports:
         self._due = trio.Event()
 
     def note_due(self, due_ms: int | None) -> None:
-        """Wake the worker if this date has come."""
+        """Wake the worker if `due_ms`, the time of the next inventory, has been reached."""
         if due_ms is not None and due_ms <= time.time() * 1000:
             self._due.set()
 
     def worker(self, epoch: int) -> Worker:
-        self._due.set()  # so the status has the result of a first step
+        self._due.set()  # run a first step immediately, so that the status has a result for this worker
         return Worker("inventory", partial(self._step, epoch), _BACKOFF_S_MAX)
 
     async def _step(self, epoch: int) -> float:
@@ -49,7 +49,7 @@ class InventoryReports:
         return 0.0
 
     async def take_turns(self, epoch: int) -> bool:
-        """One step of each inventory that is due. Returns whether any has advanced."""
+        """Run one step of each inventory that is due, and return whether any made progress."""
         pages, now_ms = await self._meta.all_pages(ListInventories()), int(time.time() * 1000)
         due = [(bucket, one) for page in pages for bucket, one in page.inventories if one.is_due(now_ms)]
         if not due:

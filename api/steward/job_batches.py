@@ -1,7 +1,7 @@
-"""Takes the batches of restores, clones and renames, each with the permissions of the job's starter.
+"""Executes the batches of restore, clone and rename jobs, each with the permissions of the user who started the job.
 
 A batch and its cursor are one command, so another steward continues where this one stopped. Jobs are not throttled,
-because a person waits for them. Other writes wait for one batch at most.
+because a person is waiting for them. Other writes wait for at most one batch.
 """
 
 import time
@@ -27,13 +27,14 @@ from metaraft.protocol.jobs import BucketJob
 _FINAL = frozenset(
     {"AccessDenied", "InvalidCredentials", "ExpiredToken", "NoSuchBucket", "NoSuchSnapshot", "OutsideHistory"}
 )
-"""Refusals that fail a job. After all other errors it waits, and tries again."""
+"""The error codes that fail a job permanently. After any other error, the job waits and is retried."""
 
 _log = get_logger("steward")
 
 
 class JobTurns:
-    """Takes turns for a while. It does not notice that the root key is replaced."""
+    """Executes the batches of jobs. Use an instance only briefly, because it does not detect that the root key is
+    replaced."""
 
     def __init__(self, config: Config, meta: AccessMetadata, sealer: Sealer, readability: Readability) -> None:
         self._readability = readability
@@ -41,11 +42,13 @@ class JobTurns:
         self._meta = MetaCalls(meta, config.timings)
         self._sealer = sealer
         self._deciders: dict[str, tuple[Keyring, Batches]] = {}
-        self._ahead: dict[tuple[int, str], tuple[Acting, Batch]] = {}  # by job and cursor
+        self._ahead: dict[tuple[int, str], tuple[Acting, Batch]] = {}  # batches planned in advance, by (job id, cursor)
 
     async def turn(self, job: BucketJob, epoch: int) -> bool:
-        """Take one batch, and move the cursor of `job`. Returns whether the next batch can follow at once. A fault of
-        one job must not stop the others."""
+        """Execute one batch of a job, and advance its cursor. Return whether the next batch can follow immediately.
+
+        An error is recorded in the job instead of raised, so that it does not stop the other jobs.
+        """
         try:
             return await self._advance(job, epoch)
         except TrilithError as error:
@@ -77,7 +80,7 @@ class JobTurns:
             if batch.until is not None:
                 nursery.start_soon(self._decide_ahead, job, batch.until)
             done = await maybe_commit(self._meta.client, command, acting.call, None)
-        if done is None:  # the access rules have changed, so the batch is decided again
+        if done is None:  # the access rules have changed, so the batch must be planned again
             return True
         job.cursor, job.is_checking, job.error = done.job.cursor, done.job.is_checking, ""
         if done.job.state != "running":
@@ -94,9 +97,9 @@ class JobTurns:
         return acting, await batches.decide(job.scope, job.base, after, acting)
 
     async def _decide_ahead(self, job: BucketJob, after: str) -> None:
-        """Decide the next batch while the members apply one. Its commit checks that permissions and keys are
-        unchanged."""
-        with suppress(TrilithError):  # the next turn meets the error itself
+        """Plan the next batch while the members apply the current one. Its commit checks that the permissions and keys
+        are unchanged."""
+        with suppress(TrilithError):  # the next batch is then planned again, which reports the error
             self._ahead[job.job_id, after] = await self._decide(job, after)
 
     def _decider(self, root: str) -> tuple[Keyring, Batches]:

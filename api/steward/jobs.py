@@ -1,4 +1,4 @@
-"""Runs the restores, clones and renames that clients have started. They take turns, one batch each."""
+"""Runs the restore, clone and rename jobs that clients have started. Jobs are served round-robin, one batch each."""
 
 from collections.abc import Callable
 from functools import partial
@@ -14,7 +14,8 @@ from metaraft.protocol.client import AccessMetadata
 from metaraft.protocol.queries.jobs import JobsFound, ListJobs
 
 POLL_S = 1.0
-"""How often the steward looks for new jobs, and tries those that wait (a person waits for the job)."""
+"""How often the steward checks for new jobs and retries waiting jobs. It is short because a person is waiting for the
+job."""
 
 type NoteDue = Callable[[int | None], None]
 
@@ -22,7 +23,8 @@ type NoteDue = Callable[[int | None], None]
 def jobs_worker(
     config: Config, meta: AccessMetadata, sealer: Sealer, readability: Readability, note_inventory: NoteDue, epoch: int
 ) -> Worker:
-    """`note_inventory` gets the date from which an inventory is due, which the same query returns."""
+    """Return the worker that runs bucket jobs. `note_inventory` is called with the time at which the next inventory is
+    due, which the query for jobs also returns."""
     return Worker("bucket_jobs", partial(_step, config, meta, sealer, readability, note_inventory, epoch), POLL_S)
 
 

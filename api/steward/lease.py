@@ -1,7 +1,9 @@
-"""The steward's lease and its share of the slices. A process works under each of them for as long as it holds them.
+"""Acquires and renews the steward's lease and its share of the slices (the parts into which background work is divided
+among stewards). A process runs the workers for each of them as long as it holds it.
 
-No clock can prevent two processes from acting as the holder at the same time, and safety does not depend on one. The
-metadata refuses the commands of a replaced steward by their epoch (`metaraft.state.lease`, `metaraft.state.slices`).
+No clock can prevent two processes from acting as the holder at the same time, and safety does not depend on a clock.
+The metadata refuses the commands of a replaced steward by their epoch (`metaraft.state.lease`,
+`metaraft.state.slices`).
 """
 
 import math
@@ -24,18 +26,23 @@ from metaraft.protocol.results import ShareGranted
 from metaraft.protocol.slices import ALL_SLICES, NO_SHARE, REST_LEVEL, REST_MS_MAX, Share
 
 RENEW_S = STEWARD_LEASE_MS / 1000 / 3
-"""Two renewals may fail before the lease ends. A process that waits for the lease retries at the same interval."""
+"""How often the lease is renewed, so that two renewals may fail before it expires. A process that waits for the lease
+retries at the same interval."""
 
 IDLE_RENEW_S = 300.0
-"""The interval of an idle steward that rests (a third of the longest rest). The only steward of a cluster
-renews just at midnight while it is idle, so a power failure loses the counted time since the last command."""
+"""How often an idle steward renews its extended lease: a third of the longest extension (`REST_MS_MAX`).
+
+The only steward of a cluster renews just at midnight while it is idle, so a power failure loses the state time that has
+passed since the last command.
+"""
 
 REST_AFTER_S = 12.0
-"""A steward rests this long after its last activity (the other stewards are idle by then, and the share of a
-steward that has failed has expired)."""
+"""How long after its last activity a steward switches to an extended lease and rare renewals. By then the other
+stewards are idle too, and the share of a failed steward has expired."""
 
 MIDNIGHT_MARGIN_S = 1.0
-"""An idle steward also renews this long after each midnight (it only estimates the leader's time)."""
+"""An idle steward also renews its lease this long after each midnight. The margin is needed because the steward only
+estimates the leader's time."""
 
 type Work = Callable[[int], Awaitable[None]]
 type ShareWorkers = Callable[[Share], Sequence[Worker]]
@@ -45,7 +52,7 @@ _log = get_logger("steward")
 
 @dataclass(frozen=True, slots=True)
 class _Run:
-    """The work under one epoch."""
+    """The running work under one epoch of the lease or of a share, with the means to stop it."""
 
     epoch: int
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
@@ -53,8 +60,10 @@ class _Run:
 
 
 class StewardLease:
-    """One process's claim to the lease and to a share, under its node's name. `states` lists the share's workers.
-    `level` returns the feature level as far as it is known."""
+    """Acquires and renews the lease and a share of the background work for one steward process, under its node's name.
+
+    `states` receives the states of the share's workers. `level` returns the last known feature level.
+    """
 
     def __init__(
         self,
@@ -76,10 +85,11 @@ class StewardLease:
         self._logged = ""
 
     async def hold(self, work: Work, share_workers: ShareWorkers | None = None) -> None:
-        """Run `work(epoch)` while the process holds the lease, and the `share_workers` of each share that it gets,
-        until cancelled. Without `share_workers` it takes no share, like a steward of an earlier release.
+        """Run `work(epoch)` while this process holds the lease, and the `share_workers` of each share that it is
+        granted, until cancelled.
 
-        The work is cancelled when the lease is lost. If `work` notices the loss first, it returns.
+        Without `share_workers`, the process requests no share, like a steward of an earlier release. The work is
+        cancelled when the lease is lost. If `work` detects the loss first, it returns.
         """
         async with trio.open_nursery() as nursery:
             while True:
@@ -101,13 +111,18 @@ class StewardLease:
                 await self._wait_for_renewal(may_doze=is_kept and not granted.must_stop)
 
     def _rest_ms(self) -> int | None:
-        """Nobody waits for the lease of the only steward, and a rest would delay its restart."""
+        """Return the lease extension that an idle steward requests, in milliseconds, or None if it does not apply.
+
+        The only steward of a cluster requests none: no other process waits for its lease, and an extension would delay
+        its restart.
+        """
         if not is_idle() or self._level() < REST_LEVEL or self._sharing is None or self._share.slices == ALL_SLICES:
             return None
         return REST_MS_MAX if trio.current_time() >= idle_since() + REST_AFTER_S else 0
 
     async def _wait_for_renewal(self, *, may_doze: bool) -> None:
-        # Restores from an archive end at midnight, and readers see only the time of the last command.
+        # Commit a renewal just after midnight: restores from an archive expire at midnight, and readers see only the
+        # time of the last command.
         day_s, now_s = self._timings.lifecycle_day_s, self._meta.client.state_time_ms / 1000
         after_midnight = trio.current_time() + (MIDNIGHT_MARGIN_S - now_s) % day_s
         with trio.move_on_after(RENEW_S):
@@ -124,7 +139,7 @@ class StewardLease:
                 command = RenewShare(self._holder, epoch, self._share.epoch, self._sharing is not None, rest_ms)
                 granted = await self._meta.commit(command)
                 if not granted.lease_epoch:
-                    self._log_failure("StewardshipHeld", "another process holds the lease")
+                    self._log_failure("StewardshipHeld", "another steward holds the lease")
                 return granted
         epoch = (await self._meta.commit(AcquireLease(self._holder, epoch))).epoch
         return ShareGranted(epoch, Share(epoch))
@@ -139,7 +154,8 @@ class StewardLease:
     # ---- the lease
 
     def _follow_lease(self, nursery: trio.Nursery, run: _Run | None, epoch: int, work: Work) -> None:
-        """Start or end the work. `run` was in progress when the renewal began."""
+        """Start or cancel the lease's work to match the result of a renewal. `run` is the work that was running when
+        the renewal began."""
         if epoch:
             self._logged = ""
         if run is None and epoch:
@@ -155,10 +171,11 @@ class StewardLease:
         _log.warning("lease_lost", epoch=run.epoch)
         self._leading = None
 
-    # ---- the share
+    # ---- the share of the slices
 
     def _follow_share(self, nursery: trio.Nursery, run: _Run | None, granted: ShareGranted, make: ShareWorkers) -> None:
-        """Start or end the workers. `run` was in progress when the renewal began."""
+        """Start or stop the share's workers to match the result of a renewal. `run` is the work that was running when
+        the renewal began."""
         self._share = share = granted.share
         if run is None:
             if share.slices:

@@ -1,13 +1,14 @@
-"""Expires objects, versions and uploads by the lifecycle rules of their buckets, and moves versions to other classes.
+"""Expires objects, versions and uploads by the lifecycle rules of their buckets, and moves versions to other storage
+classes.
 
-Rules end things at midnight, so each bucket is scanned once a day, and also when its rules are set. Each step of a scan
-stores its cursor with its last `Expire` command, so another steward continues there and no restart repeats a scan.
+Rules take effect at midnight, so each bucket is scanned once a day, and also when its rules are set. Each step of a
+scan stores its cursor with its last `Expire` command, so another steward continues there and no restart repeats a scan.
 
-The holder of the lease takes the first step of each scan. From feature level 6 on, that step divides the rest into
-ranges of keys. Each range belongs to a slice, and the steward with that slice scans it.
+The holder of the lease runs the first step of each scan. From feature level 6 on, that step divides the rest into key
+ranges. Each range belongs to a slice, and the steward with that slice scans it.
 
-Buckets and ranges take turns, a step each. Buckets with new rules have a queue of their own, so that they wait neither
-for a huge bucket nor for the thousands whose daily scans begin at midnight.
+Buckets and ranges are served round-robin, one step each. Buckets with new rules have their own queue, so that they wait
+neither for a huge bucket nor for the thousands of buckets whose daily scans begin at midnight.
 """
 
 import math
@@ -34,27 +35,32 @@ from metaraft.protocol.queries.lifecycle import LifecycleScan
 from metaraft.protocol.slices import Share
 
 POLL_S = 5.0
-"""How often the steward looks for scans that are due."""
+"""How often the steward checks for lifecycle scans that are due."""
 
 SHARE_POLL_S_MAX = 30.0
-"""A steward with less than a quarter of the slices looks less often for ranges, but at least this often."""
+"""Longest interval between a steward's checks for key ranges to scan. A steward with less than a quarter of the work
+checks less often than `POLL_S`."""
 
 EXPIRIES = 100
-"""Expiries in one command. Other writes wait while it is applied: 3.5 ms (measured)."""
+"""Maximum number of expirations in one command. Other writes wait while it is applied: 3.5 ms (measured)."""
 
 SLEEP_PER_COMMAND = 0.4
-"""Less than for other workers, because most of a command's time is the wait for the log, which costs clients
-nothing. A steward with a part of the slices sleeps longer, so that all stewards together have few commands waiting."""
+"""The pause after a lifecycle command, as a multiple of its duration.
+
+It is shorter than for other workers, because most of a command's time is the wait for the log, which costs clients
+nothing. A steward with only part of the slices pauses longer, so that all stewards together have few commands waiting.
+"""
 
 _COMMAND_BYTES = 512 * KIB
-"""A command with long keys and many tags has fewer expiries."""
+"""Size limit of one `Expire` command. With long keys and many tags, a command reaches it before it has `EXPIRIES`
+expirations."""
 
 _log = get_logger("steward")
 
 
 @dataclass(slots=True)
 class _Scan:
-    """A scan in progress, or its range `number`."""
+    """The position of a running lifecycle scan: of an entire bucket, or of its key range `number`."""
 
     bucket: Bucket
     began_ms: int
@@ -63,8 +69,10 @@ class _Scan:
 
 
 class Expiration:
-    """The lifecycle workers of one steward. `level` returns the feature level as far as it is known. If that reaches
-    6, every steward must run a `share_worker`."""
+    """The lifecycle workers of one steward.
+
+    `level` returns the last known feature level. Once that reaches 6, every steward must run a `share_worker`.
+    """
 
     def __init__(self, meta: Metadata, timings: Timings, level: Callable[[], int] = int) -> None:
         self._level = level
@@ -74,11 +82,11 @@ class Expiration:
         self._unreadable: set[int] = set()
 
     def worker(self, epoch: int) -> Worker:
-        """The worker of the lease, for the scans that are not divided."""
+        """Return the lease holder's worker, which runs the scans that are not divided into key ranges."""
         return Worker("lifecycle", partial(self._step, epoch, self._poll_s), POLL_S)
 
     def share_worker(self, share: Share) -> Worker:
-        """The worker for the ranges in a share."""
+        """Return the worker that scans the key ranges that belong to this steward's share."""
         poll_s = min(SHARE_POLL_S_MAX, self._poll_s * max(1, 0.25 / share.fraction))
         return Worker("lifecycle_ranges", partial(self._step, share, poll_s), POLL_S)
 
@@ -88,11 +96,15 @@ class Expiration:
         return until - trio.current_time()
 
     async def work(self, held: int | Share, until: float = math.inf) -> None:
-        """Advance the scans that are due now, until they are complete or divided, or the time `until` has come. `held`
-        is the epoch of the lease, or a share. Raises the errors of the metadata client."""
+        """Advance the lifecycle scans that are due, until they are complete or divided into ranges, or the time `until`
+        is reached.
+
+        `held` is the epoch of the lease, or a share. Raises the errors of the metadata client.
+        """
         found = await due_scans(self._meta, self._cache.day_ms)
         first, daily = deque[_Scan](), deque[_Scan]()
-        # The scans that have examined the fewest rows come first, so none starves if the time ends before its turn.
+        # Run the scans that have examined the fewest rows first, so that no scan starves if time runs out before its
+        # turn.
         for bucket, scan in sorted(found.due, key=lambda one: 0 if one[1].cursor is None else one[1].rows):
             queue = first if scan.first and scan.cursor is not None else daily
             if isinstance(held, Share):
@@ -109,7 +121,8 @@ class Expiration:
                 return
 
     async def _turn(self, scan: _Scan, passed_ms: int, share: Share) -> bool:
-        """Take one step. Returns whether the scan goes on. A fault of one bucket must not stop the others."""
+        """Run one step of a scan, and return whether the scan continues. Errors that affect only this bucket are not
+        raised, so that they do not stop the other scans."""
         try:
             return await self._advance(scan, passed_ms, share)
         except Refused as error:
@@ -157,7 +170,8 @@ def _ranges_in(share: Share, bucket: Bucket, scan: LifecycleScan) -> Iterator[_S
 
 
 def _batches(expiries: Iterable[Expiry]) -> Iterator[list[Expiry]]:
-    """The expiries of each command. There is at least one command, because it stores the cursor."""
+    """Split expirations into one batch per command. Yields at least one batch, because the last command stores the
+    cursor."""
     batch: list[Expiry] = []
     size = 0
     for expiry in expiries:

@@ -23,7 +23,8 @@ _log = get_logger("steward")
 
 
 async def start_new_members(config: Config, meta: MetaClient) -> None:
-    """Follow the membership until cancelled. Each incarnation is tried once."""
+    """Watch the membership until cancelled, and create and start each joining member that belongs on this host. Each
+    incarnation of a member is tried once."""
     seen: set[str] = set()
     while True:
         await doze(MEMBERSHIP_POLL_S)
@@ -36,7 +37,8 @@ async def start_new_members(config: Config, meta: MetaClient) -> None:
 
 
 def _is_missing_here(config: Config, name: str, listen: str) -> bool:
-    """Blocking. A file like `NAME.replacing` shows that a command on this host has taken care of the member."""
+    """Return whether a member belongs on this host and has not been created yet. A file like `NAME.replacing` shows
+    that a command on this host has taken care of it. Blocks; call it in a thread."""
     host = host_of(address(listen, config.base))
     return bool(host) and is_this_host(host) and not any(Path(config.home).glob(f"{name}.*"))
 

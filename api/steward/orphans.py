@@ -1,23 +1,23 @@
-"""Deletes orphans: replicas on a disk that no row names, once they are old enough.
+"""Deletes orphans, once they are old enough. An orphan is a replica on a disk that no metadata row lists.
 
-Orphans come from writes that ended before their commit, and from late replicas whose writer ended before it reported
-them. A replica also becomes an orphan when its garbage chunk is referenced again without that disk. The sweep lists the
-chunks of each daemon, and looks each one up in the metadata.
+Orphans come from writes that were aborted before their commit, and from late replicas whose writer stopped before it
+reported them. A replica also becomes an orphan when its garbage chunk is referenced again without that disk. The sweep
+lists the chunks of each daemon, and looks each one up in the metadata.
 
 A sweep covers only one part of the ids of a large disk, and the next sweep covers the next part. All disks begin with
-the same part, so their lookups read the same rows. State time chooses that part, so a new steward does not start over.
-Replicas that repair has dropped need no sweep, because the steward remembers their ids.
+the same part, so their lookups read the same rows. That part is derived from the state time, so a new steward does not
+start over. Replicas that repair has dropped need no sweep, because the steward remembers their ids.
 
 An orphan of a referenced chunk is kept while that chunk has too few replicas. If no holder can supply the chunk, the
 steward adds the orphan to the chunk's row (`api.steward.repair.replicas`). This happens after restoring an older
-backup, whose rows name the disks of that time.
+backup, whose rows list the disks of that time.
 
-The sweep deletes no replica that a row names or will name. One query reads both the space's current horizon H and the
-fact that no row names the disk for the chunk. A row can name the disk later only through an acknowledgement with `seen
->= H`, because the metadata accepts no older one, in a commit or as a late acknowledgement. The daemon deletes a chunk
-only if each of its acknowledgements had `seen < H`. An active writer renews its chunks and so keeps them. If the writer
-renews too late, its commit is refused with PutAgain. A daemon refuses to delete if it serves another disk than the one
-in the query.
+The sweep deletes no replica that a row lists or will list. One query reads both the space's current horizon H and the
+fact that no row lists the disk for the chunk. A row can list the disk later only through an acknowledgement with
+`seen >= H`, because the metadata accepts no older one, in a commit or as a late acknowledgement. The daemon deletes a
+chunk only if each of its acknowledgements had `seen < H`. An active writer renews its chunks and so keeps them. If the
+writer renews too late, its commit is refused with PutAgain. A daemon refuses to delete if it serves a different disk
+than the one in the query.
 """
 
 import math
@@ -45,7 +45,7 @@ from metaraft.protocol.commands.chunks import SurplusReplica
 from metaraft.protocol.queries.chunks import FindOrphans
 
 PAGE = 500
-"""Chunks in one step: some milliseconds of a daemon's time and of the leader's."""
+"""Number of chunks checked in one step of a sweep. A step takes a few milliseconds on the daemon and on the leader."""
 
 HORIZONS = 4
 """Interval between the sweeps of a disk, in multiples of `timings.horizon_s`.
@@ -55,11 +55,12 @@ An orphan younger than the horizon is not deleted anyway. A nearly full disk is 
 """
 
 PART_REPLICAS_MAX = 300_000
-"""Replicas of one disk in one sweep, on average (21 lookups a second for each disk, and 11 days for all parts
-of 17 million replicas)."""
+"""Average number of replicas of one disk that one sweep covers. That amounts to 21 lookups per second for each disk,
+and 11 days to cover 17 million replicas."""
 
 DROPPED_MAX = 500_000
-"""Dropped replicas that a steward remembers (about 100 MB). The sweeps find any others."""
+"""Maximum number of surplus replicas that a steward remembers for later deletion (about 100 MB). The sweeps find any
+others."""
 
 _IDS = 2**256
 
@@ -67,13 +68,14 @@ _log = get_logger("steward")
 
 
 def sweep_parts(nodes: Nodes) -> int:
-    """The number of sweeps that cover all ids. It is a power of two, and follows from the fullest disk."""
+    """Return how many sweeps it takes to cover all chunk ids. The number is a power of two, and depends on the disk
+    with the most replicas."""
     replicas = max((node.status.chunks for node in nodes.status() if node.status is not None), default=0)
     return 1 << (replicas // PART_REPLICAS_MAX).bit_length()
 
 
 class OrphanSweep:
-    """Sweeps all disks."""
+    """Finds and deletes orphans (replicas that the metadata does not list) on all disks."""
 
     def __init__(self, meta: TimedMetadata, nodes: Nodes, timings: Timings) -> None:
         self._meta = MetaCalls(meta, timings)
@@ -82,24 +84,26 @@ class OrphanSweep:
         self._due = math.inf
         self._failed: set[bytes] = set()
         self._positions: dict[bytes, int] = {}  # the id at which the next sweep of each disk begins
-        self._dropped = deque[tuple[float, SurplusReplica]]()  # each with the time of its deletion
+        self._dropped = deque[tuple[float, SurplusReplica]]()  # (time at which to delete, replica)
 
     def worker(self) -> Worker:
-        """The worker for a steward that has just acquired the lease."""
+        """Return the sweep worker for a steward that has just acquired the lease."""
         self._due = min(self._due, trio.current_time() + self._timings.horizon_s)
         return Worker("orphans", self._step, full_s(self._timings), delay_s=full_s(self._timings))
 
     def dropped_worker(self) -> Worker:
-        """The worker that deletes the replicas of `note_dropped`. It needs no lease."""
+        """Return the worker that deletes the replicas passed to `note_dropped`. It needs no lease."""
         return Worker("surplus", self._delete_dropped, full_s(self._timings))
 
     def note_dropped(self, replicas: Iterable[SurplusReplica]) -> None:
-        """Delete these replicas once the horizon has passed the present revision, if they are orphans then."""
+        """Schedule surplus replicas for deletion once the horizon has passed the current revision, if they are still
+        orphans then."""
         due = trio.current_time() + self._timings.horizon_s + 3 * period_s(self._timings, nearly_full=False)
         self._dropped.extend((due, replica) for replica in islice(replicas, DROPPED_MAX - len(self._dropped)))
 
     async def _delete_dropped(self) -> float:
-        """Each replica is tried once. The sweeps find what is left, and report a disk that keeps failing."""
+        """Delete the scheduled surplus replicas that are due, trying each only once. The sweeps find what is left, and
+        report a disk that keeps failing."""
         due = []
         while self._dropped and self._dropped[0][0] <= trio.current_time() and not is_asleep():
             due.append(self._dropped.popleft()[1])
@@ -111,7 +115,7 @@ class OrphanSweep:
         return full_s(self._timings)
 
     async def _step(self) -> float:
-        """Sweep the nearly full disks and those whose sweep has failed, or all disks if that is due."""
+        """Sweep the disks that are nearly full or whose last sweep failed, or all disks if the regular sweep is due."""
         disks = {node.disk_id for node in self._nodes.status() if node.nearly_full} | self._failed
         self._failed = set()
         is_due = trio.current_time() >= self._due and not is_asleep()
@@ -130,8 +134,10 @@ class OrphanSweep:
         return full_s(self._timings)
 
     async def sweep(self, node: ChunkClient) -> int:
-        """Sweep the next part of a disk; returns how many replicas were deleted. Raises what daemon and metadata
-        raise."""
+        """Sweep the next part of a disk for orphans, and return how many replicas were deleted.
+
+        Raises the errors of the daemon and of the metadata client.
+        """
         status, width = self._nodes.last_status(node), _IDS // sweep_parts(self._nodes)
         quarantined = [] if status is None else [replica.chunk_id for replica in status.bad]
         deleted = await self._delete_named(node, quarantined)  # `list` omits quarantined replicas
@@ -160,11 +166,12 @@ class OrphanSweep:
         chunk_ids = [chunk_id for chunk_id in found.chunk_ids if chunk_id not in kept]
         if not chunk_ids:
             return 0
-        deadline = trio.current_time() + self._timings.request_deadline_s  # a page takes seconds on a spinning disk
+        # Deleting a page of chunks takes seconds on a spinning disk.
+        deadline = trio.current_time() + self._timings.request_deadline_s
         return sum(await self._nodes.freeing.delete(node, chunk_ids, found.horizon, deadline=deadline))
 
     async def _short(self, needed: Mapping[bytes, tuple[int, tuple[bytes, ...]]]) -> set[bytes]:
-        """The chunks in `needed` that have too few replicas on the disks that their rows name."""
+        """Return the chunks in `needed` that have too few replicas on the disks that the metadata lists for them."""
         wanted = {
             node: [chunk_id for chunk_id, (_, holders) in needed.items() if node.disk_id in holders]
             for node in self._nodes.responding()

@@ -1,4 +1,5 @@
-"""One steward process: its connections, the workers of its slices, and the workers of the lease."""
+"""Assembles one steward process: its connections, the workers for its share of the work, and the workers that need the
+lease."""
 
 import os
 import signal
@@ -64,8 +65,8 @@ _log = get_logger("steward")
 
 
 async def run_role(config: Config, node: StewardConfig, me: NodeIdentity) -> RoleExit:
-    """Work until SIGTERM or SIGINT, or until the settings have changed. A step in progress is interrupted, which is
-    harmless."""
+    """Run the steward until SIGTERM or SIGINT, or until the settings change, and return the exit code. A step in
+    progress is interrupted, which is harmless."""
     code, working = RoleExit.DONE, trio.CancelScope()
 
     async def work(task_status: trio.TaskStatus[MetaClient]) -> None:
@@ -85,14 +86,14 @@ async def run_role(config: Config, node: StewardConfig, me: NodeIdentity) -> Rol
             meta: MetaClient = await nursery.start(work)
             _log.info("ready", pid=os.getpid())
             notify_ready()
-            timings = config.timings  # short periods are for trying things out, and need a steward that is prompt
+            timings = config.timings  # short periods are used for experiments, which need a steward that never idles
             periods = timings.horizon_s, timings.lifecycle_day_s, timings.feed_retention_s, timings.upload_abandoned_s
             if min(periods) > 10 * DOZE_S:
                 nursery.start_soon(allow_idling, config)
             async for number in signals:
                 _log.info("stopping", signal=signal.Signals(number).name)
                 break
-            if is_idle():  # stores the time that was counted since the last renewal
+            if is_idle():  # commit the state time that has passed since the last renewal
                 with suppress(TrilithError):
                     await meta.commit(Touch(), deadline=trio.current_time() + timings.reconnect_s)
             working.cancel()
@@ -108,7 +109,8 @@ async def run_steward(
     *,
     task_status: trio.TaskStatus[MetaClient] = trio.TASK_STATUS_IGNORED,
 ) -> None:
-    """Work, or wait for the lease, until cancelled. Started when the first connections are attempted.
+    """Run the steward's workers, or wait for the lease, until cancelled. Reports itself as started once the first
+    connections have been attempted.
 
     If only `working` is cancelled, the steward finishes its last writes and returns.
     """
@@ -163,10 +165,13 @@ async def maintain(
     for_lease: Sequence[Callable[[int], Worker]] = (),
     for_share: Sequence[Callable[[Share], Worker]] = (),
 ) -> None:
-    """Run the workers of the steward `name` whenever it holds the lease or slices, until cancelled. `for_lease` and
-    `for_share` make additional workers. The simulator has neither these nor `keys`."""
+    """Run the workers of the steward `name` whenever it holds the lease or a share of the work, until cancelled.
+
+    `for_lease` and `for_share` create additional workers. The simulator passes neither these nor `keys`.
+    """
     timings = config.timings
-    nodes.polls.is_sparing, nodes.polls.idle_ticks = True, 2  # only API processes must notice a trace at once
+    # Poll less often: only API processes must detect a new trace immediately.
+    nodes.polls.is_sparing, nodes.polls.idle_ticks = True, 2
     horizon = Horizon(int(timings.horizon_s * 1000), int(full_s(timings) * 1000))
     garbage = GarbageCollector(meta, nodes, horizon, timings)
     orphans = OrphanSweep(meta, nodes, timings)
@@ -214,8 +219,11 @@ async def maintain(
 
 
 def _pausable(worker: Worker, nodes: Nodes, in_pause: Callable[[], Awaitable[None]] | None = None) -> Worker:
-    """A worker that reaches other systems or deletes data, and so does nothing until a restored cluster is resumed.
-    `in_pause` replaces its step until then."""
+    """Wrap a worker so that it does nothing until a restored cluster is resumed. Use it for workers that contact other
+    systems or delete data.
+
+    While the cluster is paused, `in_pause` is called instead of the worker's step.
+    """
 
     async def step() -> float:
         is_paused = await nodes.space.is_paused()
@@ -228,7 +236,7 @@ def _pausable(worker: Worker, nodes: Nodes, in_pause: Callable[[], Awaitable[Non
 
 
 async def _sample(horizon: Horizon, meta: TimedMetadata, nodes: Nodes, timings: Timings) -> float:
-    """Add the newest revision to the samples of the horizon. Returns the seconds until the next sample."""
+    """Add the newest revision to the samples of the horizon, and return the seconds until the next sample."""
     began = trio.current_time()
     space = await nodes.space.read(since=began)
     nearly_full = any(node.nearly_full for node in nodes.status())

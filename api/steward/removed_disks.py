@@ -1,4 +1,5 @@
-"""Reports the chunk daemons that this host keeps although their disks were removed from another machine."""
+"""Reports the chunk daemons that are still configured on this host although a command on another host has removed their
+disks."""
 
 from contextlib import suppress
 
@@ -14,7 +15,8 @@ from cluster.node_keys.host_keys import reloaded
 
 
 async def report_removed_disks(config: Config, nodes: Nodes) -> None:
-    """Look after each change of the disks, and then until no such daemon is left. Runs until cancelled."""
+    """Report this host's chunk daemons whose disks were removed, until cancelled. Checks after each change of the
+    disks, and then repeatedly until no such daemon is left."""
     while True:
         with suppress(TrilithError, OSError):  # the next round tries again
             changed, space = nodes.disks_changed, await nodes.space.read()

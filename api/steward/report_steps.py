@@ -1,7 +1,7 @@
-"""Takes the steps of inventory reports: the start, one file of CSV at a time, and the manifests.
+"""Executes the steps of inventory reports: the start, one CSV file at a time, and the manifests.
 
-A file and the cursor behind it are one command, so another steward repeats one file at most. Each file is authorized
-again, with the permissions of the caller who stored the inventory.
+A file and the cursor after it are recorded by one command, so another steward repeats at most one file. Each file is
+authorized again, with the permissions of the caller who stored the inventory configuration.
 """
 
 import gzip
@@ -44,25 +44,27 @@ from metaraft.protocol.queries.inventory import GetReportFiles
 from metaraft.protocol.queries.objects import ListedObject, ListedVersion, ListObjects, ListVersions
 
 PAGE_OBJECTS = 250
-"""A page of the listing is short, because other requests wait while the leader reads it."""
+"""Number of objects in one page of the listing. It is small because other requests wait while the leader reads a
+page."""
 
 FILE_BYTES = 16 * MIB
 FILE_PAGES_MAX = 2000
-"""A file ends at this compressed size, which bounds the memory of a report, or after this many pages of a listing,
-which bounds the wait of other reports."""
+"""A report file ends after this many listing pages, which bounds the wait of other reports. It also ends at
+`FILE_BYTES` of compressed data, which bounds the memory use."""
 
 _SLEEP_PER_PAGE = 1.0
-"""The listing works half of the time (a large bucket must be done before its next report is due)."""
+"""The pause after each listing page, as a multiple of its duration. The listing thus runs half of the time, because a
+large bucket must be finished before its next report is due."""
 
 _OVERTAKEN = ("ReportChanged", "ReportRunning", "NoSuchInventory")
-"""Refusals which mean that a client has changed the inventory during the step."""
+"""The error codes which mean that a client changed the inventory configuration during the step."""
 
 _log = get_logger("steward")
 
 
 @dataclass(frozen=True, slots=True)
 class ReportSteps:
-    """Takes steps under one epoch of the lease."""
+    """Executes the steps of inventory reports under one epoch of the steward's lease."""
 
     config: Config
     meta: AccessMetadata
@@ -72,8 +74,10 @@ class ReportSteps:
     epoch: int
 
     async def take(self, bucket: Bucket, inventory: Inventory) -> bool:
-        """Take the next step, and return whether it has succeeded. A fault of one inventory must not stop the
-        others."""
+        """Execute the next step of an inventory's report, and return whether it succeeded.
+
+        An error is recorded in the inventory instead of raised, so that it does not stop the other inventories.
+        """
         meta, report = MetaCalls(self.meta, self.config.timings), inventory.running
         try:
             if report is None:
@@ -96,7 +100,7 @@ class ReportSteps:
 
 
 class _Step:
-    """One step of a running report."""
+    """One step of a running inventory report: writes the next data file, or the manifests."""
 
     def __init__(self, steps: ReportSteps, bucket: Bucket, inventory: Inventory, report: Report) -> None:
         config, meta = steps.config, steps.meta
@@ -118,7 +122,8 @@ class _Step:
 
     async def _add_file(self, after: Position) -> None:
         acting = await self._acting()
-        await require_report(self._authorizer, self._bucket.name, self._given, acting)  # before the work is done
+        # Check the permissions before the expensive listing.
+        await require_report(self._authorizer, self._bucket.name, self._given, acting)
         rules = await self._authorizer.check(self._bucket.name, acting.call, lambda _: None)
         lines = Lines(self._given, self._bucket, rules, self._authorizer.owner_of, _algorithm_of)
         content, objects, until = await self._listed(lines, after)
@@ -128,7 +133,8 @@ class _Step:
         await self._meta.commit(AdvanceReport(*self._names, after, until, file, self._epoch))
 
     async def _listed(self, lines: Lines, after: Position) -> tuple[bytes, int, Position | None]:
-        """The content of the next file, its number of lines, and the position behind it."""
+        """List the objects for the next report file. Return the file's compressed content, its number of lines, and the
+        listing position after it."""
         buffer, objects = io.BytesIO(), 0
         until: Position | None = after
         with gzip.GzipFile(fileobj=buffer, mode="wb", compresslevel=3, mtime=0) as file:

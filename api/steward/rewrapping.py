@@ -1,7 +1,8 @@
-"""The steward's workers for named keys: rewrap object keys after a rotation, and keep Vault's tokens and samples.
+"""The steward's workers for named encryption keys. They rewrap object keys after a key rotation, renew Vault tokens,
+and store missing samples of Vault keys.
 
-The use counts say whether anything is left to rewrap, so a scan needs no stored cursor: another steward scans again,
-and finds only what is left.
+The keys' use counts show whether anything is left to rewrap, so a scan needs no stored cursor: another steward scans
+again, and finds only what is left.
 """
 
 import trio
@@ -25,16 +26,17 @@ from metaraft.protocol.encryption import Encryption
 from metaraft.protocol.queries.named_keys import ALL_VERSIONS, FindOutdatedKeys
 
 POLL_S = 2.0
-"""How often the steward looks for rotated keys."""
+"""How often the steward checks for rotated keys."""
 
 RETRY_S = 60.0
-"""The pause after a scan that has rewrapped nothing (a scan reads all versions)."""
+"""The pause after a scan that has rewrapped nothing. It is long because a scan reads all object versions."""
 
 RENEW_S = 60.0
-"""How often tokens of Vault are renewed, unless they live less than three times as long."""
+"""How often Vault tokens are renewed. A token whose lifetime is less than three times this interval is renewed more
+often."""
 
 PARALLEL = 8
-"""Object keys in progress, which matters for those that Vault wraps."""
+"""Number of object keys that are rewrapped concurrently, which matters for keys that Vault wraps."""
 
 _STEWARD = Principal("steward", "root")
 
@@ -42,12 +44,13 @@ _log = get_logger("steward")
 
 
 class Rewrapping:
-    """The workers of one steward."""
+    """The steward's workers that rewrap object keys after a rotation and maintain the keys stored in Vault."""
 
     def __init__(self, meta: Metadata, keys: KeyService, timings: Timings) -> None:
         self._meta = MetaCalls(meta, timings)
         self._keys = keys
-        self._failed: tuple[dict[str, int], float] = ({}, 0.0)  # what a scan could not do, and when to try again
+        # (key versions that the last scan failed to rewrap to, time of the next attempt).
+        self._failed: tuple[dict[str, int], float] = ({}, 0.0)
 
     def workers(self, epoch: int) -> list[Worker]:
         return [
@@ -57,7 +60,8 @@ class Rewrapping:
         ]
 
     async def step(self, epoch: int) -> float:
-        """Scan once, if an enabled key has older versions in use."""
+        """Run one rewrapping scan if objects still use older versions of an enabled key. Return the seconds until the
+        next check."""
         async with throttled():
             listed = await read_keys(self._meta)
         due = [one.key for one in listed if one.key is not None and one.key.enabled and one.outdated]
@@ -73,7 +77,7 @@ class Rewrapping:
         return POLL_S
 
     async def renew(self) -> float:
-        """Renew each token of Vault once."""
+        """Renew each Vault token once, and return the seconds until the next renewal."""
         renewed, wait_s = set(), RENEW_S
         for one in await read_keys(self._meta):
             if one.key is None or one.key.vault is None:
@@ -88,7 +92,8 @@ class Rewrapping:
         return wait_s
 
     async def sample(self) -> float:
-        """Take samples from the objects, for the versions of keys in Vault that an earlier release has added."""
+        """Store a sample (one wrapped object key) for each Vault key version that lacks one because an earlier release
+        added it."""
         sealer, lacking = self._keys.sealer, {}
         for one in await read_keys(self._meta):
             if one.key is None or one.key.vault is None or not opens(sealer, one.key):
@@ -107,7 +112,8 @@ class Rewrapping:
         return RETRY_S
 
     async def _scan(self, newest: dict[str, int], epoch: int) -> int:
-        """Rewrap what is older than `newest`, and return how much that was. A key that fails leaves `newest`."""
+        """Rewrap the object keys that use a key version older than the one in `newest`, and return how many were
+        rewrapped. A key that fails is removed from `newest`."""
         cursor: bytes | None = b""
         count = 0
         while cursor is not None and newest:

@@ -1,7 +1,7 @@
-"""Removes the mirrors of the metadata from a host that has no member. On other hosts a member does that.
+"""Removes the metadata mirrors from a host that has no member. On other hosts, the member does that.
 
-A member that has moved or was removed leaves such a mirror, and so does a recovery. It would keep erased data for ever.
-Every steward does this for its own host, with or without the lease.
+Such a mirror is left behind by a member that has moved or was removed, and by a recovery. It would keep erased data
+forever. Every steward does this for its own host, with or without the lease.
 """
 
 from contextlib import suppress
@@ -26,7 +26,7 @@ _log = get_logger("steward")
 
 
 async def remove_stale_mirrors(config: Config, meta: MetaClient, nodes: Nodes) -> None:
-    """Run until cancelled."""
+    """Periodically remove the stale metadata mirrors on this host, until cancelled."""
     while True:
         await trio.sleep(INTERVAL_S)
         try:
@@ -36,13 +36,14 @@ async def remove_stale_mirrors(config: Config, meta: MetaClient, nodes: Nodes) -
 
 
 async def remove_once(config: Config, meta: MetaClient, nodes: Nodes) -> None:
-    """Remove them if each member has its mirror or is to have none, and no recovery may need them."""
+    """Remove this host's stale metadata mirrors, provided that each member has an up-to-date mirror or needs none, and
+    that no recovery may need them."""
 
     def find() -> list[MirrorFolder]:
         found: list[MirrorFolder] = []
         if not local_slots(config, meta.membership):
             for node in local_nodes_only(reloaded(config)).chunkd:
-                with suppress(TrilithError, OSError):  # the status shows such a disk
+                with suppress(TrilithError, OSError):  # skip an unreadable disk; the status reports it
                     own_disk_id(disk := config.place(node.directory), config.cluster_id)
                     clear_marks(disk, config.cluster_id)
                     found += mirror_folders(disk)

@@ -17,17 +17,18 @@ from metaraft.protocol.feed import SubscriptionId
 from metaraft.protocol.queries.feeds import ListFeeds
 
 POLL_S = 1.0
-"""How often the steward looks for a first feed. A query that waits would cost the leader a read for each write."""
+"""How often the steward checks whether a change feed exists, while there is none. A long poll would cost the leader a
+read for each write."""
 
 PAUSE_S = 0.05
-"""The least time between two listings of the subscriptions."""
+"""The shortest time between two listings of the subscriptions."""
 
 WATCH_S = 10.0
-"""The longest time between two listings, which show that the worker is not stuck."""
+"""The longest time between two listings of the subscriptions. Each listing shows that the worker is not stuck."""
 
 
 class Subscriptions:
-    """The followers of one steward."""
+    """Runs one follower task for each change feed subscription."""
 
     def __init__(self, meta: TimedMetadata, timings: Timings, open_handler: OpenHandler) -> None:
         self._meta = MetaCalls(meta, timings)
@@ -54,7 +55,8 @@ class Subscriptions:
                 except TrilithError as error:
                     if not running:
                         raise
-                    note_error(error, "all feeds")  # the followers keep the progress that they have not stored yet
+                    # Keep the followers running, so that they do not lose unsaved progress.
+                    note_error(error, "all feeds")
                     await trio.sleep(self._timings.reconnect_s)
                     continue
                 feeds = [feed for page in pages for feed in page.feeds]
@@ -70,7 +72,7 @@ class Subscriptions:
                         scope.cancel()
                         del running[name]
                 for name in [name for name in wanted if name not in running]:
-                    if name in stopped:  # the attempts of two generations must not overlap
+                    if name in stopped:  # wait for the old follower: deliveries of two generations must not overlap
                         await stopped[name].wait()
                     running[name] = (
                         Follower(self._meta.client, self._watch, self._timings, epoch, *wanted[name]),

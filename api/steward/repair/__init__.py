@@ -1,1 +1,1 @@
-"""Repair: makes missing replicas, and moves replicas to the disks where they belong."""
+"""Repair: recreates missing replicas, and moves replicas to the disks where they belong."""

@@ -1,6 +1,6 @@
-"""Reads a coded chunk from its fragments, and makes fragments from it.
+"""Reads an erasure-coded chunk from its fragments, and recreates fragments from it.
 
-The data fragments are read first, and parity only for the blocks that they lack. A corrupt fragment still gives its
+The data fragments are read first, and parity only for the blocks that they lack. A corrupt fragment still supplies its
 valid blocks, so a chunk can be read as long as each block is valid in k fragments. One stripe takes at most three times
 the size of its chunk in memory.
 """
@@ -22,7 +22,7 @@ from metaraft.protocol.model import Coded
 from metaraft.protocol.queries.chunks import ListedChunk
 
 type OnCorrupt = Callable[[tuple[ChunkClient, bytes]], object]
-"""Called with the disk and the id of a fragment, for each of its corrupt blocks."""
+"""A callback that receives the disk and the id of a fragment, once for each corrupt block of that fragment."""
 
 _log = get_logger("repair")
 
@@ -30,8 +30,8 @@ _log = get_logger("repair")
 async def decode_fragments(
     stripe: Located, disks: Mapping[bytes, ChunkClient], timings: Timings, silent: set[bytes], indexes: Collection[int]
 ) -> dict[int, Fragment]:
-    """The fragments with these indexes, as far as they can be made and have the ids in the stripe's row. A corrupt
-    source goes to quarantine."""
+    """Recreate the fragments with these indexes from the rest of their stripe, and return those that match the ids in
+    the stripe's row. A corrupt source fragment is quarantined."""
     corrupt: list[tuple[ChunkClient, bytes]] = []
     content = await read_stripe(stripe, disks, timings, silent, background=True, on_corrupt=corrupt.append)
     for disk, fragment_id in dict.fromkeys(corrupt):
@@ -46,8 +46,8 @@ async def decode_fragments(
 
 
 def fragments_of(stripe: ListedChunk, content: bytearray, indexes: Collection[int]) -> dict[int, Fragment]:
-    """Encode these fragments of a chunk, and return the ones that have the ids in the stripe's row, by index. The
-    trailers name the chunk's id, so wrong content yields none."""
+    """Encode the fragments with these indexes from a chunk's content, and return by index those that match the ids in
+    the stripe's row. Each fragment's trailer contains the chunk's id, so wrong content yields no fragment."""
     scheme, hashes = _shape(stripe).scheme, name_chunk(content)[1]
     encoded = {index: encode_one(scheme, memoryview(content), hashes, index) for index in sorted(indexes)}
     return {index: one for index, one in encoded.items() if one.fragment_id == stripe.fragments[index].chunk_id}
@@ -63,15 +63,17 @@ async def read_stripe(
     background: bool = False,
     on_corrupt: OnCorrupt = lambda _file: None,
 ) -> bytearray | None:
-    """The bytes of a coded chunk, or None if a block is valid in too few fragments. Decoded blocks are not verified.
+    """Read and decode an erasure-coded chunk. Return None if some block is valid in too few fragments. Decoded blocks
+    are not verified.
 
-    The disks in `silent` are skipped, and those that do not respond are added to it. With `everywhere`, disks are also
-    asked for fragments whose rows do not name them. A `background` read counts against the budgets of the disks.
+    The disks in `silent` are skipped, and disks that do not respond are added to it. With `everywhere`, fragments are
+    also requested from disks that their rows do not list. A `background` read counts against the budgets of the disks.
     """
     shape = _shape(stripe.chunk)
     k, content = shape.scheme.k, bytearray(shape.length)
     payloads = shape.slices(memoryview(content))
-    # For each block, the fragments in which it is known. A short data fragment is known to continue with zeros.
+    # For each block, the fragments in which its bytes are known. A data fragment that ends early is known to be padded
+    # with zeros.
     known = [
         {index for index in range(k) if len(payloads[index]) <= block * BLOCK_BYTES}
         for block in range(block_count(len(payloads[0])))
@@ -117,7 +119,8 @@ async def _read(
     *,
     background: bool,
 ) -> list[int]:
-    """Read from the first of these blocks to the last into `payload`, and return the valid ones."""
+    """Read a fragment from the first to the last of `blocks` into `payload`, and return the indexes of the valid
+    blocks."""
     valid: list[int] = []
     start, stop = blocks[0] * BLOCK_BYTES, min(len(payload), (blocks[-1] + 1) * BLOCK_BYTES)
     deadline = trio.current_time() + timings.request_deadline_s
@@ -139,5 +142,5 @@ async def _read(
 
 
 def _shape(stripe: ListedChunk) -> Shape:
-    assert isinstance(stripe.scheme, Coded), "only coded chunks have fragments"
+    assert isinstance(stripe.scheme, Coded), "only erasure-coded chunks have fragments"
     return Shape(stripe.scheme, stripe.size)

@@ -1,4 +1,4 @@
-"""What a search of the disks has found of a chunk. Pure."""
+"""Describes which disks were found to have the replicas or fragments of a chunk. Does no I/O."""
 
 from collections.abc import Iterable, Mapping, Set
 from dataclasses import dataclass, field
@@ -12,15 +12,15 @@ from metaraft.protocol.redundancy import Redundancy, redundancy
 from metaraft.protocol.zones import Zones
 
 type Found = Mapping[bytes, Set[bytes]]
-"""The ids of the files on each disk whose daemon has responded."""
+"""Maps each disk whose daemon responded to the ids of the files that it has."""
 
 
 @dataclass(frozen=True, slots=True)
 class LocatedFile:
     """A replicated chunk or a fragment, and the disks that have it.
 
-    `there` includes the holders whose daemons do not respond. `confirmed` has only the disks whose daemons reported the
-    file. `made` has the disks that got the file after it was located.
+    `there` also includes the holders whose daemons do not respond. `confirmed` has only the disks whose daemons
+    reported the file. `made` has the disks that received the file after it was located.
     """
 
     file: ListedChunk
@@ -30,15 +30,15 @@ class LocatedFile:
 
     @property
     def is_short(self) -> bool:
-        """Whether too few disks have confirmed it."""
+        """Whether too few disks have confirmed that they store the file."""
         return len(self.confirmed) < self.file.copies
 
     def unknown(self, found: Found) -> set[bytes]:
-        """The disks that have it although its row does not name them."""
+        """Return the disks that have the file although its metadata row does not list them."""
         return {disk_id for disk_id, ids in found.items() if self.file.chunk_id in ids} - self.there
 
     def add(self, disk_ids: Iterable[bytes], *, made: bool) -> None:
-        """Note that additional disks have it."""
+        """Record that additional disks have the file. `made` means that repair has just created it there."""
         for disk_id in disk_ids:
             self.there.add(disk_id)
             self.confirmed.add(disk_id)
@@ -48,14 +48,15 @@ class LocatedFile:
 
 @dataclass(frozen=True, slots=True)
 class Located:
-    """A chunk, and the disks that have its files, in the order of `ListedChunk.files`."""
+    """A chunk, and the disks that have each of its files (replicas or fragments), in the order of
+    `ListedChunk.files`."""
 
     chunk: ListedChunk
     files: tuple[LocatedFile, ...]
 
     @classmethod
     def of(cls, chunk: ListedChunk, found: Found) -> Self:
-        """The chunk on the disks that its rows name."""
+        """Locate a chunk on the disks that its metadata rows list, given what their daemons reported."""
         files = []
         for file in chunk.files:
             confirmed = {disk_id for disk_id in file.holders if file.chunk_id in found.get(disk_id, ())}
@@ -63,22 +64,26 @@ class Located:
         return cls(chunk, tuple(files))
 
     def listed(self) -> ListedChunk:
-        """The chunk with the holders that were added since its rows were read."""
+        """Return the chunk with its holders updated to include the disks added since its rows were read."""
         files = tuple(replace(one.file, holders=tuple(sorted({*one.file.holders, *one.there}))) for one in self.files)
         return replace(self.chunk, fragments=files) if self.chunk.fragments else files[0]
 
     def expected(self, absent: Set[bytes] = frozenset()) -> Redundancy:
-        """The redundancy if all daemons return that do not respond, except those of the `absent` disks."""
+        """Return the chunk's redundancy, assuming that all unresponsive daemons come back, except those of the `absent`
+        disks."""
         return redundancy(self.chunk.scheme, [one.there - absent for one in self.files])
 
     @property
     def has_lost_file(self) -> bool:
-        """Whether a disk that its rows name lacks its file, or has it in quarantine."""
+        """Whether a disk that the chunk's rows list lacks its file, or has it in quarantine."""
         return any(not one.there.issuperset(one.file.holders) for one in self.files)
 
     def is_sound(self, disks: DiskSet) -> bool:
-        """Whether only its placement could show that it needs work. It has no file too few or too many, and each file
-        is on a disk of its own that takes chunks, in enough zones."""
+        """Return whether the chunk needs no work, apart from a possible move to its preferred disks.
+
+        That is the case if it has exactly the required number of files, each on a separate disk that accepts chunks, in
+        enough zones.
+        """
         chunk, copies = self.chunk, self.chunk.copies
         if any(not len(one.there) == len(one.file.holders) == copies for one in self.files):
             return False
@@ -89,11 +94,12 @@ class Located:
         return not disks.zones.is_crowded(chunk.scheme, chunk.holders)
 
     def is_fragile(self, zones: Zones, absent: Set[bytes]) -> bool:
-        """Whether it is a stripe that can be read, but would not survive the loss of a zone."""
+        """Return whether the chunk is an erasure-coded stripe that is readable, but would not survive the loss of a
+        zone."""
         if not self.chunk.fragments or self.expected().state == "lost":
             return False
         return not zones.keeps(self.chunk.scheme, [one.there - absent for one in self.files])
 
     def confirmed(self) -> Redundancy:
-        """The redundancy on the daemons that respond."""
+        """Return the chunk's redundancy, counting only the files that responding daemons have confirmed."""
         return redundancy(self.chunk.scheme, [one.confirmed for one in self.files])

@@ -1,11 +1,11 @@
-"""Finds the objects that have lost chunks, so that the status can name them.
+"""Finds the objects that have lost chunks, so that the status can list them.
 
 Rules:
-* Nothing is read unless a count or a daemon's report has found a lost chunk.
+* Nothing is read unless a replica scan or a daemon's report has found a lost chunk.
 * A chunk is lost only if neither corrupt files nor the trash can supply it.
 * No index leads from chunks to objects, so a search reads all references, throttled. It is repeated when other chunks
-  are lost, and after a long rest if the metadata has changed.
-* When a loss has shrunk, all chunks are counted again. Only that count ends the finding.
+  are lost, and after a long pause if the metadata has changed.
+* When a loss has shrunk, the replica scan is repeated. Only that scan clears the finding from the status.
 """
 
 import math
@@ -27,17 +27,20 @@ from metaraft.protocol.queries.chunks import ListReferences, Reference
 from metaraft.protocol.scans import Tally
 
 NAMED_MAX = 5
-"""Each poll of a daemon carries the names."""
+"""Maximum number of lost objects that the status lists by name. It is low because every poll of a daemon carries the
+names."""
 
 REST_PER_SEARCH = 10
-"""The rest before the same chunks are searched for again, in multiples of the search's duration."""
+"""The pause before the objects of the same lost chunks are searched for again, as a multiple of the search's
+duration."""
 
 _REFERENCES = 1000
 
 
 @dataclass(frozen=True, slots=True)
 class _Search:
-    """A search for `chunks` that began at `revision`, and found this many `references` to lost chunks."""
+    """The last search for lost objects: it looked for `chunks`, began at `revision`, and found `references` references
+    to lost chunks."""
 
     chunks: Set[Place] | None = None
     revision: int = -1
@@ -46,7 +49,10 @@ class _Search:
 
 
 class LostSearch:
-    """The losses that one term of a steward knows. `count_soon` asks for a count of all chunks."""
+    """Tracks the lost chunks during one term of a steward's lease, and finds the objects that they belong to.
+
+    `count_soon` requests a replica scan.
+    """
 
     def __init__(
         self, meta: MetaCalls, nodes: Nodes, replicas: Replicas, epoch: int, count_soon: Callable[[], None]
@@ -56,27 +62,27 @@ class LostSearch:
         self._replicas = replicas
         self._epoch = epoch
         self._count_soon = count_soon
-        self._new: set[Place] = set()  # may be lost, and were not examined yet
+        self._new: set[Place] = set()  # possibly lost chunks that have not been examined yet
         self._lost: set[Place] = set()
         self._counted = 0
-        self._has_unlisted = False  # the count has found more than it could list
+        self._has_unlisted = False  # the replica scan found more lost chunks than it could list
         self._last = _Search()
         nodes.workers.lost = None
 
     def note_count(self, found: Tally) -> None:
-        """All chunks were counted."""
+        """Record the lost chunks that a completed replica scan has found."""
         names = found.names.get(0, []) if found.lost else []
         self._counted, self._has_unlisted = found.lost, bool(found.lost) and len(names) < found.by_spare[0]
         self._new.update(names)
 
     def note_lost(self, chunks: Iterable[Place]) -> None:
-        """Daemons have reported the last replicas of these chunks."""
+        """Record chunks that may be lost, because daemons have reported their last replicas as corrupt or missing."""
         if (new := set(chunks) - self._lost - self._new) and len(self._lost) + len(self._new) < REMEMBERED_MAX:
             self._new |= new
             self._count_soon()
 
     async def step(self) -> None:
-        """Bring the names up to date, if that is due. Raises what the metadata raises."""
+        """Update the list of lost objects in the status, if that is due. Raises the errors of the metadata client."""
         await self._examine()
         if not self._lost and not self._has_unlisted:
             self._nodes.workers.lost, self._last = None, _Search()
@@ -103,7 +109,7 @@ class LostSearch:
         self._lost = lost
 
     async def _among(self, chunks: Iterable[Place], *, salvage: bool) -> set[Place]:
-        """The chunks that are referenced and lost."""
+        """Return those of `chunks` that are referenced and lost. With `salvage`, first try to recover them."""
         lost: set[Place] = set()
         for scheme, chunk_ids in batches(sorted(chunks, key=lambda place: place[1])):
             async with throttled():
@@ -114,9 +120,10 @@ class LostSearch:
         return lost
 
     async def _search(self, chunks: Set[Place] | None) -> int:
-        """Publish the objects with these chunks, or with any lost ones. Returns the number of such references."""
+        """Find the objects that reference these chunks, or any lost chunk if `chunks` is None, and publish them for the
+        status. Return the number of such references."""
         found, references, last = LostObjects(), 0, None
-        if self._nodes.workers.lost is None:  # the first names appear during the search
+        if self._nodes.workers.lost is None:  # publish early, so that the first names appear while the search runs
             self._nodes.workers.lost = found
         async for page in self._meta.pages(ListReferences(), throttled):
             places = [{(one.scheme, chunk_id) for chunk_id in one.chunk_ids} for one in page.references]
@@ -133,7 +140,8 @@ class LostSearch:
         return references
 
     async def _dereference(self) -> None:
-        """The chunks of deleted objects count until their references are removed, which garbage collection delays."""
+        """Remove the chunk references of deleted objects now. Their chunks count as lost until then, and garbage
+        collection would remove the references only later."""
         more = True
         while more:
             async with throttled():

@@ -1,7 +1,7 @@
-"""Runs the scans that the holder of the lease decides on, and stores the progress of the repair.
+"""Runs the scans that the holder of the lease starts, and stores the progress of the repair.
 
-From level 4 on all stewards share a scan (`api.steward.repair.shared_scans`). This process scans alone below that
-level, and if the scan is too small to be worth dividing.
+From feature level 4 on, all stewards share a scan (`api.steward.repair.shared_scans`). This process scans alone below
+that level, and if the scan is too small to be worth dividing.
 """
 
 import math
@@ -30,15 +30,18 @@ from metaraft.protocol.scans import SliceScan, Tally
 from metaraft.protocol.slices import SLICES, Share
 
 REPORT_S = 10.0
-"""How often progress is reported."""
+"""How often the repair progress is stored in the metadata."""
 
 _POLLS = Backoff(0.1, 1.0)
-"""The pauses between reads of the slices' progress."""
+"""The backoff between polls of a shared scan's progress."""
 
 
 class Progress:
-    """The repair under one epoch of the lease. `on_shared` is called when a scan awaits the stewards, and is None if
-    no stewards work on slices. `is_stored` is false at level 1, whose metadata has no progress."""
+    """Runs scans and tracks the repair progress under one epoch of the lease.
+
+    `on_shared` is called when a scan is ready for all stewards to work on, and is None if stewards do not share scans.
+    `is_stored` is false at feature level 1, whose metadata cannot store the progress.
+    """
 
     def __init__(
         self,
@@ -64,8 +67,8 @@ class Progress:
         self.now = replace(self.now, **changes)
 
     async def save(self, **changes: Any) -> None:
-        """Change the progress, and store it for the other stewards and the operator. What the feature level does not
-        know is left out."""
+        """Update the progress, and store it in the metadata for the other stewards and the operator. Fields that the
+        feature level does not support are omitted."""
         self.change(**changes)
         if not self._counts_disks:
             self.change(changed_ms=self._meta.client.state_time_ms)
@@ -89,19 +92,22 @@ class Progress:
                 self.is_stored = False
 
     async def note_made(self, sizes: Sequence[int]) -> None:
-        """Count files that were made outside a scan."""
+        """Add replicas or fragments that were created outside a scan to the progress."""
         self._add_made(len(sizes), sum(sizes))
         if self.now.step in ("restoring", "moving"):
             await self._save_sometimes()
 
     async def check_disks(self, disks: DiskSet) -> None:
-        """Raises Refused (DisksChanged) if the disks in use differ from `disks`."""
+        """Check that the disks in use still match `disks`. Raises Refused (DisksChanged) otherwise."""
         if self._replicas.disks(await self._nodes.space.read()).identity != disks.identity:
-            raise Refused("DisksChanged", "the disks have changed since the work was planned")
+            raise Refused("DisksChanged", "the cluster's disks have changed since the repair was planned")
 
     async def scan(self, scan: Scan, disks: DiskSet, cursor: bytes = b"") -> Tally:
-        """Carry out a scan, and return its tally. A scan with a number continues at the cursors of its slices. With a
-        `cursor`, this process continues alone. Raises as `check_disks`, and what the metadata raises."""
+        """Run a scan, and return its tally.
+
+        A scan with a number resumes at the cursors of its slices. With a `cursor`, this process resumes the scan alone.
+        Raises Refused (DisksChanged), and the errors of the metadata client.
+        """
         step = self.now.step if scan.disks else scan.step
         self.change(disks=disks.identity, step=step, cursor=cursor, checked=0, scan=scan if scan.number else None)
         self._noted = Tally()
@@ -109,7 +115,7 @@ class Progress:
             number = scan.number or (await self._nodes.space.read(since=trio.current_time())).revision
             self._noted = (await self._read_slices(number))[0]
             await self.save(scan=replace(scan, number=number))
-            if self.now.scan is not None:  # the level allows it
+            if self.now.scan is not None:  # the feature level supports shared scans
                 await self._nodes.space.read(since=trio.current_time())
                 self._on_shared()
                 return await self._await_slices(number, disks)
@@ -118,7 +124,8 @@ class Progress:
         return await self._scan_alone(scan, disks, SliceScan(None, 0, cursor))
 
     async def count_disks(self, scan: Scan, disks: DiskSet, last: RepairProgress) -> Tally:
-        """As `scan`, for a count of some disks after the finished repair `last`, which stays as it is."""
+        """Run a replica scan of only some disks, and return its tally. The progress of the finished repair `last` is
+        left unchanged."""
         self.now, self._counts_disks = last, True
         try:
             found = await self.scan(scan, disks)
@@ -128,7 +135,8 @@ class Progress:
         return found
 
     async def _is_large(self, scan: Scan, disks: DiskSet) -> bool:
-        """Whether a scan has several pages, or much to decode."""
+        """Return whether a scan is worth sharing among the stewards, because it has several pages or much data to
+        decode."""
         page = await self._meta.read(query_of(scan, disks))
         coded_bytes = sum(chunk.size for chunk in page.chunks if chunk.fragments)
         return page.cursor is not None or (scan.step == "restoring" and coded_bytes > CHUNK_BYTES)
@@ -137,7 +145,8 @@ class Progress:
         async def checkpoint() -> None:
             self._note(part.tally)
             await self.check_disks(disks)
-            if scan.chunks == "all" and scan.spare_max is None:  # the stored step identifies only these scans
+            # Only these scans can be resumed from the stored step and cursor.
+            if scan.chunks == "all" and scan.spare_max is None:
                 self.change(cursor=part.cursor or b"")
             if part.tally.chunks:
                 await self._save_sometimes()
@@ -164,13 +173,14 @@ class Progress:
             await self._save_sometimes()
 
     async def _read_slices(self, number: int) -> tuple[Tally, bool]:
-        """The tally of a shared scan, and whether all slices have reached their ends."""
+        """Return the tally of a shared scan, and whether all its slices are finished."""
         found = await self._meta.read_or(GetSliceScans(number), None)
         parts = () if found is None else found.slices
         return total([part.tally for part in parts]), sum(part.cursor is None for part in parts) == SLICES
 
     def _note(self, tally: Tally) -> None:
-        """Take over what a running scan has done. `left` may be an estimate, so only a count brings it to 0."""
+        """Update the progress from the tally of a running scan. `left` may be an estimate, so only a replica scan sets
+        it to 0."""
         self._add_made(tally.made - self._noted.made, tally.made_bytes - self._noted.made_bytes)
         self.change(checked=tally.chunks)
         self._noted = replace(tally)

@@ -1,7 +1,7 @@
-"""Reads chunks that no disk has in full, and stores them again.
+"""Reassembles a chunk of which no disk has an intact replica, and stores it again.
 
 A corrupt replica stays in quarantine, and its valid blocks can be read. If the replicas are corrupt in different
-blocks, together they hold the whole chunk. Reads by clients combine replicas in the same way
+blocks, together they hold the entire chunk. Reads by clients combine replicas in the same way
 (`api.core.data.replica_reader`).
 """
 
@@ -28,7 +28,8 @@ _log = get_logger("repair")
 
 @dataclass(frozen=True, slots=True)
 class Quarantined:
-    """The corrupt replicas of each disk. A daemon lists at most 1,000; `complete` is true if none was left out."""
+    """The quarantined (corrupt) replicas of each disk. A daemon lists at most 1,000; `complete` is true if no list was
+    truncated."""
 
     replicas: dict[bytes, set[bytes]]
     complete: bool
@@ -39,14 +40,15 @@ class Quarantined:
         return cls(replicas, all(status.bad_count <= len(status.bad) for status in statuses.values()))
 
     def may_have(self, chunk: ListedChunk) -> bool:
-        """Whether some disk may have a corrupt replica or fragment."""
+        """Return whether some disk may have a quarantined replica or fragment of the chunk."""
         return not self.complete or any(file.chunk_id in ids for ids in self.replicas.values() for file in chunk.files)
 
 
 async def find_quarantined(
     disks: Iterable[ChunkClient], timings: Timings, on_silent: Callable[[bytes], object]
 ) -> Quarantined:
-    """What the daemons have in quarantine; `on_silent` is called with the disks of those that do not respond."""
+    """Query the daemons for their quarantined replicas. `on_silent` is called with the disk id of each daemon that does
+    not respond."""
     found: dict[bytes, NodeStatus] = {}
 
     async def query(disk: ChunkClient) -> None:
@@ -90,7 +92,8 @@ async def read_chunk(
 
 
 async def _read_on(data: bytearray, chunk: ListedChunk, disk: ChunkClient, timings: Timings) -> None:
-    """Append the next blocks to `data`, up to the first corrupt block. Raises as `ChunkClient.get` does."""
+    """Append the chunk's next blocks from one disk to `data`, up to the first corrupt block. Raises the errors of
+    `ChunkClient.get`."""
     deadline = trio.current_time() + timings.request_deadline_s
     async with disk.get(chunk.chunk_id, len(data), chunk.size - len(data), deadline=deadline) as pieces:
         async for piece in pieces:
@@ -98,19 +101,22 @@ async def _read_on(data: bytearray, chunk: ListedChunk, disk: ChunkClient, timin
 
 
 async def rebuild(meta: Metadata, chunk: ListedChunk, disks: Sequence[ChunkClient], timings: Timings) -> bytes | None:
-    """Store a chunk again whose blocks are valid on different disks. Returns the disk that has a good replica now, or
-    None. Raises what the metadata raises."""
+    """Reassemble a chunk from its valid blocks on different disks, and store it again. Return the disk that now has an
+    intact replica, or None.
+
+    Raises the errors of the metadata client.
+    """
     data = await read_chunk(chunk, disks, timings, lambda _disk_id: None)
     if data is None:
         return None
     chunk_id, hashes = name_chunk(data)
-    assert chunk_id == chunk.chunk_id, "each block was verified"
+    assert chunk_id == chunk.chunk_id, "a chunk assembled from verified blocks must have the expected id"
     calls = MetaCalls(meta, timings)
     space = (await calls.read(GetSpace())).space
     by_id = {disk.disk_id: disk for disk in disks}
     active = [disk for disk in space.disks if disk.state == "active" and disk.disk_id in by_id]
     members = Zones.of(space.disks).pool(chunk.scheme.pool)
-    # A disk of another pool is better than none.
+    # Prefer the disks of the chunk's own pool, but fall back to other pools.
     for target in sorted(place(chunk_id, active), key=lambda disk: disk.disk_id not in members):
         disk = by_id[target.disk_id]
         deadline = trio.current_time() + timings.request_deadline_s

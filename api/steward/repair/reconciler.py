@@ -1,25 +1,27 @@
-"""Repairs all chunks: restores missing replicas, moves misplaced ones, and drops surplus ones.
+"""Repairs all chunks: restores missing replicas, moves misplaced replicas, and drops surplus replicas.
 
-What is said of replicas here holds for the fragments of stripes too.
+Everything said here about replicas also applies to the fragments of stripes.
 
 Rules (`api.steward.repair.replica_plan` and `api.steward.repair.stripe_plan` decide for a single chunk):
-* A replica counts if the chunk's row names the disk and the disk's daemon has the replica. A daemon that does not
+* A replica counts if the chunk's row lists the disk and the disk's daemon has the replica. A daemon that does not
   respond is expected to return, so its replicas count until its disk is absent.
 * If a daemon reports a corrupt or missing replica, the chunk is repaired within seconds. If no replica is left, the
-  steward counts all chunks, so that the status shows the loss. `api.steward.repair.lost_objects` names the objects.
-* A chunk that a writer has stored on too few disks is restored within seconds
-  (`api.steward.repair.writer_reports`).
-* The steward checks all chunks after three kinds of event. The disks have changed: one was added, replaced, removed or
-  drained, is absent, has returned, or has a new weight. A bucket was converted. Or some chunks may have too few
-  replicas without a report (`api.steward.repair.scan_triggers`). The check repeats until nothing is left to do.
-  It also runs routinely without an event, because a replica may vanish unnoticed.
-* After the return of a daemon, a large cluster counts only the files on its disk. If one is missing, a check follows.
-* If a count of a large cluster finds only a few short chunks, it ends when these are restored.
+  steward runs a replica scan, so that the status shows the loss. `api.steward.repair.lost_objects` finds the affected
+  objects.
+* A chunk that a writer has stored on too few disks is restored within seconds (`api.steward.repair.writer_reports`).
+* The steward checks all chunks after three kinds of event. First, the disks have changed: one was added, replaced,
+  removed or drained, is absent, has returned, or has a new weight. Second, a bucket was converted. Third, some chunks
+  may have too few replicas without a report (`api.steward.repair.scan_triggers`). The check repeats until nothing is
+  left to do. It also runs routinely without an event, because a replica may vanish unnoticed.
+* After a daemon has returned, a large cluster scans only the files on that daemon's disk. If one is missing, a check of
+  all chunks follows.
+* If a replica scan of a large cluster finds only a few under-replicated chunks, the check ends when these are restored.
 * A check begins with searches for what the rows alone show: chunks with too few holders, and chunks on draining disks.
-  So copying begins with the first page. Only a complete count afterwards declares the work done.
-* Chunks are restored in the order of how many more files they may lose; only then do replicas move.
-* The metadata stores the progress, so another steward continues where the last one stopped. A search for short chunks
-  also continues after the disks have changed, and is then repeated.
+  So copying begins with the first page. Only a complete replica scan afterwards declares the work done.
+* The chunks that can afford to lose the fewest additional files are restored first. Replicas move only after all chunks
+  are restored.
+* The metadata stores the progress, so another steward continues where the last one stopped. A search for
+  under-replicated chunks also continues after the disks have changed, and is then repeated.
 * The last replicas of a new chunk arrive after its commit. Repair may copy some of these replicas as well, which is
   harmless.
 """
@@ -69,27 +71,32 @@ POLL_S = 2.0
 """How often the steward checks if there is something to repair."""
 
 PAUSE_S = 30.0
-"""Shortest pause before something that failed is tried again."""
+"""The shortest pause before a failed repair is retried."""
 
 SETTLE_S = 5.0
-"""After this time late replicas have arrived, and were reported."""
+"""How long to wait before rechecking under-replicated chunks, so that the last replicas of new chunks have arrived and
+been reported."""
 
 DRAINING_S = 300.0
-"""Interval of the checks while a disk is draining.
+"""How often all chunks are checked while a disk is draining.
 
-Uploads that began before the drain may still store chunks on that disk.
+The checks are repeated because uploads that began before the drain may still store chunks on that disk.
 """
 
 SAMPLE_PAGE_MAX = 200
-"""Files in each page of the sample that estimates a backlog (an error of a few per cent)."""
+"""Number of files in each page of the sample from which the repair backlog is estimated. The estimate is then off by a
+few percent."""
 
 _log = get_logger("steward")
 
 
 @dataclass(slots=True)
 class _Attempt:
-    """The last attempt to repair all chunks: the identity of its disks, its time, and how many in a row have not
-    helped. `was_short` is true if the metadata had a number of under-replicated chunks when it was last read."""
+    """The last attempt to repair all chunks.
+
+    `disks` is the identity of the disk set, `at` is the time of the attempt, and `in_vain` counts consecutive attempts
+    without progress. `was_short` is true if the metadata recorded under-replicated chunks when it was last read.
+    """
 
     disks: bytes = b""
     at: float = 0.0
@@ -99,8 +106,11 @@ class _Attempt:
 
 
 class Reconciler:
-    """The repair workers. `on_surplus` gets the replicas that have become orphans. If the work `is_shared`, every
-    steward must run a `share_worker`."""
+    """Provides the steward's repair workers.
+
+    `on_surplus` is called with the dropped replicas, which have become orphans. If `is_shared`, every steward must run
+    a `share_worker`.
+    """
 
     def __init__(
         self,
@@ -123,18 +133,18 @@ class Reconciler:
         self._progress = self._new_progress(0)
         self._lost = LostSearch(self._meta, nodes, self._replicas, 0, self.check_soon)
         self._unanswered: tuple[str, ...] = ()
-        self._counted_from = 0  # the revision at which the last count began
+        self._counted_from = 0  # the revision at which the last replica scan began
         self._check_soon = False
         self._triggers = CountTriggers()
         self._reporting = trio.Lock()
 
     def check_soon(self) -> None:
-        """Schedule a check of all chunks, because some have a new number of replicas or are lost."""
+        """Schedule a check of all chunks, because some require a different number of replicas or are lost."""
         self._check_soon = True
 
     def workers(self, epoch: int) -> list[Worker]:
         self._triggers = CountTriggers()
-        # Forget the progress of an interrupted pass. Storing it would use the old epoch, and the metadata's refusal
+        # Discard the progress of an interrupted pass. Storing it would use the old epoch, and the metadata's refusal
         # would end the new lease.
         self._progress = self._new_progress(epoch)
         self._lost = LostSearch(self._meta, self._nodes, self._replicas, epoch, self.check_soon)
@@ -147,8 +157,9 @@ class Reconciler:
         ]
 
     def share_worker(self, share: Share) -> Worker:
-        """The worker that scans the chunks of a share."""
-        # The workers of the lease keep to the same ceiling and outlast the share, so its epoch must not fence them.
+        """Return the worker that scans the chunks in this steward's share of a shared scan."""
+        # Use epoch 0 for the rate limiter: the lease's workers use it too and outlast the share, so the share's epoch
+        # must not fence them.
         self._repair.pace = SharedPace(self._meta, replace(share, epoch=0), "repair")
         scans = SharedScans(self._meta, self._nodes, self._replicas, share)
 
@@ -179,12 +190,14 @@ class Reconciler:
         return 0.0 if more else POLL_S
 
     async def _note_left(self, short: int) -> None:
-        """Store that reported chunks stay short. Their reports are about to go, and the next count may take hours."""
+        """Record in the metadata that reported chunks remain under-replicated. Their reports are about to be dropped,
+        and the next replica scan may take hours."""
         async with self._reporting:
             is_known = (await self._read_space()).under_replicated is not None
             self._triggers.note_left(short, known_short=is_known)
             if short and not is_known:
-                with suppress_refused("LevelTooLow", "DisksChanged"):  # revision 0 keeps a running count valid
+                # Revision 0 does not invalidate a running replica scan.
+                with suppress_refused("LevelTooLow", "DisksChanged"):
                     await self._meta.commit(CountUnderReplicated(0, short, 0, self._progress.epoch))
 
     async def _restore_reported(self) -> float:
@@ -196,7 +209,8 @@ class Reconciler:
         return POLL_S
 
     async def _repair_if_due(self, epoch: int, tried: _Attempt) -> float:
-        """Work on all chunks if that is due. The pause between attempts doubles while they do not help."""
+        """Check and repair all chunks if that is due. The pause between attempts doubles while they make no
+        progress."""
         space = await self._nodes.space.read()
         disks, last = self._replicas.disks(space), space.repair or self._progress.now
         identity = disks.identity
@@ -204,7 +218,8 @@ class Reconciler:
         interval_s = routine_pause_s(last, self._timings, DRAINING_S) if disks.draining else longest_s
         is_done = (last.disks, last.step) == (identity, "done") and space.under_replicated is None
         triggered = self._triggers.is_due(trio.current_time(), known_short=not is_done)
-        is_mended = tried.was_short and space.under_replicated is None  # as `trilith check` has found
+        # `trilith check` has found that the chunks are repaired.
+        is_mended = tried.was_short and space.under_replicated is None
         tried.was_short = space.under_replicated is not None
         if is_done:
             due = self._meta.client.state_time_ms >= last.changed_ms + interval_s * 1000
@@ -232,11 +247,16 @@ class Reconciler:
     # ---- disks that have returned
 
     def _may_count_only_disks(self, space: SpaceInfo, last: RepairProgress) -> bool:
-        """A small cluster counts all chunks in seconds, and then also moves the replicas that belong on those disks."""
+        """Return whether it suffices to scan only the disks that have returned.
+
+        A small cluster never does that, because it scans all chunks in seconds, and then also moves the replicas that
+        belong on those disks.
+        """
         return self._triggers.needs_only_disks and space.level >= COUNTS_LEVEL and last.chunks > scanner.SAMPLED_MAX
 
     async def _count_returned(self, epoch: int, disks: DiskSet, last: RepairProgress) -> None:
-        """Count the files of the daemons that have returned, and schedule a check of all chunks if one is missing."""
+        """Scan the files of the disks whose daemons have returned, and schedule a check of all chunks if a file is
+        missing."""
         if self._triggers.is_loading:
             return
         disk_ids, may_continue = self._triggers.begin_disks()
@@ -250,13 +270,16 @@ class Reconciler:
             _log.info("disks_counted", disks=len(disk_ids), chunks=found.chunks, missing=found.missing)
             if found.missing or self._missed(found, running):
                 self.check_soon()
-            self._triggers.end_disks(found.unanswered or disk_ids)  # a silent disk cuts the count of the others short
+            # If a disk did not respond, the scan stopped early and the others are scanned again.
+            self._triggers.end_disks(found.unanswered or disk_ids)
 
     # ---- chunks that daemons report
 
     async def repair_reported(self) -> int:
-        """Repair the chunks with corrupt or missing replicas that daemons report; returns the number of new replicas.
-        A chunk that cannot be repaired is tried again after a while."""
+        """Repair the chunks whose replicas daemons report as corrupt or missing, and return the number of new replicas.
+
+        A chunk that cannot be repaired is tried again after a while.
+        """
         now = trio.current_time()
         self._tried = {chunk_id: at for chunk_id, at in self._tried.items() if at > now - PAUSE_S}
         statuses = [node.status for node in self._nodes.status() if node.status is not None]
@@ -273,7 +296,8 @@ class Reconciler:
         return made
 
     async def _restore_named(self, ids: Sequence[bytes]) -> Work:
-        """Restore chunks under whichever schemes they have. An id may be that of a fragment."""
+        """Restore the missing replicas of the chunks with these ids, under all their schemes. An id may also refer to a
+        fragment."""
         disks = self._replicas.disks(await self._read_space())
         located = await self._replicas.restore(await read_named(self._meta, ids), disks, self._progress.note_made)
         return self._replicas.judge(located, disks)
@@ -281,15 +305,18 @@ class Reconciler:
     # ---- all chunks
 
     async def repair_all(self, epoch: int) -> bool:
-        """Repair all chunks, continuing where an earlier steward stopped. Returns True if that made progress or no work
-        was needed. Raises what the metadata raises."""
+        """Repair all chunks, continuing where an earlier steward stopped. Return True if that made progress or no work
+        was needed.
+
+        Raises the errors of the metadata client.
+        """
         self._progress.epoch = epoch
         with suppress_refused("DisksChanged"):
             return await self._repair_for(await self._read_space())
         return True
 
     async def _repair_for(self, space: SpaceInfo) -> bool:
-        """Repeat scans of all chunks as long as each round leaves less to do than the one before."""
+        """Scan and repair all chunks repeatedly, as long as each round leaves less to do than the previous round."""
         disks, progress = self._replicas.disks(space), self._progress
         await self._replicas.await_daemons(disks)
         last = space.repair or progress.now
@@ -299,7 +326,7 @@ class Reconciler:
         if scan is not None and (scan.disks or (not is_same and scan.chunks != "short")):
             scan = None
         if scan and scan.step == "counting" and space.under_replicated and scan.number < space.under_replicated.since:
-            scan = None  # the metadata refuses the result of this count
+            scan = None  # do not resume: the metadata would refuse the result of this outdated scan
         self._begin(last, disks, is_continued=scan is not None)
         places_all = not is_same or last.step in ("restoring", "moving") or last.left > 0
         made = progress.now.made
@@ -322,14 +349,17 @@ class Reconciler:
             await self._restore_found(found, disks)
             if await self._end_early(found, disks):
                 return True
-            if progress.is_stored:  # at level 1 the metadata drops no surplus replicas either
+            if progress.is_stored:  # skip moves at level 1, where the metadata cannot drop surplus replicas
                 await progress.scan(Scan("moving", places_all=places_all), disks)
             found = await self._count(Scan("counting", places_all=places_all), disks)
         return has_helped or found.to_do < first
 
     def _begin(self, last: RepairProgress, disks: DiskSet, *, is_continued: bool) -> None:
-        """Set the progress at the start of an attempt. The findings of the last count stay until the next one, because
-        commands rely on them. Only the draining disks must be counted again after a change."""
+        """Reset the progress at the start of a repair attempt.
+
+        The findings of the last replica scan are kept until the next scan, because commands rely on them. Only the
+        figures for draining disks are cleared if the disks have changed.
+        """
         self._progress.now = replace(last, step="counting")
         if not is_continued:
             now_ms = self._meta.client.state_time_ms
@@ -338,12 +368,18 @@ class Reconciler:
             self._progress.change(draining={})
 
     async def _search_where_needed(self, space: SpaceInfo, disks: DiskSet) -> None:
-        """Run the searches for which a sample shows work. A count takes long, so the search for short chunks is first
-        repeated as long as each run makes at most half as many files as the run before."""
-        # Without a known cause, a few rows with too few holders belong to new chunks whose last replicas are late.
+        """Run the searches for under-replicated chunks and for chunks on draining disks, if a sample shows that they
+        would find work.
+
+        A replica scan takes long, so the search for under-replicated chunks is repeated first, as long as each run
+        creates at most half as many files as the previous run.
+        """
+        # Unless a cause is known, assume that a few rows with too few holders belong to new chunks whose last replicas
+        # are late.
         ignored = 0 if disks.absent or space.under_replicated is not None else scanner.REMEMBERED_MAX
         short, made_max = Scan("restoring", "short", failures=disks.failures), math.inf
-        # A search without slices begins again after a second failure, where its sample shows only the second disk.
+        # A search that is not shared starts over after a second disk failure, and its sample then shows only the second
+        # disk.
         is_repeated = space.repair is not None and (space.repair.step, space.repair.scan) == ("restoring", None)
         while sample := await self._sample_work(short, disks, ignored):
             failed, before = disks.absent.union(*(chunk.removed for chunk in sample)), self._progress.now.made
@@ -355,8 +391,11 @@ class Reconciler:
             await self._search(Scan("moving", "draining"), disks)
 
     async def _sample_work(self, scan: Scan, disks: DiskSet, ignored: int) -> list[ListedChunk]:
-        """Some chunks of a search, if it would make more files than `ignored`. The progress then gets that estimate.
-        After a loss, the first page is enough."""
+        """Return a sample of the chunks that a search would work on, or an empty list if the search would create at
+        most `ignored` files.
+
+        The estimated backlog is stored in the progress. After a disk loss, the first page is a sufficient sample.
+        """
         query = replace(scanner.query_of(scan, disks), limit=SAMPLE_PAGE_MAX)
         page = await self._meta.read(query)
         sample = [(chunk, 1.0) for chunk in page.chunks]
@@ -370,7 +409,7 @@ class Reconciler:
         return [chunk for chunk, _ in sample]
 
     async def _search(self, scan: Scan, disks: DiskSet) -> None:
-        """Carry out a search, and estimate its backlog meanwhile."""
+        """Run a search for chunks that need work, and concurrently estimate its backlog from a sample."""
         query = replace(scanner.query_of(scan, disks), limit=SAMPLE_PAGE_MAX)
 
         async def estimate() -> None:
@@ -382,7 +421,7 @@ class Reconciler:
         self._progress.change(left=0, left_bytes=0)
 
     def _estimate(self, scan: Scan, disks: DiskSet, sample: Sequence[tuple[ListedChunk, float]]) -> RepairProgress:
-        """The progress with the backlog of a search, judged by the rows of a sample."""
+        """Return the progress, updated with the backlog of a search as estimated from a sample of metadata rows."""
         plans = self._replicas.plan((Located.of(chunk, {}) for chunk, _ in sample), disks)
         left = left_bytes = fragile = 0.0
         draining = defaultdict[bytes, float](float)
@@ -404,8 +443,10 @@ class Reconciler:
         )
 
     async def _restore_found(self, found: Tally, disks: DiskSet) -> None:
-        """Restore the short chunks that a count has found, those closest to loss first. A group is scanned for unless
-        the count has kept all its ids."""
+        """Restore the under-replicated chunks that a replica scan has found, starting with those closest to loss.
+
+        Each group of equal risk needs another scan, unless the replica scan has kept all its ids.
+        """
         progress = self._progress
         if found.short > found.lost:
             await progress.save(step="restoring", checked=0)
@@ -419,8 +460,8 @@ class Reconciler:
                 await self._replicas.restore(await read_rows(self._meta, scheme, chunk_ids), disks, progress.note_made)
 
     async def _end_early(self, found: Tally, disks: DiskSet) -> bool:
-        """End the repair of a large cluster without additional passes, if the last count has named all its work, and
-        that work is done. Returns whether it has."""
+        """Finish the repair of a large cluster without additional passes, if the last replica scan listed every chunk
+        that needed work and all of them are repaired. Return whether the repair was finished."""
         has_other_work = found.moving or found.surplus or found.lost or found.fragile or disks.draining
         if has_other_work or self._unanswered or found.chunks <= scanner.SAMPLED_MAX or not _names_all(found):
             return False
@@ -431,18 +472,19 @@ class Reconciler:
         return True
 
     async def count(self, epoch: int) -> Tally:
-        """Check all chunks as a routine pass does, and repair nothing. Raises Refused (DisksChanged)."""
+        """Run a replica scan of all chunks as a routine pass does, without repairing anything. Raises Refused
+        (DisksChanged)."""
         self._progress.epoch, space = epoch, await self._read_space()
         disks = self._replicas.disks(space)
         self._begin(space.repair or self._progress.now, disks, is_continued=False)
         return await self._count(Scan("counting"), disks)
 
     async def _count(self, scan: Scan, disks: DiskSet) -> Tally:
-        """Check all chunks, and report the number of under-replicated ones."""
+        """Run a replica scan of all chunks, and store the number of under-replicated chunks in the metadata."""
         space, began, running = await self._read_space(), trio.current_time(), self._running()
         self._counted_from = scan.number or space.revision
         self._triggers.note_nodes(self._nodes.status())
-        if not scan.number:  # a continued count does not cover the events since its start
+        if not scan.number:  # a resumed scan does not cover the events since it first started
             self._triggers.note_begun()
         try:
             found = await self._progress.scan(scan, disks)
@@ -451,13 +493,17 @@ class Reconciler:
         if not scan.number:
             self._progress.change(count_ms=round(1000 * (trio.current_time() - began)))
         if found.short and _names_all(found):
-            if found.lost or space.under_replicated is not None:  # otherwise their replicas may be in flight
+            # Otherwise recheck first: the missing replicas may still be in flight.
+            if found.lost or space.under_replicated is not None:
                 await self._report_count(found)
             await trio.sleep(SETTLE_S)
             found = await self._recheck(found, disks)
         self._unanswered = self._missed(found, running)
         for name in self._unanswered:
-            note_error(Unavailable("NoResponse", "the check of all replicas is incomplete"), name)
+            note_error(
+                Unavailable("NoResponse", "the replica scan is incomplete, because the chunk daemon did not respond"),
+                name,
+            )
         await self._store_count(found, disks)
         self._triggers.note_finished()
         return found
@@ -478,18 +524,21 @@ class Reconciler:
         )
 
     def _missed(self, found: Tally, running: Set[tuple[str, bytes, int]]) -> tuple[str, ...]:
-        """The daemons that did not answer a count, although they were `running` before it and have run since. Any
-        other daemon is known to be down, and its return causes an additional count."""
+        """Return the names of the daemons that did not respond during a replica scan, although they were `running`
+        before it and still are.
+
+        Any other unresponsive daemon is known to be down, and its return triggers another scan.
+        """
         return tuple(sorted(name for name, disk_id, _ in running & self._running() if disk_id in found.unanswered))
 
     def _running(self) -> set[tuple[str, bytes, int]]:
-        """The name, disk and connection of each daemon that responds, unless its disk has failed."""
+        """Return (name, disk id, connection count) for each responding daemon whose disk has not failed."""
         statuses = ((node, self._nodes.last_status(node)) for node in self._nodes.responding())
         working = (node for node, status in statuses if status is None or status.state != "failed")
         return {(node.name, node.disk_id, node.connections) for node in working}
 
     async def _recheck(self, found: Tally, disks: DiskSet) -> Tally:
-        """Check the short chunks of a count again, and return the corrected count."""
+        """Check the chunks that a replica scan found under-replicated once more, and return the corrected tally."""
         names = [place for some in found.names.values() for place in some]
         found = replace(found, lost=0, by_spare={}, names={}, missing=0, missing_bytes=0)
         for scheme, chunk_ids in batches(names):
@@ -503,7 +552,8 @@ class Reconciler:
     async def _report_count(self, found: Tally) -> None:
         async with self._reporting:
             short = found.short
-            if not short and (short := self._triggers.left_short):  # the count may have passed their rows before
+            # The scan may have read these chunks' rows before they were reported.
+            if not short and (short := self._triggers.left_short):
                 self._triggers.note_left(short, known_short=False)
             with suppress_refused("LevelTooLow"):
                 counted = CountUnderReplicated(self._counted_from, short, found.lost, self._progress.epoch)
@@ -516,5 +566,5 @@ class Reconciler:
 
 
 def _names_all(found: Tally) -> bool:
-    """Whether a count has kept the ids of all its short chunks."""
+    """Return whether a replica scan's tally lists the ids of all its under-replicated chunks."""
     return found.short == sum(map(len, found.names.values()))

@@ -1,16 +1,16 @@
-"""Makes missing replicas and fragments, and adds existing ones to the metadata where their rows lack them.
+"""Creates missing replicas and fragments, and adds existing ones to the metadata where their rows lack them.
 
 A replica is copied from daemon to daemon; `api.steward.repair.replica_plan` chooses the disk. A found or new replica
-counts only once the daemon has acknowledged it under the present revision. That acknowledgement is committed like a
+counts only once the daemon has acknowledged it at the current revision. That acknowledgement is committed like a
 writer's late acknowledgement.
 
-The chunk's id chooses the source, so all nodes share the work. After an error the next source is tried, unless the
-error is the target's own.
+The source is chosen by the chunk's id, so all nodes share the work. After an error the next source is tried, unless the
+target caused the error.
 
-A fragment that a disk has is copied like a replica. One that no disk has is decoded in this process
+A fragment that some disk has is copied like a replica. A fragment that no disk has is decoded in this process
 (`api.steward.repair.decoding`).
 
-The daemons keep this work within the budgets of their disks, so this module never rests. It only limits the calls that
+The daemons keep this work within the budgets of their disks, so this module never pauses. It only limits the calls that
 wait at each disk, and the memory for decoding.
 """
 
@@ -47,32 +47,35 @@ from metaraft.protocol.commands.chunks import Ack, AddHolders, StoredChunk
 from metaraft.protocol.queries.chunks import GetSpace, ListedChunk
 
 CALLS_PER_DISK = 4
-"""Calls in progress that read from one disk, and also calls that write to it."""
+"""Maximum number of concurrent repair calls that read from one disk. The same limit applies separately to calls that
+write to it."""
 
 BATCHED_BYTES_MAX = 256 * KIB
 """Chunks up to this size are copied in batches, which take one call and one sync."""
 
 DECODED_MIN, DECODED_MAX = 4, 32
-"""Stripes that are decoded at the same time: one for two disks, within these bounds. Beside them, twice as
-many stripes of up to `SMALL_STRIPE_BYTES` are decoded."""
+"""Bounds on the number of stripes that are decoded concurrently, which is one per two disks. In addition, twice as many
+stripes of up to `SMALL_STRIPE_BYTES` are decoded."""
 
 SMALL_STRIPE_BYTES = 2 * MIB
 
 COMMIT_S = 1.0
-"""How often new files are committed, and later calls get a newer revision. An acknowledgement is void once the
-horizon has passed its revision, which takes three minutes while a disk is nearly full (`timings.horizon_full_s`)."""
+"""How often new files are committed to the metadata, and later calls get a newer revision. An acknowledgement becomes
+invalid once the horizon has passed its revision, which takes three minutes while a disk is nearly full
+(`timings.horizon_full_s`)."""
 
 OVERLOADED_RETRIES = 2
-"""Additional tries of a copy that a busy daemon has refused."""
+"""How many times a copy is retried after an overloaded daemon has refused it."""
 
 _TRANSIENT = ("NotConnected", "Overloaded", "ShuttingDown")
-"""Errors that end a copy at once, and that the source may have caused."""
+"""The error codes with which a copy fails immediately, and which the source daemon may have caused."""
 
 _OF_TARGET = ("DiskFull", "DiskFailed", "DiskReadOnly", "WrongDisk")
-"""Errors of a copy that only its target raises."""
+"""The error codes of a copy that only the target daemon raises."""
 
 type Outcome = Literal["source failed", "target failed", "either failed"]
-"""`either failed` is a stall or a lost connection. Such an error does not show which daemon caused it."""
+"""Which daemon caused a copy to fail. `either failed` is a stall or a lost connection, which does not show which daemon
+caused it."""
 
 type Made = dict[Place, set[bytes]]
 """The new holders of each replicated chunk and of each fragment."""
@@ -80,7 +83,8 @@ type Made = dict[Place, set[bytes]]
 
 @dataclass(frozen=True, slots=True)
 class CopyTask:
-    """Replicas to make: `count` new ones on the first of `targets` that take one, from any of `sources`."""
+    """A task to create `count` new replicas of a chunk, copied from any of `sources` to the first of `targets` that
+    accept them."""
 
     chunk: ListedChunk
     sources: frozenset[bytes]
@@ -88,7 +92,8 @@ class CopyTask:
     count: int
 
     def ordered_sources(self) -> list[bytes]:
-        """The sources in the order to try: each is the first for an equal share of the chunks."""
+        """Return the sources in the order in which to try them. Each source comes first for an equal share of the
+        chunks."""
         sources = sorted(self.sources)
         first = int.from_bytes(self.chunk.chunk_id) % max(1, len(sources))
         return sources[first:] + sources[:first]
@@ -96,7 +101,8 @@ class CopyTask:
 
 @dataclass(frozen=True, slots=True)
 class DecodeTask:
-    """Fragments to make from the others of their stripe. `targets` has the disks for each of them, by index."""
+    """A task to recreate fragments by decoding the rest of their stripe. `targets` maps each fragment's index to the
+    disks that should store it."""
 
     stripe: Located
     targets: Mapping[int, Sequence[bytes]]
@@ -104,15 +110,19 @@ class DecodeTask:
 
 @dataclass(slots=True)
 class _Failures:
-    """Failed `targets`, and failed `pairs` of source and target. The other chunks of the same call skip them, and
-    decode without the `sources` that did not respond."""
+    """The failures during one repair run, which its other chunks avoid.
+
+    Copies skip the failed `targets` and the failed (source, target) `pairs`. Decoding skips the `sources` that did not
+    respond.
+    """
 
     targets: set[bytes] = field(default_factory=set)
     sources: set[bytes] = field(default_factory=set)
     pairs: set[tuple[bytes, bytes]] = field(default_factory=set)
 
     def next_source(self, sources: Iterable[bytes], target: bytes) -> bytes | None:
-        """The first source that is worth a try; one that was part of a failure comes last."""
+        """Return the best source to try for this target, or None. A source that was involved in a failure is tried
+        last."""
         if target in self.targets:
             return None
         suspect = {source for source, _ in self.pairs}
@@ -120,7 +130,8 @@ class _Failures:
         return min(left, key=suspect.__contains__, default=None)
 
     def note(self, outcome: Outcome, task: CopyTask, source: bytes, target: bytes) -> None:
-        """Record the outcome of a copy. A target also counts as failed if copies from all of several sources failed."""
+        """Record a failed copy. A target also counts as failed if a chunk has several sources and copies from all of
+        them failed."""
         if outcome == "either failed":
             self.pairs.add((source, target))
         with_all = len(task.sources) > 1 and all((each, target) in self.pairs for each in task.sources)
@@ -129,13 +140,13 @@ class _Failures:
 
 
 type OnMade = Callable[[Sequence[int]], Awaitable[object]]
-"""Called with the sizes of new files after their commit, and at least once in `COMMIT_S`."""
+"""A callback that receives the sizes of new files after their commit. It is called at least once every `COMMIT_S`."""
 
 
 @dataclass(slots=True)
 class _Copy:
-    """One replica to make, with the `sources` that are left to try for its `target`. The copies of one task share the
-    iterator of additional `targets`."""
+    """One replica to create, with the `sources` that are left to try for its `target`. The copies of one task share the
+    iterator of remaining `targets`."""
 
     task: CopyTask
     targets: Iterator[bytes]
@@ -144,7 +155,7 @@ class _Copy:
     retries: int = OVERLOADED_RETRIES
 
     def route(self, failures: _Failures) -> tuple[bytes, bytes] | None:
-        """The source and the target to try next, if any are left."""
+        """Return the (source, target) to try next, or None if none is left."""
         while (source := failures.next_source(self.sources, self.target)) is None:
             self.target, self.sources = next(self.targets, b""), self.task.ordered_sources()
             if not self.target:
@@ -154,7 +165,8 @@ class _Copy:
 
 @dataclass(slots=True)
 class _Run:
-    """One call of `Repair.make`. `seen` is the revision for the next calls, and `acks` wait for their commit."""
+    """The state of one call of `Repair.make`. `seen` is the revision to send with the next calls, and `acks` has the
+    acknowledgements that are not committed yet."""
 
     disks: Mapping[bytes, ChunkClient]
     seen: int
@@ -167,7 +179,8 @@ _log = get_logger("repair")
 
 
 class Repair:
-    """Works on the daemons that respond. `pace` keeps the work below `bytes_per_s`, unless that is None."""
+    """Creates replicas and fragments on the daemons that respond. `pace` limits the rate to `bytes_per_s`, unless that
+    is None."""
 
     def __init__(self, meta: Metadata, timings: Timings, bytes_per_s: float | None = None) -> None:
         self._meta = MetaCalls(meta, timings)
@@ -181,8 +194,11 @@ class Repair:
         self._large_stripes = trio.CapacityLimiter(DECODED_MIN)
 
     async def report(self, unknown: Sequence[tuple[LocatedFile, set[bytes]]], disks: Iterable[ChunkClient]) -> int:
-        """Renew the files on disks that their rows do not name, and add these disks to the rows and to the
-        `LocatedFile`. Returns how many were added."""
+        """Register files that were found on disks which their metadata rows do not list, and return how many were
+        added.
+
+        Each file is renewed on its disk, and the disk is then added to the row and to the `LocatedFile`.
+        """
         if not any(there for _, there in unknown):
             return 0
         space = (await self._meta.read(GetSpace())).space
@@ -215,7 +231,8 @@ class Repair:
         absent: frozenset[bytes] = frozenset(),
         nearly_full: frozenset[bytes] = frozenset(),
     ) -> int:
-        """Make the files that chunks lack, as `carry_out` does. Files on `absent` disks do not count."""
+        """Plan and create the replicas and fragments that these chunks lack, and return their number. Files on `absent`
+        disks do not count."""
         if not short:
             return 0
         by_id = {disk.disk_id: disk for disk in disks}
@@ -230,7 +247,8 @@ class Repair:
         disks: Mapping[bytes, ChunkClient],
         on_made: OnMade | None = None,
     ) -> int:
-        """Make the files that the plans ask for, and record them in each `Located`. Returns their number."""
+        """Create the replicas and fragments that the plans require, record them in each `Located`, and return their
+        number."""
         tasks: list[CopyTask | DecodeTask] = []
         for one, plan in plans:
             decoded = {}
@@ -244,8 +262,8 @@ class Repair:
         return _record(await self.make(tasks, disks, on_made), (one for one, _ in plans))
 
     async def salvage(self, lost: Located, disks: Sequence[ChunkClient], on_made: OnMade | None = None) -> int:
-        """Store a chunk again that is lost unless the valid blocks of its corrupt files count, and record the new files
-        in `lost`. Returns their number."""
+        """Recover an otherwise lost chunk from the valid blocks of its corrupt files. Record the new files in `lost`,
+        and return their number."""
         if not lost.chunk.fragments:
             disk_id = await rebuild(self._meta.client, lost.chunk, disks, self._timings)
             return _record({} if disk_id is None else {lost.chunk.place: {disk_id}}, [lost])
@@ -260,7 +278,10 @@ class Repair:
     async def make(
         self, tasks: Sequence[CopyTask | DecodeTask], disks: Mapping[bytes, ChunkClient], on_made: OnMade | None = None
     ) -> Made:
-        """Make files, and add them to the metadata meanwhile. Raises what the metadata and `on_made` raise."""
+        """Run copy and decode tasks, and commit the new files to the metadata as they are created.
+
+        Raises the errors of the metadata client and of `on_made`.
+        """
         made: Made = {}
         if not tasks:
             return made
@@ -315,15 +336,18 @@ class Repair:
     async def _copy_in_turn(
         self, batch: Sequence[_Copy], route: tuple[bytes, bytes], run: _Run, nursery: trio.Nursery
     ) -> None:
-        """Copy a batch when both disks have room for a call, and start what is left of it on other routes."""
+        """Copy a batch as soon as both disks allow another call, and retry the failed copies with other sources or
+        targets."""
         source, target = route
         async with self._writing[target], self._reading[source]:
-            if run.failures.next_source([source], target):  # an earlier batch may have failed meanwhile
+            # An earlier batch on this route may have failed during the wait.
+            if run.failures.next_source([source], target):
                 batch = await self._copy(batch, run.disks[source], run.disks[target], run)
         self._start_copies(batch, run, nursery)
 
     async def _copy(self, batch: Sequence[_Copy], source: ChunkClient, target: ChunkClient, run: _Run) -> list[_Copy]:
-        """Copy chunks between two daemons, and return the copies that failed. A corrupt source goes to quarantine."""
+        """Copy chunks between two daemons, and return the copies that failed. A corrupt source replica is
+        quarantined."""
         for copy in batch:
             await self._wait_for_ceiling(copy.task.chunk.size)
         ack, failed, logged = Ack(target.disk_id, run.seen), [], set()
@@ -350,7 +374,7 @@ class Repair:
         return failed
 
     async def _decode(self, task: DecodeTask, run: _Run) -> None:
-        """Decode fragments, and store them."""
+        """Recreate the fragments of a task by decoding their stripe, and store them on their target disks."""
         stripe, failures = task.stripe.chunk, run.failures
         async with self._small_stripes if stripe.size <= SMALL_STRIPE_BYTES else self._large_stripes:
             if all(failures.targets.issuperset(targets) for targets in task.targets.values()):
@@ -377,7 +401,8 @@ class Repair:
             run.acks.append((file, Ack(node.disk_id, seen)))
 
     async def verify(self, chunk: ListedChunk, disks: Iterable[ChunkClient]) -> bool:
-        """Whether the first of the replicas that can be verified is good. A corrupt one goes to quarantine."""
+        """Verify the chunk's replica on the first of `disks` that responds, and return whether it is intact. A corrupt
+        replica is quarantined."""
         for disk in disks:
             async with self._reading[disk.disk_id]:
                 await self._wait_for_ceiling(chunk.size)
@@ -405,7 +430,7 @@ class Repair:
 
 
 def _batches(copies: Iterable[_Copy]) -> Iterator[list[_Copy]]:
-    """Cut the copies of one route into calls."""
+    """Split the copies that have the same source and target into batches of one call each."""
     batch, batch_bytes = list[_Copy](), 0
     for copy in copies:
         if (size := copy.task.chunk.size) > BATCHED_BYTES_MAX:
@@ -421,7 +446,7 @@ def _batches(copies: Iterable[_Copy]) -> Iterator[list[_Copy]]:
 
 
 def _is_of_replica(error: TrilithError) -> bool:
-    """Whether the source's replica is corrupt or missing."""
+    """Return whether the error of a copy means that the source's replica is corrupt or missing."""
     return isinstance(error, Corrupt) or error.code == "NoSuchChunk"
 
 
@@ -434,7 +459,7 @@ def _blame(error: TrilithError, target: ChunkClient) -> Outcome:
 
 
 def _record(made: Made, located: Iterable[Located]) -> int:
-    """Note new files in the chunks that they belong to, and return their number."""
+    """Record new files in the located chunks that they belong to, and return their number."""
     for one in located:
         for found in one.files:
             found.add(made.get(found.file.place, ()), made=True)

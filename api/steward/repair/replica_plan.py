@@ -1,13 +1,13 @@
-"""Plans which replicas of a chunk to make, and which to drop as surplus. Pure.
+"""Plans which replicas of a chunk to create, and which to drop as surplus. Does no I/O.
 
 Rules:
 * A disk counts unless it was removed or is **absent**: its daemon has been down for `timings.absent_after_s`. Absent
   disks stay holders, so their replicas count again when they return.
 * A chunk's replicas belong on the first eligible disks in the order of `cluster.placement`. A disk is eligible if it is
-  in the chunk's pool, is active, is not absent, and either has the replica or can take it.
-* While a chunk has fewer replicas than its bucket requires, missing ones are made, and none is dropped.
-* Otherwise replicas move. First they are made on the disks where they belong. When all those disks have one, the
-  replicas on other disks are surplus. No replica belongs on a draining disk, so all its replicas move.
+  in the chunk's pool, is active, is not absent, and either has the replica or can accept it.
+* While a chunk has fewer replicas than its bucket requires, missing replicas are created, and none is dropped.
+* Otherwise replicas move. First they are created on the disks where they belong. When all those disks have a replica,
+  the replicas on other disks are surplus. No replica belongs on a draining disk, so all its replicas move.
 * Replicas are dropped only if the others keep the chunk durable (`metaraft.protocol.zones`). If all eligible disks are
   in one zone, a replica in another zone stays where it is, even on a draining disk.
 """
@@ -29,7 +29,8 @@ from metaraft.protocol.zones import Zones
 
 @dataclass(frozen=True, slots=True)
 class DiskSet:
-    """The disks in use. `identity` changes with everything that decides where replicas belong."""
+    """The cluster's disks as repair sees them. `identity` is a hash that changes whenever anything changes that affects
+    where replicas belong."""
 
     places: tuple[Disk, ...]
     zones: Zones
@@ -42,7 +43,7 @@ class DiskSet:
 
     @classmethod
     def of(cls, disks: Collection[Disk], state_time_ms: int, absent_after_s: float) -> Self:
-        """The disks as of a state time."""
+        """Build the disk set as of `state_time_ms`, which determines which disks count as absent."""
         used = sorted((disk for disk in disks if disk.state != "removed"), key=lambda disk: disk.disk_id)
         absent = frozenset(disk.disk_id for disk in used if is_absent(disk, state_time_ms, absent_after_s))
         facts = [(disk.disk_id, disk.seat, disk.zone, disk.weight, disk.state, disk.disk_id in absent) for disk in used]
@@ -59,11 +60,11 @@ class DiskSet:
 
     @property
     def failures(self) -> int:
-        """The number of disks that do not count."""
+        """The number of disks that are absent or removed."""
         return len(self.absent) + len(self.removed)
 
     def order(self, chunk: ListedChunk, usable: Set[bytes]) -> list[bytes]:
-        """The disks among `usable` that take chunks of this scheme, in the order of placement."""
+        """Return the disks among `usable` that accept chunks of this chunk's scheme, in placement order."""
         order = self.placement(chunk.scheme.pool).order(chunk.chunk_id, usable, chunk.scheme.per_drive)
         return [disk.disk_id for disk in order]
 
@@ -73,24 +74,24 @@ class DiskSet:
         return self._placements[pool]
 
     def taking(self, pool: int) -> Set[bytes]:
-        """The disks on which chunks of a pool may belong."""
+        """Return the ids of the disks on which chunks of a pool may be placed."""
         if pool not in self._taking:
             self._taking[pool] = self.zones.pool(pool) & {disk.disk_id for disk in self.places if disk.weight}
         return self._taking[pool]
 
     def replacements(self, removed: Collection[bytes]) -> set[bytes]:
-        """The disks that have replaced these removed disks."""
+        """Return the ids of the disks that have replaced these removed disks."""
         seats = {disk.seat or disk.disk_id for disk in self.removed if disk.disk_id in removed}
         return {disk.disk_id for disk in self.places if disk.seat in seats} if seats else set()
 
 
 @dataclass(frozen=True, slots=True)
 class ReplicaPlan:
-    """What one replicated chunk or one fragment needs.
+    """The repair plan for one replicated chunk or one fragment.
 
-    The chunk has `lacking` fewer replicas than required. `missing` replicas are to be made, on the first of `targets`
-    that accept one. The disks in `surplus` are to be dropped from the holders, because the disks in `kept` have the
-    chunk.
+    The chunk has `lacking` fewer replicas than required. `missing` replicas are to be created, on the first of
+    `targets` that accept one. The disks in `surplus` are to be dropped from the holders, because the disks in `kept`
+    have the chunk.
     """
 
     lacking: int = 0
@@ -102,37 +103,39 @@ class ReplicaPlan:
 
 @dataclass(frozen=True, slots=True)
 class ChunkPlan:
-    """What a chunk needs: a plan for each of its `files`. It is `lacking` this many replicas or fragments."""
+    """The repair plan for a chunk: one plan for each of its `files`. `lacking` is how many replicas or fragments it
+    lacks."""
 
     lacking: int
     files: tuple[ReplicaPlan, ...]
 
     @property
     def missing(self) -> int:
-        """The number of files to make."""
+        """The number of replicas or fragments to create."""
         return sum(plan.missing for plan in self.files)
 
     @property
     def surplus(self) -> int:
-        """The number of files to drop."""
+        """The number of replicas or fragments to drop."""
         return sum(len(plan.surplus) for plan in self.files)
 
     @property
     def to_do(self) -> bool:
-        """Whether files are lacking, or are to be made or dropped."""
+        """Whether the chunk needs work: it lacks files, or files are to be created or dropped."""
         return bool(self.lacking or self.missing or self.surplus)
 
     def missing_bytes(self, chunk: ListedChunk) -> int:
-        """The size of the files to make."""
+        """Return the total size of the files to create."""
         return sum(file.size * plan.missing for file, plan in zip(chunk.files, self.files, strict=True))
 
     def is_confirmed(self, confirmed: Iterable[Set[bytes]]) -> bool:
-        """Whether the disks that have each file include all that are to keep it."""
+        """Return whether each file is confirmed on all the disks that are to keep it."""
         return all(disks >= {*plan.kept} for disks, plan in zip(confirmed, self.files, strict=True))
 
 
 def plan_replicas(chunk: ListedChunk, there: Set[bytes], disks: DiskSet, able: Set[bytes]) -> ReplicaPlan:
-    """Plan the replicas of a chunk. The disks in `there` have the chunk; those in `able` can take a replica."""
+    """Plan the replicas of a chunk. `there` has the disks that have the chunk, and `able` the disks that can accept a
+    replica."""
     wanted = chunk.scheme.disks
     counting = frozenset(there - disks.absent)
     order = disks.order(chunk, counting | able)
@@ -151,8 +154,11 @@ def plan_replicas(chunk: ListedChunk, there: Set[bytes], disks: DiskSet, able: S
 
 
 def _for_restoring(chunk: ListedChunk, counting: Set[bytes], free: list[bytes], zones: Zones) -> tuple[bytes, ...]:
-    """Sort the disks for missing replicas: first holders that have lost theirs, then disks in other zones. Other zones
-    come first of all while the chunk would not survive the loss of one."""
+    """Sort the candidate disks for missing replicas: first the holders that have lost their replica, then disks in
+    other zones.
+
+    While the chunk would not survive the loss of a zone, disks in other zones come first.
+    """
     near = {zones.by_disk.get(disk_id) for disk_id in counting}
     at_risk = not zones.survives(counting)
 
@@ -164,8 +170,8 @@ def _for_restoring(chunk: ListedChunk, counting: Set[bytes], free: list[bytes], 
 
 
 def _kept(chunk: ListedChunk, holders: list[bytes], zones: Zones) -> tuple[bytes, ...] | None:
-    """As many of the first holders as the scheme has replicas, and one more if the chunk is not durable without it.
-    None if no choice is durable."""
+    """Choose the replicas to keep: as many of the first holders as the scheme requires, plus one if the chunk is not
+    durable otherwise. Return None if no choice is durable."""
     first, others = tuple(holders[: chunk.scheme.disks]), holders[chunk.scheme.disks :]
     choices = (first, *((*first, other) for other in others))
     return next((kept for kept in choices if zones.is_durable(chunk.scheme, kept)), None)

@@ -1,8 +1,8 @@
-"""Works on the replicas and fragments of a page of chunks: finds them, makes missing ones, and drops surplus ones.
+"""Works on the replicas and fragments of a page of chunks: finds them, creates missing ones, and drops surplus ones.
 
-Silent daemons (`api.core.data.nodes`) are not called, because each call would wait for its deadline. Their replicas
-still count. A silent daemon is neither the source nor the target of a copy, and its replica never justifies dropping
-another.
+Unresponsive daemons (`api.core.data.nodes`) are not called, because each call would wait for its deadline. Their
+replicas still count. Such a daemon is neither the source nor the target of a copy, and its replica never justifies
+dropping another.
 """
 
 from collections import defaultdict
@@ -34,21 +34,24 @@ from metaraft.protocol.model import Scheme, SpaceInfo
 from metaraft.protocol.queries.chunks import ListedChunk
 
 _TRIES = 2
-"""Calls to a daemon for one page. A single lost response should not make a whole count incomplete."""
+"""How many times a daemon is queried for one page of chunks. A single lost response should not make an entire replica
+scan incomplete."""
 
 _DROPPED_MAX = 1000
-"""Replicas in one command."""
+"""Maximum number of surplus replicas in one `DropSurplus` command."""
 
 _log = get_logger("steward")
 
 
 @dataclass(slots=True)
 class Work:
-    """The result of work on some chunks.
+    """The result of repairing some chunks.
 
-    `made` counts files. `lost` has the chunks that stay lost, and `short` counts those that are still not
-    whole. `failed` has the ids of the short chunks that a disk could have taken. `crowded` counts the chunks with
-    replicas in the same zone, of which one could move to another zone, and the stripes with fragments to move or drop.
+    * `made` counts the new files.
+    * `lost` has the chunks that remain lost, and `short` counts the chunks that remain under-replicated.
+    * `failed` has the ids of the chunks that remain under-replicated although a disk could have accepted them.
+    * `crowded` counts the chunks with replicas in the same zone, of which one could move to another zone, and the
+      stripes with fragments to move or drop.
     """
 
     made: int = 0
@@ -62,7 +65,8 @@ type OnSurplus = Callable[[Sequence[SurplusReplica]], object]
 
 
 class Replicas:
-    """The replicas of one space. `on_surplus` is called with the replicas that have become orphans."""
+    """Locates, restores, moves and drops the replicas of chunks. `on_surplus` is called with the dropped replicas,
+    which have become orphans."""
 
     def __init__(
         self, meta: TimedMetadata, nodes: Nodes, timings: Timings, repair: Repair, on_surplus: OnSurplus
@@ -74,21 +78,26 @@ class Replicas:
         self._on_surplus = on_surplus
 
     def disks(self, space: SpaceInfo) -> DiskSet:
-        """The disks of the space at the present state time."""
+        """Return the cluster's disks as of the current state time."""
         return DiskSet.of(space.disks, self._meta.client.state_time_ms, self._timings.absent_after_s)
 
     async def await_daemons(self, disks: DiskSet) -> None:
-        """Wait a little for the daemons that are not known to be down. This process may have just started, or may have
-        yet to connect to a new disk, and a whole scan would then leave that disk out."""
+        """Wait briefly for the daemons that are not known to be down to respond.
+
+        This process may have just started, or may not have connected to a new disk yet, and an entire scan would then
+        omit that disk.
+        """
         expected = {disk.disk_id for disk in disks.places if disk.down_since_ms is None}
         with trio.move_on_after(3 * self._timings.reconnect_s):
-            while expected.difference(node.disk_id for node in self._nodes.responding()):  # noqa: ASYNC110 - no event
+            # There is no event to wait on.
+            while expected.difference(node.disk_id for node in self._nodes.responding()):  # noqa: ASYNC110
                 await trio.sleep(self._timings.reconnect_s / 10)
 
     async def locate(self, chunks: Sequence[ListedChunk]) -> list[Located]:
-        """Find the files of some chunks.
+        """Query the daemons for the files of these chunks, and return where each file is.
 
-        A chunk that its holders cannot supply is searched for on all disks. Those that have it are added to its row.
+        A chunk that its holders cannot supply is searched for on all disks. The disks that have it are added to its
+        row.
         """
         named = defaultdict[bytes, list[bytes]](list)
         for chunk in chunks:
@@ -106,7 +115,8 @@ class Replicas:
         return located
 
     async def count_missing(self, chunks: Sequence[ListedChunk], disk_ids: Sequence[bytes]) -> tuple[int, set[bytes]]:
-        """How many files these disks lack although the rows name them, and the disks that did not answer."""
+        """Return how many files these disks lack although the metadata lists them there, and the disks that did not
+        respond."""
         files = [file for chunk in chunks for file in chunk.files]
         named = {one: ids for one in disk_ids if (ids := {file.chunk_id for file in files if one in file.holders})}
         found: dict[bytes, set[bytes]] = {}
@@ -116,7 +126,7 @@ class Replicas:
         return sum(len(named[disk_id] - there) for disk_id, there in found.items()), named.keys() - found.keys()
 
     async def _add_unknown(self, short: Sequence[LocatedFile]) -> None:
-        """Look for the files on disks that their rows do not name, and add the disks that have them to the rows."""
+        """Search for the files on disks that their rows do not list, and add the disks that have them to the rows."""
         nodes = self._nodes.responding()
         wanted = {node: [one.file.chunk_id for one in short if node.disk_id not in one.there] for node in nodes}
         found = await find_replicas(wanted, self._meta.deadline())
@@ -125,7 +135,8 @@ class Replicas:
     def plan(
         self, located: Iterable[Located], disks: DiskSet, *, spread: bool = False
     ) -> list[tuple[Located, ChunkPlan]]:
-        """The chunks, each with what it needs. With `spread`, `api.steward.repair.spreading` chooses the disks."""
+        """Return each chunk with its repair plan. With `spread`, `api.steward.repair.spreading` chooses the target
+        disks."""
         states = {state.disk_id: state.status for state in self._nodes.status()}
         responding = [node.disk_id for node in self._nodes.responding()]
         able = {disk_id for disk_id in responding if (status := states[disk_id]) is None or status.state == "ok"}
@@ -137,8 +148,11 @@ class Replicas:
     async def restore(
         self, chunks: Sequence[ListedChunk], disks: DiskSet, on_made: OnMade, *, spread: bool = False
     ) -> list[Located]:
-        """Make the missing files of chunks that are not whole, or have lost a file. In the middle of a move, the
-        other files may be enough in number but share a zone. `spread` is as for `plan`."""
+        """Create the missing files of the chunks that are under-replicated or have lost a file.
+
+        A lost file is replaced even if enough files remain, because in the middle of a move they may share a zone. For
+        `spread`, see `plan`.
+        """
         located = await self.locate(chunks)
         await self.salvage(located, on_made)
         plans = self.plan(located, disks, spread=spread)
@@ -146,7 +160,7 @@ class Replicas:
         return located
 
     def judge(self, located: Sequence[Located], disks: DiskSet) -> Work:
-        """What `restore` has done for these chunks, and what it has left."""
+        """Summarize what `restore` has repaired of these chunks, and what remains to be done."""
         work = Work(made=sum(len(found.made) for one in located for found in one.files))
         work.lost = [one.chunk.place for one in located if one.expected().state == "lost"]
         for one, plan in self.plan(located, disks):
@@ -160,7 +174,7 @@ class Replicas:
         return work
 
     async def salvage(self, located: Sequence[Located], on_made: OnMade | None = None) -> None:
-        """Store the lost chunks again that are in the trash, or whose corrupt files have enough valid blocks."""
+        """Recover the lost chunks that are still in a disk's trash, or whose corrupt files have enough valid blocks."""
         if not (lost := [one for one in located if one.expected().state == "lost"]):
             return
         async with open_calls() as nursery:
@@ -174,13 +188,13 @@ class Replicas:
     async def _undelete(self, lost: Sequence[Located], node: ChunkClient) -> None:
         files = [found for one in lost for found in one.files if node.disk_id in {*found.file.holders} - found.there]
         if files:
-            with suppress(TrilithError):  # the disk takes no writes, or its daemon runs an earlier release
+            with suppress(TrilithError):  # the disk accepts no writes, or its daemon runs an earlier release
                 there = await node.undelete([found.file.chunk_id for found in files], deadline=self._meta.deadline())
                 for found in compress(files, there):
                     found.add([node.disk_id], made=True)
 
     async def move(self, chunks: Sequence[ListedChunk], disks: DiskSet, epoch: int, on_made: OnMade) -> None:
-        """Make files on the disks where they belong, then drop the files that have become surplus."""
+        """Create files on the disks where they belong, then drop the files that have become surplus."""
         located = await self.locate(chunks)
         await self._make(self.plan(located, disks), on_made)
         await self._drop([one for one, plan in self.plan(located, disks) if plan.surplus], disks, epoch)
@@ -188,11 +202,12 @@ class Replicas:
     async def _drop(self, crowded: Sequence[Located], disks: DiskSet, epoch: int) -> None:
         """Drop the surplus files of chunks.
 
-        All kept files of a chunk must exist on working disks. A replica or a fragment is dropped only if a kept file
-        with the same bytes is newly made, or passes verification.
+        All files that a chunk keeps must exist on working disks. A replica or a fragment is dropped only if a kept file
+        with the same bytes was just created, or passes verification.
         """
         made = {found.file.place: found.made for one in crowded for found in one.files}
-        located = await self.locate([one.listed() for one in crowded])  # again: copying may have taken minutes
+        # Locate again, because copying may have taken minutes.
+        located = await self.locate([one.listed() for one in crowded])
         states = {state.disk_id: state.status for state in self._nodes.status()}
         working = {disk_id for disk_id, status in states.items() if status is not None and status.state != "failed"}
         nodes = {node.disk_id: node for node in self._nodes.responding() if node.disk_id in working}
@@ -216,7 +231,7 @@ class Replicas:
                 self._on_surplus(batch)
 
     async def _make(self, wanted: Sequence[tuple[Located, ChunkPlan]], on_made: OnMade) -> None:
-        """Make files, and record them in each chunk's `Located`."""
+        """Create the files that the plans require, and record them in each chunk's `Located`."""
         made = await self._repair.carry_out(wanted, {node.disk_id: node for node in self._nodes.responding()}, on_made)
         if made:
             _log.info("replicas_made", replicas=made)

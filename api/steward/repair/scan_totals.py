@@ -1,4 +1,4 @@
-"""Sums up what the chunks need. Pure."""
+"""Adds up how much repair work the scanned chunks need. Does no I/O."""
 
 from collections import Counter
 from collections.abc import Sequence, Set
@@ -13,7 +13,8 @@ _NUMBERS = [name for name, default in asdict(Tally()).items() if default == 0]
 
 
 def add_plan(tally: Tally, one: Located, plan: ChunkPlan, absent: Set[bytes], names_max: int) -> None:
-    """Count what a chunk needs. `names_max` limits each group of `Tally.names`."""
+    """Add the work that a chunk's plan requires to the tally. `names_max` limits the size of each group in
+    `Tally.names`."""
     files = size = 0
     if plan.missing and one.confirmed().state != "lost":
         files, size = plan.missing, plan.missing_bytes(one.chunk)
@@ -32,7 +33,7 @@ def add_plan(tally: Tally, one: Located, plan: ChunkPlan, absent: Set[bytes], na
 
 
 def total(tallies: Sequence[Tally]) -> Tally:
-    """The sum of the tallies of different chunks."""
+    """Return the sum of several tallies that cover different chunks."""
     whole = Tally(**{name: sum(getattr(one, name) for one in tallies) for name in _NUMBERS})
     whole.by_spare = dict(sum((Counter(one.by_spare) for one in tallies), Counter[int]()))
     whole.draining = dict(sum((Counter(one.draining) for one in tallies), Counter[bytes]()))

@@ -1,22 +1,21 @@
-"""Decides when the steward scans all chunks for missing replicas. Pure: the caller passes the time.
+"""Decides when the steward scans all chunks for missing replicas. Does no I/O; the caller passes the time.
 
-Such a scan is called a count. It finds the chunks with too few replicas (short chunks) that no daemon or writer has
-reported.
+Such a replica scan finds the under-replicated chunks that no daemon or writer has reported.
 
-| event | a count follows |
+| event | a replica scan follows |
 |---|---|
 | a daemon responds again, or has restarted | always, but it may be limited to that disk |
 | a daemon has lost reports | always |
-| a daemon restarts whose disk took no writes | always: it could not note that it had reports |
+| a daemon restarts whose disk accepted no writes | always: it could not record that it had reports |
 | a process that wrote chunks has crashed | always: daemons show that as lost reports |
-| this process has become the steward | always: it does not know what happened before |
-| a count was interrupted | always |
-| a reported chunk could not be restored | unless chunks are known to be short: those counts are repeated anyway |
-| a disk takes chunks again | if chunks are short |
+| this process has acquired the lease | always: it has no record of earlier events |
+| a replica scan was interrupted | always |
+| a reported chunk could not be restored | unless under-replication is already known: scans then repeat anyway |
+| a disk accepts chunks again | if chunks are under-replicated |
 
-A count reads all chunk rows, so one count covers all events before it. The next count waits for `SLEEP_PER_STEP` times
-the duration of the last, so that a flapping daemon does not keep the steward counting.
-`api.runtime.workers.scan_period` decides when a count follows without an event.
+A replica scan reads all chunk rows, so one scan covers all events before it. The next scan waits for `SLEEP_PER_STEP`
+times the duration of the last, so that a flapping daemon does not keep the steward scanning.
+`api.runtime.workers.scan_period` decides when a scan runs without an event.
 """
 
 import math
@@ -27,22 +26,23 @@ from api.runtime.workers.throttle import SLEEP_PER_STEP
 from chunkd.protocol.messages import NodeStatus
 
 CHUNK_S_MAX = 0.001
-"""A count that takes longer for each chunk has mostly waited, which does not put off the next count."""
+"""Cap on the time per chunk that counts towards the pause after a replica scan. A slower scan has mostly been waiting,
+which should not delay the next scan."""
 
 
 class CountTriggers:
-    """The events since the last count began, in one term of a steward.
+    """Tracks the events that require a new replica scan, during one term of a steward's lease.
 
-    At least `left_short` reported chunks could not be restored in that time.
+    `left_short` is a lower bound on the reported chunks that could not be restored since the last scan began.
     """
 
     def __init__(self) -> None:
-        self._daemons: set[tuple[bytes, bytes, int]] = set()  # disk, boot, and dropped reports
+        self._daemons: set[tuple[bytes, bytes, int]] = set()  # (disk id, boot id, number of dropped reports)
         self._at_begin = self._counted = self._daemons
-        self._seen: dict[bytes, tuple[bytes, int]] = {}  # the last boot and dropped reports of each disk
-        self._unwritable: set[bytes] = set()  # the disks that took no writes when they were last seen
+        self._seen: dict[bytes, tuple[bytes, int]] = {}  # disk id -> last (boot id, number of dropped reports)
+        self._unwritable: set[bytes] = set()  # the disks that accepted no writes at their last status
         self._returned: set[bytes] = set()
-        self._in_count: set[bytes] = set()  # the disks of an unfinished count of some disks
+        self._in_count: set[bytes] = set()  # the disks covered by an unfinished scan of returned disks
         self._loading: set[bytes] = set()
         self._able: set[bytes] = set()
         self._changed = False
@@ -53,7 +53,7 @@ class CountTriggers:
         self._not_before = -math.inf
 
     def note_nodes(self, nodes: Iterable[NodeState]) -> None:
-        """Record the present states of all daemons."""
+        """Record the current states of all daemons, and detect the changes that require a replica scan."""
         statuses = [node.status for node in nodes if node.status and node.connected and not node.silent]
         daemons = {(status.disk_id, status.boot, status.short_dropped) for status in statuses}
         able = {status.disk_id for status in statuses if status.state == "ok"}
@@ -66,7 +66,8 @@ class CountTriggers:
         self._daemons, self._able = daemons, able
 
     def _note_daemon(self, status: NodeStatus) -> None:
-        """A daemon is new or back, or has lost reports. Lost reports may have named chunks on any disk."""
+        """Record that a daemon is new, has returned or has lost reports. Lost reports require a full scan, because they
+        may have listed chunks on any disk."""
         boot, dropped = self._seen.get(status.disk_id, (None, 0))
         self._seen[status.disk_id] = status.boot, status.short_dropped
         has_lost = status.awaits_count or status.short_dropped != (dropped if boot == status.boot else 0)
@@ -76,14 +77,17 @@ class CountTriggers:
             self._returned.add(status.disk_id)
 
     def note_left(self, short: int, *, known_short: bool) -> None:
-        """Reported chunks still need work, and `short` of them lack replicas. `known_short` is true if the metadata
-        has a number of short chunks."""
+        """Record that reported chunks still need work, and that `short` of them are under-replicated.
+
+        `known_short` is true if the metadata already records under-replicated chunks.
+        """
         self._left = True
         self._changed |= short > 0 and not known_short
-        self.left_short = max(self.left_short, short)  # a chunk may be reported twice
+        # Use the maximum, not the sum, because a chunk may be reported twice.
+        self.left_short = max(self.left_short, short)
 
     def note_begun(self) -> None:
-        """A count has begun."""
+        """Record that a full replica scan has started, which covers all earlier events."""
         self._changed = self._able_again = self._left = False
         self.left_short = 0
         self._unfinished = True
@@ -92,41 +96,47 @@ class CountTriggers:
 
     @property
     def needs_only_disks(self) -> bool:
-        """Whether nothing has happened but the return of daemons, if the last count has left no work."""
+        """Whether the return of daemons is the only event since the last scan. If that scan left no work, only their
+        disks need scanning."""
         return not (self._changed or self._left or self._unfinished)
 
     @property
     def is_loading(self) -> bool:
-        """Whether a daemon that has returned cannot say yet which files it has."""
+        """Whether a daemon that has returned is still listing its chunks, so that its disk cannot be scanned yet."""
         return not self._loading.isdisjoint(self._returned)
 
     def begin_disks(self) -> tuple[tuple[bytes, ...], bool]:
-        """Begin a count of the disks that have returned. Returns them, and whether their interrupted count may be
-        continued. A disk that is down again is left to its next return."""
+        """Start a scan of the disks that have returned. Return their ids, and whether an interrupted scan of them may
+        be resumed.
+
+        A disk that is down again is skipped until it next returns.
+        """
         may_continue = not self._returned
         self._in_count = (self._in_count | self._returned) & {disk_id for disk_id, _, _ in self._daemons}
         self._returned = set()
         return tuple(sorted(self._in_count)), may_continue
 
     def end_disks(self, disk_ids: Iterable[bytes]) -> None:
-        """The count of `begin_disks` is over for these disks."""
+        """Record that the scan started by `begin_disks` is over for these disks."""
         self._in_count.difference_update(disk_ids)
 
     def note_scanned(self, now: float, took_s: float, chunks: int) -> None:
-        """The count has finished or failed, after it read `chunks` chunk rows in `took_s` seconds."""
+        """Delay the next scan, after a scan that read `chunks` chunk rows in `took_s` seconds has finished or
+        failed."""
         self._not_before = now + SLEEP_PER_STEP * min(took_s, chunks * CHUNK_S_MAX)
 
     def note_finished(self) -> None:
-        """The result of the count is stored."""
+        """Record that the result of the replica scan has been stored."""
         self._unfinished = False
         self._counted = self._at_begin
 
     def is_counted(self, status: NodeStatus) -> bool:
-        """Whether a whole count has followed the last loss of a report that this daemon knows of."""
+        """Return whether a complete replica scan has run since this daemon last lost a report."""
         return (status.disk_id, status.boot, status.short_dropped) in self._counted
 
     def is_due(self, now: float, *, known_short: bool) -> bool:
-        """Whether a count is due. `known_short` is true if the last count found work that is not finished."""
+        """Return whether a replica scan is due. `known_short` is true if the last scan found work that is not
+        finished."""
         wanted = self._able_again if known_short else self._left
         has_returned = bool(self._returned or self._in_count)
         return (wanted or has_returned or self._changed or self._unfinished) and now >= self._not_before
