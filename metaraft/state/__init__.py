@@ -1,1 +1,1 @@
-"""Replicated state machine: applies commands to rows. Pure."""
+"""The replicated state machine, which applies commands to the metadata rows. It is deterministic and does no I/O."""

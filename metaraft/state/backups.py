@@ -1,4 +1,8 @@
-"""Commands on the record of backups, and the holds of full runs. Pure. Below level 4 there are no such rows."""
+"""Applies the commands that record backup runs and schedules. Does no I/O.
+
+While a full backup runs, its record also keeps garbage collection from deleting the chunks that the backup needs.
+Backup records exist from feature level 4 on.
+"""
 
 from msgspec.structs import replace
 
@@ -24,7 +28,8 @@ from metaraft.state.counters import Counters
 
 
 def start_backup(counters: Counters, space: int, command: StartBackup) -> Result:
-    """Record the start of a run. Of the hosts that try to start a scheduled run, the first succeeds."""
+    """Record the start of a backup run. If several hosts try to start the same scheduled run, only the first
+    succeeds."""
     record, state = _record(counters, space, command.destination), counters.state
     is_due = record.running is None and record.due_ms is not None and record.due_ms <= state.date_ms
     if command.scheduled and (not is_due or is_paused(counters.rows)):
@@ -38,7 +43,11 @@ def start_backup(counters: Counters, space: int, command: StartBackup) -> Result
 
 
 def report_backup(counters: Counters, space: int, command: ReportBackup) -> Result:
-    """Renew or end a run. Files of the metadata alone often have dated names, so only the last one stays recorded."""
+    """Record the progress or the end of a backup run.
+
+    Metadata-only backups often have a date in their file name, so each has a new destination. Only the record of the
+    latest such backup is kept.
+    """
     record, state = _record(counters, space, command.destination), counters.state
     if record.running is None or record.running.revision != command.revision:
         if record.failed is not None and record.failed.revision == command.revision:
@@ -58,7 +67,7 @@ def report_backup(counters: Counters, space: int, command: ReportBackup) -> Resu
 
 
 def set_backup_schedule(counters: Counters, space: int, command: SetBackupSchedule) -> Result:
-    """Set or remove a schedule."""
+    """Set or remove the backup schedule of a destination."""
     record, schedule = _record(counters, space, command.destination), command.schedule
     if schedule is None:
         if record.schedule is None:
@@ -75,7 +84,7 @@ def set_backup_schedule(counters: Counters, space: int, command: SetBackupSchedu
 
 
 def note_old_runs(counters: Counters, space: int, command: NoteOldRuns) -> Result:
-    """Store why old runs remain."""
+    """Store the reason why old backups were not removed, as the message of the destination's last successful run."""
     record = _record(counters, space, command.destination)
     if record.good is not None:
         good = replace(record.good, message=command.message[:TEXT_CHARACTERS_MAX])
@@ -84,7 +93,7 @@ def note_old_runs(counters: Counters, space: int, command: NoteOldRuns) -> Resul
 
 
 def forget_backup(counters: Counters, space: int, command: ForgetBackup) -> Result:
-    """Forget the last good run."""
+    """Remove the last successful run from the backup record of a destination."""
     record = _record(counters, space, command.destination)
     if record.good is not None:
         put_backup(counters.rows, space, replace(record, good=None))
@@ -92,13 +101,19 @@ def forget_backup(counters: Counters, space: int, command: ForgetBackup) -> Resu
 
 
 def held_since(counters: Counters, space: int) -> int:
-    """A chunk that has lost its last reference at this revision or later must not be marked as garbage."""
+    """Return the start revision of the oldest running full backup, or `REVISION_MAX` if none is running.
+
+    A chunk that lost its last reference at this revision or later must not be marked as garbage.
+    """
     runs = (record.running for record in _records(counters, space))
     return min((run.revision for run in runs if run is not None and run.full), default=REVISION_MAX)
 
 
 def note_rewritten(counters: Counters, space: int, revision: int) -> None:
-    """The version of this revision got other chunks, which outdates the backups that have only its metadata."""
+    """Mark the metadata-only backups that contain the version with this revision as outdated.
+
+    The version was rewritten to other chunks, so these backups reference chunks that will be deleted.
+    """
 
     def outdated(run: BackupRun | None) -> BackupRun | None:
         if run is None or run.full or run.outdated_ms or run.revision < revision:
@@ -111,7 +126,10 @@ def note_rewritten(counters: Counters, space: int, revision: int) -> None:
 
 
 def _records(counters: Counters, space: int) -> list[BackupRecord]:
-    """State time never decreases, so a run that one command finds abandoned is abandoned for all later commands."""
+    """Return all backup records, with abandoned runs marked as failed.
+
+    State time never decreases, so a run that one command finds abandoned is also abandoned for all later commands.
+    """
     return [without_abandoned(record, counters.state) for record in all_backups(counters.rows, space)]
 
 
@@ -120,7 +138,10 @@ def _record(counters: Counters, space: int, destination: str) -> BackupRecord:
 
 
 def _make_room(counters: Counters, space: int, destination: str) -> Failed | None:
-    """Make room for the record of a destination, by removing the least useful one; or return the refusal."""
+    """Make sure that a backup record for `destination` can be stored, deleting the least useful record if necessary.
+
+    Returns an error if the destination is invalid, or if the limit is reached and all other records are in use.
+    """
     if not 0 < (size := len(destination.encode())) <= DESTINATION_BYTES_MAX:
         return refused("InvalidArgument", f"a destination has 1 to {DESTINATION_BYTES_MAX} bytes, not {size}")
     others = [record for record in _records(counters, space) if record.destination != destination]

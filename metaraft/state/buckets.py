@@ -1,4 +1,4 @@
-"""Commands on buckets and their settings. Pure: see `metaraft.state.machine`."""
+"""Applies the commands that create, delete and configure buckets. Does no I/O (see `metaraft.state.machine`)."""
 
 import msgspec
 
@@ -38,23 +38,27 @@ from metaraft.state.uploads import end_upload
 from metaraft.state.versions import invalid_owner
 
 BUCKET_NAME_BYTES_MAX = 63
-"""S3's 'Bucket naming rules'. The other rules are checked before a command enters the log."""
+"""The maximum length of a bucket name, from S3's 'Bucket naming rules'. The other naming rules are checked before a
+command enters the log."""
 
 BUCKETS_MAX = 10_000
-"""Buckets of a cluster. A constant, because configuration must not affect how entries are applied."""
+"""The maximum number of buckets in a cluster. It is a constant, because configuration must not affect how log entries
+are applied."""
 
 SETTINGS_MAX = 64
-"""Settings of one bucket: far more than there are kinds."""
+"""The maximum number of settings of one bucket. It is far above the number of setting types that exist."""
 
 SETTING_NAME_BYTES_MAX = 64
 SETTING_BYTES_MAX = 64 * KIB
-"""S3's largest settings are a CORS configuration of 64 KB and a bucket policy of 20 KB."""
+"""The maximum size of a bucket setting. S3's largest settings are a CORS configuration of 64 KB and a bucket policy of
+20 KB."""
 
 REGION_BYTES_MAX = 63
-"""Region names are labels in host names."""
+"""The maximum length of a region name, which must fit into one label of a host name."""
 
 UPLOADS_ENDED_MAX = 1000
-"""Uploads that one command deletes together with their bucket, which bounds the time to apply it."""
+"""The maximum number of multipart uploads that one command aborts when it deletes their bucket. The limit bounds the
+time to apply the command."""
 
 _CONTENTS = ((Kind.VERSION, "versions or delete markers"), (Kind.UPLOAD, "uploads under way"))
 
@@ -111,7 +115,7 @@ def _invalid_scheme(scheme: Scheme) -> str | None:
 
 
 def delete_bucket(counters: Counters, space: int, command: DeleteBucket) -> Result:
-    """Delete an empty bucket and its settings; `with_uploads`: also its uploads in progress."""
+    """Delete an empty bucket and its settings. If `command.with_uploads` is set, also abort its uploads in progress."""
     bucket = counters.bucket_of(space, command.name)
     if isinstance(bucket, Failed):
         return bucket
@@ -144,7 +148,7 @@ def delete_bucket(counters: Counters, space: int, command: DeleteBucket) -> Resu
 
 
 def set_versioning(counters: Counters, bucket: Bucket, command: SetVersioning) -> Result:
-    """Enable or suspend versioning. The type of the command has no `off`."""
+    """Enable or suspend versioning of a bucket. The command cannot set versioning back to `off`."""
     if bucket.versioning == command.versioning:
         return Done(counters.revision(bucket.space))
     failed = fixed_versioning(bucket) or needs_versioning(bucket)
@@ -169,7 +173,7 @@ def set_bucket_lock(counters: Counters, bucket: Bucket, command: SetBucketLock) 
 
 
 def set_bucket_encryption(counters: Counters, bucket: Bucket, command: SetBucketEncryption) -> Result:
-    """Replace or remove the encryption of new objects."""
+    """Set or remove the default encryption of a bucket, which applies to new objects."""
     if bucket.encryption == command.encryption:
         return Done(counters.revision(bucket.space))
     goes_on = bucket.encrypts_existing and command.encryption is not None and command.encryption.mode is not None
@@ -180,7 +184,7 @@ def set_bucket_encryption(counters: Counters, bucket: Bucket, command: SetBucket
 
 
 def encrypt_existing(counters: Counters, bucket: Bucket, _command: EncryptExisting) -> Result:
-    """Start to encrypt the plain versions of a bucket."""
+    """Start encrypting the existing unencrypted versions of a bucket."""
     if bucket.encryption is None or bucket.encryption.mode is None:
         return refused("InvalidBucketState", f"the bucket {bucket.name!r} does not encrypt new objects; set that first")
     if bucket.encrypts_existing:
@@ -192,7 +196,8 @@ def encrypt_existing(counters: Counters, bucket: Bucket, _command: EncryptExisti
 
 
 def set_compression(counters: Counters, bucket: Bucket, command: SetCompression) -> Result:
-    """Change the compression of new objects, and start a conversion if the goals of existing versions may change."""
+    """Change how a bucket compresses new objects. If the change may also apply to existing versions, start converting
+    them."""
     if bucket.compression == command.compression:
         return Done(counters.revision(bucket.space))
     counters.put_bucket(msgspec.structs.replace(bucket, compression=command.compression))
@@ -202,7 +207,7 @@ def set_compression(counters: Counters, bucket: Bucket, command: SetCompression)
 
 
 def set_scheme(counters: Counters, bucket: Bucket, command: SetScheme) -> Result:
-    """Change the scheme of new chunks, and start the conversion of the bucket's existing chunks."""
+    """Change the redundancy scheme (copies or erasure coding) of a bucket, and start converting its existing chunks."""
     reason = _invalid_scheme(command.scheme)
     if reason is not None:
         return refused("InvalidScheme", reason)
@@ -218,7 +223,7 @@ def set_scheme(counters: Counters, bucket: Bucket, command: SetScheme) -> Result
 
 
 def set_bucket_setting(counters: Counters, bucket: Bucket, command: SetBucketSetting) -> Result:
-    """Write or delete a setting. Deleting one that does not exist succeeds."""
+    """Write or delete a bucket setting. Deleting a setting that does not exist succeeds."""
     reason = _invalid_setting(command.name, command.value)
     if reason is not None:
         return refused("BadSetting", reason)

@@ -1,35 +1,42 @@
-"""Chunk rows: their holders and the marking of garbage, and the rules of `metaraft.state.references`. Pure.
+"""Applies the commands that change the holders of chunks and mark chunks as garbage. Does no I/O.
 
-These rules decide which replicas may be deleted. The chunk daemons enforce the other half with their `seen` revisions.
-* A new reference to a chunk needs acknowledgements of the same request from W registered disks. No acknowledgement may
-  have a `seen` below the horizon. Otherwise the command is refused with PutAgain, and has no effect.
-* From level 3 on, these disks must also survive the loss of a zone (`metaraft.protocol.zones`). So must the holders of
-  the chunks that a copy shares, and the disks that keep a chunk when a surplus replica is dropped.
+A **holder** is a disk that stores a replica. The **horizon** is the revision below which unreferenced chunks may be
+deleted. An acknowledgement of a disk carries `seen`, a revision that the writer had read.
+
+The following rules, which also cover `metaraft.state.references`, decide which replicas may be deleted. The chunk
+daemons enforce the other half of the protocol with their `seen` revisions.
+* A new reference to a chunk needs acknowledgements from W registered disks (the write quorum), all from the same
+  request. No acknowledgement may have a `seen` below the horizon. Otherwise the command fails with PutAgain, and has no
+  effect.
+* From feature level 3 on, a replica on these disks must also survive the loss of any zone (`metaraft.protocol.zones`).
+  The same applies to the holders of the chunks that a copy shares, and to the disks that remain when a surplus replica
+  is dropped.
 * The disks of the request are added to the row's holders. If the chunk is marked as garbage, these disks replace the
   holders instead, because the old holders may already have deleted their replicas. Holders that are not registered are
   dropped (`metaraft.state.disks`).
-* A count rises in the command that adds the reference, and falls later (`metaraft.state.trash`). A chunk whose count
-  falls to 0 keeps its row and gets a ZERO row, which sorts by the revision of that moment. `mark_garbage` with horizon
-  z marks chunks with `zero_since < z` and raises the horizon to z in the same transaction.
-* While a full backup runs, `mark_garbage` leaves out the chunks whose count has fallen to 0 since the run's start.
-* One command moves references from the row of one scheme to the row of another, together with the holders
-  (`move_references`). So each disk that the new row gains was a holder before, and has not been asked to delete the
-  chunk.
+* A reference count rises in the command that adds the reference, and falls later (`metaraft.state.trash`). A chunk
+  whose count falls to 0 keeps its row and gets a ZERO row, which sorts by the revision of that moment. `mark_garbage`
+  with horizon z marks chunks with `zero_since < z` and raises the horizon to z in the same transaction.
+* While a full backup runs, `mark_garbage` skips the chunks whose count has fallen to 0 since the backup started.
+* A single command moves references from the row of one scheme to the row of another, together with the holders
+  (`move_references`). So each disk that the new row gains was a holder before, and has received no request to delete
+  the chunk.
 * A disk has one file for a chunk id under all schemes. So a chunk must not be deleted from a disk that is a holder in
   the row of another scheme, unless that row is garbage too.
 * Every `mark_garbage` reports a garbage chunk until its last holder is dropped, which deletes the row. So if the
   steward fails to delete a chunk, the next `mark_garbage` reports the chunk again.
 * `DropSurplus` removes a holder only while the disks that keep the chunk are holders themselves. The removed replica
-  becomes an orphan, which the disk deletes under the horizon like any other orphan (`api.steward.orphans`). A
-  fragment loses a holder only if its stripe stays durable, and as many fragments keep a disk of their own.
+  becomes an orphan, which the disk deletes under the horizon like any other orphan (`api.steward.orphans`). A fragment
+  loses a holder only if its stripe stays durable, and the number of fragments with a disk of their own stays the same.
 * `DropHolder` carries the horizon under which the disk deleted the chunk. The command has an effect only if the chunk
   has not been referenced since that horizon. A later reference came with newer acknowledgements, so the disks have kept
   their replicas or received them again. If the count has fallen to 0 again since then, `zero_since` is at or above that
   horizon, so the command still has no effect. `DropGarbage` applies this rule to each of its chunks.
 
-Under a coded scheme, references count in the chunk's STRIPE row, and the rules above hold for each fragment.
-* A new reference needs acknowledgements of the same request for k distinct fragments, whichever zone is lost. It writes
-  the rows of all fragments, also of those without an acknowledgement, so that late ones count.
+With erasure coding, references are counted in the chunk's STRIPE row, and the rules above hold for each fragment.
+* A new reference needs acknowledgements from the same request for enough fragments that k distinct fragments survive
+  the loss of any zone. It writes the rows of all fragments, including those without an acknowledgement, so that late
+  acknowledgements can be added.
 * A stripe references each of its fragments once, while its own count is above 0. Its row is deleted when the first
   fragment is marked as garbage. So a read that began before the object was deleted still finds the fragments.
 """
@@ -69,10 +76,11 @@ from metaraft.state.counters import Counters
 from metaraft.state.references import is_durable, read_chunk, read_stripe, registered_holders, stripe_holders
 
 ROWS_MAX = 1000
-"""References, holders or garbage chunks that one command may change, which bounds the time to apply it."""
+"""The maximum number of references, holders or garbage chunks that one command may change. The limit bounds the time to
+apply the command."""
 
 _ALWAYS_REVISED_LEVEL = 2
-"""From this feature level on, `mark_garbage` always raises the revision."""
+"""The feature level from which `mark_garbage` increments the revision even if it changes nothing else."""
 
 _ZERO_HEAD_BYTES = len(zero_key(0, 0, b"", b""))
 
@@ -90,8 +98,10 @@ def _invalid_chunks(scheme: Scheme, chunk_ids: Iterable[bytes]) -> Failed | None
 
 
 def add_holders(counters: Counters, space: int, command: AddHolders) -> Result:
-    """Add the disks of late acknowledgements to chunk rows. Ignores acknowledgements below the horizon, and chunks
-    without a row."""
+    """Record additional disks as holders of chunks, for acknowledgements that arrived after the commit.
+
+    Ignores chunks without a row, and acknowledgements that are older than the garbage collection horizon.
+    """
     if len(command.chunks) > ROWS_MAX:
         return refused("BadCommand", f"at most {ROWS_MAX} chunks in one command, not {len(command.chunks)}")
     invalid = _invalid_chunks(command.scheme, (chunk.chunk_id for chunk in command.chunks))
@@ -116,7 +126,7 @@ def add_holders(counters: Counters, space: int, command: AddHolders) -> Result:
 
 
 def drop_surplus(counters: Counters, space: int, command: DropSurplus) -> Result:
-    """Remove disks from the holders of chunks that other disks keep."""
+    """Remove surplus replicas from the holder lists of their chunks, if the remaining disks keep the chunks durable."""
     if len(command.replicas) > ROWS_MAX:
         return refused("BadCommand", f"at most {ROWS_MAX} replicas in one command, not {len(command.replicas)}")
     invalid = _invalid_chunks(command.scheme, (replica.chunk_id for replica in command.replicas))
@@ -152,7 +162,10 @@ def _is_surplus(counters: Counters, space: int, scheme: Scheme, chunk: Chunk, re
 
 
 def drop_holder(counters: Counters, space: int, command: DropHolder) -> Result:
-    """Remove a disk from a chunk row. The last holder is kept; if the chunk is garbage, the row is deleted instead."""
+    """Remove a disk from the holder list of a chunk.
+
+    The last holder is never removed, unless the chunk is garbage. In that case the chunk's row is deleted.
+    """
     invalid = _invalid_chunks(command.scheme, (command.chunk_id,))
     if invalid is not None:
         return invalid
@@ -162,7 +175,7 @@ def drop_holder(counters: Counters, space: int, command: DropHolder) -> Result:
 
 
 def drop_garbage(counters: Counters, space: int, command: DropGarbage) -> Result:
-    """Remove the disks that have deleted garbage from the rows of these chunks."""
+    """Remove the disks that have deleted garbage chunks from the holder lists of these chunks."""
     if len(command.chunks) > ROWS_MAX:
         return refused("BadCommand", f"at most {ROWS_MAX} chunks in one command, not {len(command.chunks)}")
     for chunk in command.chunks:
@@ -175,7 +188,10 @@ def drop_garbage(counters: Counters, space: int, command: DropGarbage) -> Result
 
 
 def _drop_holders(counters: Counters, space: int, dropped: GarbageChunk, horizon: int | None) -> int | None:
-    """Returns the number of holders that are left, or None if the row is unchanged."""
+    """Remove the disks `dropped.holders` from a chunk's row.
+
+    Returns the number of remaining holders, or None if the row is unchanged.
+    """
     scheme = scheme_bytes(dropped.scheme)
     key = chunk_key(space, scheme, dropped.chunk_id)
     chunk = read_chunk(counters, key)
@@ -192,7 +208,7 @@ def _drop_holders(counters: Counters, space: int, dropped: GarbageChunk, horizon
 
 
 def _is_garbage_since(chunk: Chunk, horizon: int) -> bool:
-    """Whether a chunk is marked as garbage and lost its last reference before `horizon`."""
+    """Return whether a chunk is marked as garbage and lost its last reference before the revision `horizon`."""
     return chunk.garbage and chunk.zero_since is not None and chunk.zero_since < horizon
 
 
@@ -202,11 +218,11 @@ def _remove(counters: Counters, space: int, scheme: bytes, chunk_id: bytes, chun
     counters.rows.delete(zero_key(space, chunk.zero_since, scheme, chunk_id))
 
 
-# ---- the horizon
+# ---- garbage collection
 
 
 def mark_garbage(counters: Counters, space: int, command: MarkGarbage) -> Result:
-    """Raise the horizon, and mark the chunks as garbage that lost their last reference before the horizon."""
+    """Raise the garbage collection horizon, and mark the chunks that lost their last reference before it as garbage."""
     newest = counters.revision(space)
     if command.horizon > newest:
         return refused("HorizonTooNew", f"horizon {command.horizon} is above the newest revision {newest}")
@@ -237,13 +253,15 @@ def mark_garbage(counters: Counters, space: int, command: MarkGarbage) -> Result
 def _mark_one(
     counters: Counters, space: int, scheme: bytes, chunk_id: bytes, schemes: Iterable[bytes]
 ) -> tuple[bytes, ...]:
-    """Mark a chunk as garbage. Returns the disks that must delete it; if there are none, the row is deleted at once."""
+    """Mark a chunk as garbage, and return the disks that must delete it. If there are none, delete its row
+    immediately."""
     key = chunk_key(space, scheme, chunk_id)
     chunk = read_chunk(counters, key)
     assert chunk is not None, "a ZERO row belongs to a chunk"
     assert chunk.count == 0, "a chunk with a ZERO row has no references"
     stripe = read_stripe(counters, space, scheme, chunk.stripe)
-    if stripe is not None and chunk_id in stripe.fragments:  # a wrongly computed fragment may outlast its stripe
+    # A wrongly computed fragment may still exist after its stripe was deleted.
+    if stripe is not None and chunk_id in stripe.fragments:
         counters.rows.delete(stripe_key(space, scheme, chunk.stripe))
     others = [read_chunk(counters, chunk_key(space, other, chunk_id)) for other in schemes if other != scheme]
     in_use = {disk for other in others if other is not None and not other.garbage for disk in other.holders}

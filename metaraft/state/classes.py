@@ -1,4 +1,5 @@
-"""Storage classes: the commands that define them, the class of a version or an upload, and exact counts. Pure."""
+"""Applies the commands that define storage classes, and keeps exact counts of the versions and uploads in each class.
+Does no I/O."""
 
 from msgspec.structs import replace
 
@@ -26,11 +27,15 @@ from metaraft.state.conversion import convert_version
 from metaraft.state.counters import Counters
 
 _STRIPES_READ_MAX = 1000
-"""A coding with more stripes counts as in use, whether or not they are referenced."""
+"""The maximum number of stripes that are read to find out whether an erasure coding scheme is still in use. A scheme
+with more stripes counts as in use, whether or not they are referenced."""
 
 
 def named_class(counters: Counters, name: str) -> StorageClass | Failed | None:
-    """The class that a command names; None for the empty name of STANDARD. Refused: InvalidStorageClass."""
+    """Return the storage class with this name, or None for the empty name, which stands for STANDARD.
+
+    Returns the error InvalidStorageClass if the class is not defined.
+    """
     if not name:
         return None
     found = find_class(counters.rows, name)
@@ -40,7 +45,8 @@ def named_class(counters: Counters, name: str) -> StorageClass | Failed | None:
 
 
 def count_member(counters: Counters, stored: Version | Upload, sign: int) -> None:
-    """Count a version or an upload that enters (1) or leaves (-1) its class."""
+    """Update the counts of a storage class for a version or an upload that enters (`sign` 1) or leaves (-1) the
+    class."""
     if stored.storage_class is None:
         return
     row = find_class(counters.rows, stored.storage_class.name)
@@ -55,7 +61,7 @@ def count_member(counters: Counters, stored: Version | Upload, sign: int) -> Non
 def set_class(
     counters: Counters, bucket: Bucket, row_key: bytes, version: Version, storage_class: StorageClass | None
 ) -> Version:
-    """Write a version's row with another class, and start the move of its data. Returns the changed version."""
+    """Change the storage class of a version, and start moving its data. Returns the changed version."""
     changed = replace(version, storage_class=storage_class)
     count_member(counters, version, -1)
     count_member(counters, changed, 1)
@@ -65,7 +71,7 @@ def set_class(
 
 
 def add_class(counters: Counters, space: int, command: AddClass) -> Result:
-    """Define a class, and give it its disks."""
+    """Define a storage class, and assign disks to it."""
     name = command.name
     if name not in CLASS_NAMES[1:]:
         return refused("InvalidStorageClass", f"a class is named {', '.join(CLASS_NAMES[1:])}; not {name[:40]!r}")
@@ -82,7 +88,7 @@ def add_class(counters: Counters, space: int, command: AddClass) -> Result:
 
 
 def set_class_disks(counters: Counters, space: int, command: SetClassDisks) -> Result:
-    """Replace the disks of a class. The steward then moves the chunks that are on disks of another pool."""
+    """Replace the disks of a storage class. The steward then moves the chunks that are on disks of the wrong class."""
     found = find_class(counters.rows, command.name)
     if found is None:
         return _no_such_class(command.name)
@@ -91,7 +97,7 @@ def set_class_disks(counters: Counters, space: int, command: SetClassDisks) -> R
 
 
 def remove_class(counters: Counters, space: int, command: RemoveClass) -> Result:
-    """Remove a class that has no versions and no uploads."""
+    """Remove a storage class that has no versions and no uploads."""
     found = find_class(counters.rows, command.name)
     if found is None:
         return _no_such_class(command.name)
@@ -114,7 +120,10 @@ def _no_such_class(name: str) -> Failed:
 
 
 def _layout(counters: Counters, space: int, scheme: Scheme, disk_ids: tuple[bytes, ...]) -> list[Disk] | Failed:
-    """All disks as they would be if the pool of `scheme` had these, or the refusal. Writes nothing."""
+    """Return all disks as they would be if the pool of `scheme` consisted of `disk_ids`. Writes nothing.
+
+    Returns an error if a disk is unknown or in another class, or if a scheme in use would have too few disks.
+    """
     for disk_id in disk_ids:
         if not counters.registered(disk_id):
             return refused("NoSuchDisk", f"there is no disk {disk_id.hex()} in use")

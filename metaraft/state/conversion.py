@@ -1,16 +1,19 @@
-"""Converts stored objects to their goal, after that has changed. Pure: see `metaraft.state.machine`.
+"""Converts existing objects after the storage settings of their bucket or class have changed. Does no I/O.
+
+The **goal** of a version is how it should be stored: its scheme (copies or erasure coding), encryption and compression.
 
 Rules:
-* New chunks get the new scheme at once. CONVERSION rows name the versions and uploads that may have another scheme.
+* New chunks get the new scheme immediately. CONVERSION rows list the versions and uploads that may have another scheme.
   `convert` moves their references, a bounded number at a time. After each step every reference is counted exactly once.
 * A version that enters a bucket with another scheme gets its own CONVERSION row. This happens to an object whose data
   was stored before the change, to a copy from another bucket, and to a completed upload. Parts are converted together
   with their upload, or when the upload is completed.
-* Ended versions are converted like the others, so preserved versions are as durable as current ones.
+* Preserved versions are converted like all others, so they are as durable as current versions.
 * Versions in several buckets may share the parts of a completed upload. Shared parts keep the scheme with the most
   replicas, until only one bucket has the parts and that bucket is converted.
-* Only the number of replicas changes here. A version that needs new files, because it needs new chunks or has a part
-  that is or should be coded, is queued for `metaraft.state.rewrites`. An upload is queued once it is completed.
+* Only the number of replicas changes here. A version needs new files if it needs new chunks, or has a part that is or
+  should be erasure-coded. Such a version is queued for `metaraft.state.rewrites`. An upload is queued once it is
+  completed.
 """
 
 from collections import Counter
@@ -66,25 +69,27 @@ _decode_conversion = msgspec.msgpack.Decoder(Conversion).decode
 
 
 def convert_bucket(counters: Counters, bucket: Bucket) -> None:
-    """Start the conversion of all versions and uploads of a bucket, or start it again."""
+    """Start or restart converting all versions and uploads of a bucket to its current storage settings."""
     forget_done(counters, bucket)
     for number, kind in enumerate((Kind.PAST, Kind.VERSION, Kind.UPLOAD), REVISION_MAX - 2):
         start = bucket_key(bucket.space, bucket.bucket_id, kind)
         if kind == Kind.PAST and counters.rows.first(start, successor(start)) is None:
-            continue  # earlier releases write no row for this kind
+            continue  # for compatibility: earlier releases write no CONVERSION row for PAST rows
         row_key = conversion_key(bucket.space, bucket.bucket_id, number)
         counters.rows.put(row_key, encode_row(Conversion(start, successor(start))))
 
 
 def convert_version(counters: Counters, bucket: Bucket, row_key: bytes, revision: int) -> None:
-    """Start the conversion of one version, or start it again."""
+    """Start or restart converting one version to the storage settings that apply to it."""
     conversion = Conversion(row_key, row_key + b"\x00")
     counters.rows.put(conversion_key(bucket.space, bucket.bucket_id, revision), encode_row(conversion))
 
 
 def convert(counters: Counters, space: int, command: Convert) -> Result:
-    """Convert the versions and uploads that the CONVERSION rows name to the scheme of their bucket. Reading a row or a
-    part counts against the limit like moving a reference, and the last part may exceed the limit."""
+    """Convert one batch of the versions and uploads in the CONVERSION rows to the scheme of their bucket.
+
+    Each row read, part read and reference moved counts against `command.limit`. The last part may exceed the limit.
+    """
     start = space_key(space, Kind.CONVERSION)
     stop = successor(start)
     row = counters.rows.first(start, stop)
@@ -107,17 +112,17 @@ def convert(counters: Counters, space: int, command: Convert) -> Result:
 
 
 class _ConversionStep:
-    """The work of one `Convert` command. `left` is the unused part of the command's limit."""
+    """Carries out one `Convert` command, which converts a limited batch. `left` is the unused part of that limit."""
 
     def __init__(self, counters: Counters, space: int, limit: int) -> None:
         self._counters = counters
         self._space = space
-        self._needs_rewrite = False  # about the present row
+        self._needs_rewrite = False  # whether the version being converted must be queued for a rewrite
         self.revision = counters.revise(space)
         self.left = limit
         self.moved = 0
         self.lacking = False
-        self.drafts: list[PartRows] = []  # of goals that have changed
+        self.drafts: list[PartRows] = []  # parts of unfinished rewrites that are obsolete and go to the trash
 
     def convert(self, bucket: Bucket, conversion: Conversion) -> Conversion | None:
         """Convert rows until the limit is used up. Returns the remaining conversion, or None if it is complete."""
@@ -134,8 +139,10 @@ class _ConversionStep:
         return None
 
     def _convert_row(self, bucket: Bucket, key: bytes, value: bytes, done: int) -> int | None:
-        """Convert a version or upload whose parts are converted up to the number `done`. Returns the number of the last
-        converted part, or None if no part is left."""
+        """Convert a version or upload, skipping the parts up to number `done`, which are already converted.
+
+        Returns the number of the last converted part if the limit was reached, or None if the row is fully converted.
+        """
         if key[0] == Kind.UPLOAD:
             upload_id = key[-UPLOAD_ID_BYTES:]
             stop = successor(parts_key(self._space, upload_id))
@@ -167,7 +174,7 @@ class _ConversionStep:
         return None
 
     def _convert_stored(self, goal: Goal, key: bytes, version: Version, parts: tuple[Part, ...]) -> None:
-        """Convert the parts in a version's row."""
+        """Convert the parts that are stored inside a version's row to the scheme of `goal`."""
         converted = []
         for part in parts:
             self._needs_rewrite |= goal.needs_rewrite(part)
@@ -178,8 +185,11 @@ class _ConversionStep:
             self._counters.rows.put(key, encode_row(msgspec.structs.replace(version, body=body)))
 
     def _convert_parts(self, goal: Goal, upload_id: bytes, numbers: Iterable[int], *, shared: bool) -> int | None:
-        """Convert parts that have rows of their own. Parts that are `shared` with another bucket are only converted to
-        a scheme with more replicas. Returns the same as `_convert_row`."""
+        """Convert the parts of a multipart upload, which are stored in separate rows.
+
+        Parts that are `shared` with another bucket are only converted to a scheme with more replicas. Returns the
+        number of the last converted part if the limit was reached, or None if all parts are converted.
+        """
         rows, last = self._counters.rows, 0
         for number in numbers:
             if self.left <= 0:

@@ -35,7 +35,7 @@ from metaraft.rows.schema import (
 )
 
 OWNER_BYTES_MAX = 255
-"""Limit of an owner's name in UTF-8, which is part of a row's key."""
+"""The maximum length of an owner's name in UTF-8. The name is part of a row's key, so its length must be limited."""
 
 _BUCKETS_CACHED_MAX = 4096
 
@@ -47,29 +47,32 @@ _NO_USAGE = Usage()
 
 
 def no_such_bucket(name: str) -> Failed:
-    """The refusal NoSuchBucket."""
+    """Return the error NoSuchBucket for a bucket name."""
     return refused("NoSuchBucket", f"there is no bucket {name!r}")
 
 
 class Counters:
-    """Counters and small tables, cached from `rows`."""
+    """The working state of the state machine: `rows`, with a write-back cache of the counters, disks and buckets in
+    them."""
 
     envelope: Envelope
     """The command that is being applied."""
 
     has_ended_rest = False
-    """Whether the last `RenewShare` has ended the rest of a steward. It is not stored."""
+    """Whether the last `RenewShare` command ended the idle period of a steward. The value is not stored in any row."""
 
     def __init__(self, rows: Rows) -> None:
         self.rows = rows
         self.disks = {disk.disk_id: disk for disk in disks_of(rows)}
         self.zones = Zones.of(self.disks.values())
         self.durable: dict[tuple[Scheme, tuple[bytes, ...], int], bytes] = {}
-        """The `scheme_bytes` for each scheme, holders and level that were found durable in these `zones`."""
+        """Caches the combinations of scheme, holders and feature level that were found durable with the current
+        `zones`. The values are the `scheme_bytes` of the scheme."""
         self.load()
 
     def load(self) -> None:
-        """Read all but the disks from the rows, and forget what has not been flushed."""
+        """Reload all cached values except the disks from the rows, and discard the changes that have not been
+        flushed."""
         rows = self.rows
         state = rows.get(STATE_KEY)
         self.state = State() if state is None else _decode_state(state)
@@ -91,16 +94,22 @@ class Counters:
         return row.revision
 
     def revision(self, space: int) -> int:
-        """The newest revision of a space."""
+        """Return the newest revision of a space."""
         return self.spaces[space].revision
 
     def revise_access(self) -> None:
-        """Note that the present command changes access rules. The machine calls `note_subjects` afterwards."""
+        """Increment the access revision, because the current command changes access rules.
+
+        The state machine calls `note_subjects` after the command.
+        """
         if self.state.level >= 2:
             self.state.access_revision += 1
 
     def note_subjects(self, subjects: Subjects) -> None:
-        """Note what the command that has raised the access revision changed. Each subject is one step of it."""
+        """Record whose access rules the current command has changed, such as a user's or a bucket's.
+
+        The access revision advances by one for each subject.
+        """
         if subjects and self.state.level >= 3:
             self.state.access_revision = self.access_changes.revision + len(subjects)
         else:
@@ -108,17 +117,20 @@ class Counters:
         self.access_changes = self.access_changes.extended(self.state.access_revision, subjects)
 
     def horizon(self, space: int) -> int:
-        """The horizon of a space: acknowledgements with a lower `seen` are void."""
+        """Return the garbage collection horizon of a space.
+
+        A disk's acknowledgement is invalid if its `seen` revision is below the horizon.
+        """
         return self.spaces[space].horizon
 
     def raise_horizon(self, space: int, horizon: int) -> None:
-        """Raise the horizon to `horizon`; it never decreases."""
+        """Raise the garbage collection horizon of a space to `horizon`. A lower value has no effect."""
         row = self.spaces[space]
         row.horizon = max(row.horizon, horizon)
         self._changed_spaces.add(space)
 
     def bucket(self, name: str) -> Bucket | None:
-        """The bucket of that name, in any space."""
+        """Return the bucket with this name, in any space, or None."""
         if name not in self._buckets:
             row = bucket_row(self.rows, name)
             if len(self._buckets) >= _BUCKETS_CACHED_MAX:
@@ -127,14 +139,17 @@ class Counters:
         return self._buckets[name]
 
     def bucket_of(self, space: int, name: str, bucket_id: int | None = None) -> Bucket | Failed:
-        """The bucket of that name in a space, and with that id if one is given. Refused: NoSuchBucket."""
+        """Return the bucket with this name in a space.
+
+        Returns the error NoSuchBucket if there is none, or if `bucket_id` is given and the bucket has another id.
+        """
         bucket = self._buckets.get(name) or self.bucket(name)
         if bucket is None or bucket.space != space or bucket_id not in (None, bucket.bucket_id):
             return no_such_bucket(name)
         return bucket
 
     def add_bucket(self, bucket: Bucket) -> None:
-        """Insert a new bucket and its name."""
+        """Insert the row of a new bucket, and the row that maps its name to its id."""
         self.rows.insert(name_key(bucket.name), encode_row(Name(bucket.space, bucket.bucket_id)))
         self.rows.insert(bucket_key(bucket.space, bucket.bucket_id), encode_row(bucket))
         self.state.next_bucket_id += 1
@@ -143,12 +158,12 @@ class Counters:
         self._buckets.pop(bucket.name, None)
 
     def put_bucket(self, bucket: Bucket) -> None:
-        """Overwrite a bucket that exists."""
+        """Overwrite the row of an existing bucket."""
         self.rows.put(bucket_key(bucket.space, bucket.bucket_id), encode_row(bucket))
         self._buckets.pop(bucket.name, None)
 
     def drop_bucket(self, bucket: Bucket) -> None:
-        """Delete a bucket, its name and its quota."""
+        """Delete the rows of a bucket, of its name and of its quota."""
         if self.rows.get(bucket_quota_key(bucket)) is not None:
             self.rows.delete(bucket_quota_key(bucket))
         self.rows.delete(name_key(bucket.name))
@@ -158,7 +173,7 @@ class Counters:
         self._buckets.pop(bucket.name, None)
 
     def put_disk(self, disk: Disk) -> None:
-        """Insert or overwrite a disk."""
+        """Insert or overwrite the row of a disk."""
         assert len(disk.disk_id) == DISK_ID_BYTES, "the command checks it"
         self.rows.put(disk_key(disk.disk_id), encode_row(disk))
         self.disks[disk.disk_id] = disk
@@ -166,7 +181,8 @@ class Counters:
         self.zones, self.durable = Zones.of(self.disks.values()), {}
 
     def registered(self, disk_id: bytes) -> bool:
-        """Whether the replicas and acknowledgements of a disk count."""
+        """Return whether a disk is registered and not removed. Only replicas and acknowledgements of such disks
+        count."""
         disk = self.disks.get(disk_id)
         return disk is not None and disk.state != "removed"
 
@@ -179,19 +195,23 @@ class Counters:
             self.charge(bucket, size, objects)
 
     def add_preserved(self, key: bytes, size: int, objects: int) -> None:
-        """Add bytes and objects, which may be negative, to the KEPT, TWIN or SAVING row with this key."""
+        """Add bytes and objects, which may be negative, to the usage total in the row `key`.
+
+        The row is a total for snapshots (KEPT), for restored versions (TWIN) or for compression (SAVING).
+        """
         counted = self._kept.setdefault(key, [0, 0])
         counted[0] += size
         counted[1] += objects
 
     def add_saving(self, bucket: Bucket, version: Version, sign: int) -> None:
-        """Add what compression saves in a version to the sums of its bucket and its space; with -1, subtract it."""
+        """Add the bytes that compression saves in a version to the totals of its bucket and its space. If `sign` is -1,
+        subtract them."""
         if saved_bytes := version.saved_bytes:
             for bucket_id in (bucket.bucket_id, None):
                 self.add_preserved(saving_key(bucket.space, bucket_id), sign * saved_bytes, 0)
 
     def charge(self, bucket: Bucket, size: int, objects: int = 0) -> None:
-        """Add bytes and objects, which may be negative, to the counts of a bucket's quotas."""
+        """Add bytes and objects, which may be negative, to the usage of the quotas that apply to a bucket."""
         for key, quota in quotas_of(self.rows, bucket):
             used = Usage(quota.used.bytes + size, quota.used.objects + objects)
             self.rows.put(key, encode_row(msgspec.structs.replace(quota, used=used)))

@@ -1,11 +1,11 @@
-"""Commands on disks. Pure: see `metaraft.state.machine`.
+"""Applies the commands that register, change, replace and remove disks. Does no I/O (see `metaraft.state.machine`).
 
 Rules:
-* An empty disk always gets a new id (`chunkd.store.layout`), so no chunk row names it for replicas that it has lost.
-* A replaced disk gets the state `removed`, and its replicas and acknowledgements stop counting at once. Chunk rows
-  still name the disk until they are rewritten, so code that reads holders must skip disks that are not `registered`.
+* An empty disk always gets a new id (`chunkd.store.layout`), so no chunk row lists it for replicas that it has lost.
+* A replaced disk gets the state `removed`, and its replicas and acknowledgements stop counting immediately. Chunk rows
+  still list the disk until they are rewritten, so code that reads holders must check `Counters.registered`.
 * A removed disk may return in place of the disk that replaced it. The returned disk still has every chunk whose row
-  names it, for two reasons. Removed disks get no requests to delete chunks. And a row drops removed disks when its
+  lists it, for two reasons. Removed disks get no requests to delete chunks. And a row drops removed disks when its
   chunk is marked as garbage or referenced again.
 """
 
@@ -21,7 +21,7 @@ from metaraft.rows.schema import DISK_ID_BYTES, Kind, space_key
 from metaraft.state.counters import Counters
 
 DISKS_MAX = 1024
-"""Registered disks. Bounded because `SpaceFound` lists all of them."""
+"""The maximum number of registered disks. There is a limit because the response `SpaceFound` lists all disks."""
 
 NODE_NAME_BYTES_MAX = 255
 
@@ -29,7 +29,7 @@ _decode_under_replicated = msgspec.msgpack.Decoder(UnderReplicated).decode
 
 
 def register_disk(counters: Counters, space: int, command: RegisterDisk) -> Result:
-    """Add a disk, or update its location and weight. The command changes nothing else."""
+    """Register a new disk. For a known disk, update only its location and weight."""
     disk = command.disk
     known = counters.disks.get(disk.disk_id)
     invalid = _invalid(disk) or (_too_many(counters) if known is None else None)
@@ -48,7 +48,10 @@ def register_disk(counters: Counters, space: int, command: RegisterDisk) -> Resu
 
 
 def replace_disk(counters: Counters, space: int, command: ReplaceDisk) -> Result:
-    """Register a disk in place of another one, whose replicas no longer count. It joins the same class."""
+    """Register a disk as the replacement of another disk, whose replicas stop counting.
+
+    The new disk joins the storage class of the old disk.
+    """
     disk, old = command.disk, counters.disks.get(command.disk_id)
     invalid = _invalid(disk)
     if invalid is not None:
@@ -62,13 +65,13 @@ def replace_disk(counters: Counters, space: int, command: ReplaceDisk) -> Result
         return changed
     counters.put_disk(msgspec.structs.replace(old, state="removed", down_since_ms=None))
     seat = old.seat or old.disk_id
-    seat = b"" if seat == disk.disk_id else seat  # the first disk is back
+    seat = b"" if seat == disk.disk_id else seat  # the original disk has returned to its own position
     counters.put_disk(msgspec.structs.replace(disk, state="active", down_since_ms=None, seat=seat, pool=old.pool))
     return _recount(counters, space)
 
 
 def change_disk(counters: Counters, space: int, command: ChangeDisk) -> Result:
-    """Change fields of a disk in use."""
+    """Change the weight, zone, state, capacity or drive of a registered disk."""
     disk = counters.disks.get(command.disk_id)
     if disk is None or disk.state == "removed":
         return _no_such_disk(command.disk_id)
@@ -84,7 +87,10 @@ def change_disk(counters: Counters, space: int, command: ChangeDisk) -> Result:
 
 
 def rename_zone(counters: Counters, space: int, command: RenameZone) -> Result:
-    """Rename a zone, also in its removed disks, which may return. No two zones become one."""
+    """Rename a zone. Removed disks get the new name too, because they may return.
+
+    Returns the error ZoneExists if the new name is in use, so two zones are never merged.
+    """
     disks = sorted(counters.disks.values(), key=lambda disk: disk.disk_id)
     renamed = [msgspec.structs.replace(disk, zone=command.name) for disk in disks if disk.zone == command.zone]
     if not renamed:
@@ -99,7 +105,7 @@ def rename_zone(counters: Counters, space: int, command: RenameZone) -> Result:
 
 
 def remove_disk(counters: Counters, space: int, command: RemoveDisk) -> Result:
-    """Remove a disk without a replacement, or restore it."""
+    """Remove a disk without a replacement, or restore a removed disk."""
     disk = counters.disks.get(command.disk_id)
     if disk is None:
         return _no_such_disk(command.disk_id)
@@ -116,7 +122,7 @@ def remove_disk(counters: Counters, space: int, command: RemoveDisk) -> Result:
 
 
 def note_down(counters: Counters, space: int, command: NoteDown) -> Result:
-    """Store since when a disk's daemon has not responded."""
+    """Record the time since which a disk's daemon has not responded."""
     disk = counters.disks.get(command.disk_id)
     if disk is None or disk.state == "removed":
         return _no_such_disk(command.disk_id)
@@ -127,7 +133,7 @@ def note_down(counters: Counters, space: int, command: NoteDown) -> Result:
 
 
 def report_repair(counters: Counters, space: int, command: ReportRepair) -> Result:
-    """Store the progress of the repair."""
+    """Store the repair progress that a steward reports."""
     counters.rows.put(space_key(space, Kind.REPAIR), encode_row(command.progress))
     return Done(counters.revise(space))
 
@@ -145,15 +151,17 @@ def _others_changed(counters: Counters, others: tuple[bytes, ...]) -> Failed | N
 
 
 def _recount(counters: Counters, space: int) -> Done:
-    """Note that a disk's replicas no longer count, so the under-replicated chunks must be counted."""
+    """Record that a replica scan is needed, because a disk was removed, replaced or restored."""
     revision = counters.revise(space)
     counters.rows.put(space_key(space, Kind.UNDER_REPLICATED), encode_row(UnderReplicated(revision)))
     return Done(revision)
 
 
 def note_grown(counters: Counters, space: int, revision: int) -> None:
-    """Note that chunks got a scheme with more replicas than they have. After that, only a count that begins at
-    `revision` or later can show that no chunk is under-replicated."""
+    """Record that chunks were converted to a scheme that needs more replicas than they have.
+
+    After that, only a replica scan that starts at `revision` or later can show that no chunk is under-replicated.
+    """
     key = space_key(space, Kind.UNDER_REPLICATED)
     row = counters.rows.get(key)
     before = UnderReplicated(revision) if row is None else _decode_under_replicated(row)
@@ -161,9 +169,9 @@ def note_grown(counters: Counters, space: int, revision: int) -> None:
 
 
 def count_under_replicated(counters: Counters, space: int, command: CountUnderReplicated) -> Result:
-    """Store a count of under-replicated chunks, or delete the stored one if the count is 0.
+    """Store the number of under-replicated chunks that a replica scan has found, or delete the row if there are none.
 
-    Refused: DisksChanged, if a disk was replaced after the count had begun.
+    Returns the error DisksChanged if a disk was replaced after the scan had started.
     """
     key = space_key(space, Kind.UNDER_REPLICATED)
     row = counters.rows.get(key)
@@ -174,7 +182,8 @@ def count_under_replicated(counters: Counters, space: int, command: CountUnderRe
         return refused("DisksChanged", f"a disk was replaced at revision {before.since}, after the count had begun")
     after = UnderReplicated(before.since, command.chunks, command.lost, before.grown)
     if command.chunks == 0 and command.revision < before.grown:
-        after = UnderReplicated(before.since, grown=before.grown)  # to be counted again
+        # The scan started before a scheme changed, so another scan is needed.
+        after = UnderReplicated(before.since, grown=before.grown)
     if after.chunks == 0:
         counters.rows.delete(key)
     elif after != before:

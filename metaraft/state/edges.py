@@ -1,4 +1,4 @@
-"""Commands on the registry of edges, and on what caches may keep of a bucket."""
+"""Applies the commands that register edge servers, and that set what caches may store of a bucket."""
 
 import re
 
@@ -27,7 +27,7 @@ _NAME = re.compile(rf"[A-Za-z0-9][A-Za-z0-9._-]{{0,{EDGE_NAME_BYTES_MAX - 1}}}")
 
 
 def add_edge(counters: Counters, space: int, command: AddEdge) -> Result:
-    """Register an edge."""
+    """Register an edge server."""
     name = command.name
     if not _NAME.fullmatch(name):
         allowed = f"1 to {EDGE_NAME_BYTES_MAX} letters, digits, dots, hyphens and underscores"
@@ -41,7 +41,8 @@ def add_edge(counters: Counters, space: int, command: AddEdge) -> Result:
 
 
 def remove_edge(counters: Counters, space: int, command: RemoveEdge) -> Result:
-    """Remove an edge. API processes cache edges with the access rules."""
+    """Remove an edge server. This increments the access revision, because API processes cache edges together with the
+    access rules."""
     if find_edge(counters.rows, command.name) is None:
         return _no_such_edge(command.name)
     counters.rows.delete(edge_key(command.name))
@@ -50,7 +51,7 @@ def remove_edge(counters: Counters, space: int, command: RemoveEdge) -> Result:
 
 
 def report_edge(counters: Counters, space: int, command: ReportEdge) -> Result:
-    """Store the report of an edge."""
+    """Store the status report of an edge server."""
     edge = find_edge(counters.rows, command.name)
     if edge is None:
         return _no_such_edge(command.name)
@@ -60,7 +61,10 @@ def report_edge(counters: Counters, space: int, command: ReportEdge) -> Result:
 
 
 def set_caching(counters: Counters, bucket: Bucket, command: SetCaching) -> Result:
-    """Change what caches may keep of a bucket. Its feed is on while edges may keep responses."""
+    """Change a bucket's default Cache-Control, and whether edges may cache its responses.
+
+    The bucket's change feed is enabled while edges may cache responses.
+    """
     cache_control = bucket.cache_control if command.cache_control is None else command.cache_control
     allowed = bucket.edge_responses if command.edge_responses is None else command.edge_responses
     if (size := len(cache_control.encode())) > CACHE_CONTROL_BYTES_MAX:
@@ -77,7 +81,7 @@ def set_caching(counters: Counters, bucket: Bucket, command: SetCaching) -> Resu
 
 
 def purge_responses(counters: Counters, bucket: Bucket) -> None:
-    """Have the edges evict all responses of a bucket, if they may keep any."""
+    """Make the edges evict all cached responses of a bucket, if the bucket allows edges to cache responses."""
     if bucket.edge_responses:
         revision = feed_on(counters, bucket).purged = counters.revise(bucket.space)
         counters.feeds.announce(bucket.space, bucket.bucket_id, revision)

@@ -1,7 +1,7 @@
-"""Stores inventories, and follows their reports. Pure.
+"""Stores the S3 Inventory configurations of buckets, and tracks the progress of their reports. Does no I/O.
 
-A report reads a snapshot. The command that starts the report takes that snapshot, and each command that ends the report
-removes it. So a steward that dies leaves no snapshot behind.
+A report reads a bucket snapshot. The command that starts the report takes that snapshot, and each command that ends the
+report removes it. So a steward that crashes leaves no snapshot behind.
 """
 
 from msgspec.structs import replace
@@ -29,19 +29,20 @@ from metaraft.state.bucket_snapshots.snapshots import remove_snapshot, reread, t
 from metaraft.state.counters import Counters
 
 RETRY_STEP_MS = 10_000
-"""The backoff after a step has failed."""
+"""How long to wait before retrying a failed step of an inventory report."""
 
 RETRY_REPORT_MS = 3_600_000
-"""How long the steps of a report may fail before it ends and frees its snapshot, and the backoff after that."""
+"""How long the steps of a report may keep failing before the report is aborted and its snapshot removed. This is also
+the delay before the report is retried."""
 
-_DEFINITION_BYTES_MAX = 32 * KIB  # all inventories of a bucket fit in one response
+_DEFINITION_BYTES_MAX = 32 * KIB  # small enough that all inventories of a bucket fit in one response
 _TEXT_CHARACTERS_MAX = 2000
 _FILE_OBJECTS = range(1 << 32)
 _FIRST_SUNDAY_MS = 3 * DAY_MS
 
 
 def set_inventory(counters: Counters, bucket: Bucket, command: SetInventory) -> Result:
-    """Store or remove an inventory."""
+    """Store or remove an inventory configuration of a bucket."""
     found, new = find_inventory(counters.rows, bucket, command.name), command.definition
     old = None if isinstance(found, Failed) else found
     if new is None:
@@ -61,7 +62,7 @@ def set_inventory(counters: Counters, bucket: Bucket, command: SetInventory) -> 
 
 
 def start_report(counters: Counters, bucket: Bucket, command: StartReport) -> Result:
-    """Take the snapshot of a report."""
+    """Start an inventory report, and take the bucket snapshot that it reads."""
     old, date_ms = find_inventory(counters.rows, bucket, command.name), counters.state.date_ms
     if isinstance(old, Failed):
         return old
@@ -78,7 +79,7 @@ def start_report(counters: Counters, bucket: Bucket, command: StartReport) -> Re
 
 
 def advance_report(counters: Counters, bucket: Bucket, command: AdvanceReport) -> Result:
-    """Add a file to a report, and move its cursor."""
+    """Advance the cursor of an inventory report, and record the data file that the step has written, if any."""
     found = find_report(counters.rows, bucket, command.name, command.revision)
     if isinstance(found, Failed):
         return found
@@ -95,7 +96,7 @@ def advance_report(counters: Counters, bucket: Bucket, command: AdvanceReport) -
 
 
 def finish_report(counters: Counters, bucket: Bucket, command: FinishReport) -> Result:
-    """End a report whose manifest is stored."""
+    """Mark an inventory report as finished after its manifest has been stored, and schedule the next report."""
     found = find_report(counters.rows, bucket, command.name, command.revision)
     if isinstance(found, Failed):
         return found
@@ -106,7 +107,7 @@ def finish_report(counters: Counters, bucket: Bucket, command: FinishReport) -> 
 
 
 def fail_report(counters: Counters, bucket: Bucket, command: FailReport) -> Result:
-    """Note an error, and plan the next attempt."""
+    """Record the error of an inventory report, and schedule the next attempt."""
     old, date_ms = find_inventory(counters.rows, bucket, command.name), counters.state.date_ms
     if isinstance(old, Failed):
         return old
@@ -117,14 +118,17 @@ def fail_report(counters: Counters, bucket: Bucket, command: FailReport) -> Resu
     if not command.is_final and date_ms < new.error_ms + RETRY_REPORT_MS:
         return _change(counters, bucket, old, replace(new, due_ms=date_ms + RETRY_STEP_MS))
     due_ms = _next_period_ms(old.definition, date_ms)
-    if due_ms is not None and (report is None or not report.files):  # hourly attempts must not fill the destination
+    # Only a report without files is retried hourly, so that retries do not fill the destination.
+    if due_ms is not None and (report is None or not report.files):
         due_ms = min(due_ms, date_ms + RETRY_REPORT_MS)
     return _change(counters, bucket, old, replace(new, due_ms=due_ms, running=None))
 
 
 def stop_reports(counters: Counters, bucket: Bucket) -> Bucket:
-    """End the running reports of an empty bucket, whose snapshots would prevent its deletion. They stay due, in case
-    the bucket stays. Returns the bucket as it is then."""
+    """Abort the running inventory reports of an empty bucket, because their snapshots would prevent its deletion.
+
+    The reports stay due, in case the deletion fails. Returns the updated bucket.
+    """
     for old in inventories_of(counters.rows, bucket):
         if old.running is not None:
             _change(counters, bucket, old, replace(old, running=None))
@@ -138,7 +142,10 @@ def drop_inventories(counters: Counters, bucket: Bucket) -> None:
 
 
 def _change(counters: Counters, bucket: Bucket, old: Inventory | None, new: Inventory | None) -> Done:
-    """Replace the rows of an inventory. If that ends its report, delete the snapshot and the rows of the files."""
+    """Replace the rows of the inventory `old` with the rows of `new`. Either may be None.
+
+    If that ends a running report, also delete the report's snapshot and the rows that list its files.
+    """
     rows = counters.rows
     if old is not None:
         rows.delete(inventory_key(bucket, old.name))
@@ -147,7 +154,8 @@ def _change(counters: Counters, bucket: Bucket, old: Inventory | None, new: Inve
         if old.running is not None and (new is None or new.running is None):
             for number in range(old.running.files):
                 rows.delete(file_key(bucket, old.running, number))
-            # This is refused if a user has removed the snapshot, or has started a job that reads it.
+            # The result is ignored. The removal fails if a user has already removed the snapshot, or has started a job
+            # that reads it.
             remove_snapshot(
                 counters, reread(counters, bucket), RemoveSnapshot(bucket.name, _label(old.running.revision))
             )
@@ -163,6 +171,9 @@ def _label(revision: int) -> str:
 
 
 def _next_period_ms(definition: Definition, date_ms: int) -> int | None:
-    """The next midnight in UTC; for weekly reports the start of the next Sunday, as in S3."""
+    """Return when the next report is due, or None if the inventory has no schedule.
+
+    As in S3, daily reports are due at the next midnight UTC, and weekly reports at the start of the next Sunday.
+    """
     period_ms = definition.every_days * DAY_MS
     return date_ms - (date_ms - _FIRST_SUNDAY_MS) % period_ms + period_ms if period_ms else None

@@ -1,10 +1,12 @@
-"""Starts, advances and ends jobs. Pure.
+"""Starts, advances and ends jobs, which restore, clone or rename many objects of a bucket. Does no I/O.
 
 Rules:
-* A command takes its steps and moves the cursor at once, and only from the cursor that it names. So each key gets one
-  step, whichever steward sends it and however often.
-* `_hold` derives the pins and the busy prefixes of a bucket from the running jobs, at each start and end of one.
-* A bucket with a pin or a busy prefix is not deleted, so a running job has its buckets.
+* A **step** processes one key. A command applies its steps and moves the job's cursor atomically, and only if the
+  cursor has the value that the command expects. So each key is processed once, whichever steward sends the step and
+  however often.
+* A **pin** keeps a snapshot or point in time that a job reads, and a **busy prefix** blocks other writes to the keys
+  that a job changes. `_hold` recomputes both from the running jobs whenever a job starts or ends.
+* A bucket with a pin or a busy prefix cannot be deleted, so the buckets of a running job always exist.
 * A step adds a version by reference, deletes a key, or does both. It uses the functions of the ordinary commands, so
   locks, quotas, the feed and replication treat it as a copy and a delete. It checks everything before it writes.
 """
@@ -61,7 +63,7 @@ from metaraft.state.versions import against_default, invalid_owner, newest_versi
 
 
 def start_job(counters: Counters, space: int, command: StartJob) -> Result:
-    """Start a job, with its snapshot and its new bucket, or change nothing."""
+    """Start a job, and create the snapshot and the target bucket that it needs. On any error, nothing is changed."""
     with revocable(counters) as log:
         result = _start(counters, space, command)
         if isinstance(result, Failed):
@@ -102,7 +104,8 @@ def _start(counters: Counters, space: int, command: StartJob) -> JobDone | Faile
 
 
 def _conflict(scope: Scope, running: list[BucketJob]) -> Failed | None:
-    """The refusal JobConflict or TooManyJobs, or None."""
+    """Return the error JobConflict if a running job writes to the same keys, TooManyJobs if a limit is reached, or
+    None."""
     for job in running:
         for (bucket, prefix), (other_bucket, other_prefix) in product(scope.written, job.scope.written):
             if bucket == other_bucket and overlap(prefix, other_prefix):
@@ -118,7 +121,8 @@ def _conflict(scope: Scope, running: list[BucketJob]) -> Failed | None:
 
 
 def _take_snapshot(counters: Counters, bucket: Bucket, job: BucketJob) -> Failed | None:
-    """Take the snapshot that undoes a restore, or that a clone copies."""
+    """Take a snapshot for a job: the state before a restore, so that the restore can be undone, or the source of a
+    clone."""
     label = f"{'before-restore' if job.scope.kind == 'restore' else 'clone'}-{date_of(job.started_ms):%Y%m%d-%H%M%S}"
     if not isinstance(labeled(counters.rows, bucket, label), Failed):
         label = f"{label}-{job.job_id}"
@@ -134,7 +138,8 @@ def _take_snapshot(counters: Counters, bucket: Bucket, job: BucketJob) -> Failed
 
 
 def _hold(counters: Counters, space: int, scope: Scope) -> None:
-    """Give the buckets of a scope the pins and the busy prefixes of the running jobs."""
+    """Recompute from the running jobs which snapshots are pinned and which prefixes are busy, in both buckets of
+    `scope`."""
     running = jobs_of(counters.rows, space)
     for name in dict.fromkeys((scope.bucket, scope.to_bucket)):
         bucket = _bucket(counters, name)
@@ -145,7 +150,7 @@ def _hold(counters: Counters, space: int, scope: Scope) -> None:
 
 
 def advance_job(counters: Counters, space: int, command: AdvanceJob) -> Result:
-    """Take a batch of steps, and move the cursor behind them."""
+    """Apply a batch of a job's steps, one for each key, and move the job's cursor past them."""
     job = find_job(counters.rows, space, command.job_id)
     if job is None:
         return _no_such_job(command.job_id)
@@ -176,7 +181,8 @@ def advance_job(counters: Counters, space: int, command: AdvanceJob) -> Result:
 
 
 def _without_room(counters: Counters, job: BucketJob, steps: tuple[Step, ...]) -> list[Skip]:
-    """The steps of a rename that a quota will refuse. The others are added to `job.reserved`."""
+    """Return the steps of a rename that would exceed a quota. The usage of the other steps is added to
+    `job.reserved`."""
     rows, scope = counters.rows, job.scope
     source, target = _bucket(counters, scope.bucket), _bucket(counters, scope.to_bucket)
     if counters.state.level < 4 or not target.limited:
@@ -205,7 +211,7 @@ def _note_skipped(job: BucketJob, skipped: list[Skip]) -> None:
 
 
 def set_job_state(counters: Counters, space: int, command: SetJobState) -> Result:
-    """End a job, or note why it waits."""
+    """End a job, or record the error that keeps a running job from making progress."""
     job = find_job(counters.rows, space, command.job_id)
     if job is None:
         return _no_such_job(command.job_id)
@@ -230,7 +236,8 @@ def _end(counters: Counters, space: int, job: BucketJob, state: JobState, error:
     rows.delete(job_key(space, job.job_id))
     rows.insert(job_key(space, job.job_id, Kind.ENDED_JOB), encode_row(job))
     _hold(counters, space, job.scope)
-    if job.scope.kind == "clone" and job.snapshot:  # refused if another job reads it too; then it stays
+    # The removal fails, and the snapshot stays, if another job also reads it.
+    if job.scope.kind == "clone" and job.snapshot:
         remove_snapshot(counters, _bucket(counters, job.scope.bucket), RemoveSnapshot(job.scope.bucket, job.snapshot))
     return _done(job)
 
@@ -250,7 +257,8 @@ def _no_such_job(job_id: int) -> Failed:
 
 
 def revision_of_point(counters: Counters, bucket: Bucket, point: Point | None) -> int | Failed | None:
-    """The revision that a point shows; None for the present."""
+    """Return the revision of a snapshot or point in time. Returns None if `point` is None, which means the current
+    state."""
     if point is None:
         return None
     return revision_at(counters.rows, bucket, point, (counters.state, counters.revision(bucket.space)))
@@ -258,7 +266,10 @@ def revision_of_point(counters: Counters, bucket: Bucket, point: Point | None) -
 
 @dataclass(frozen=True, slots=True)
 class Steps:
-    """Takes steps within one command. `owner` owns the delete markers, and the versions in another bucket."""
+    """Applies the steps of a job, one for each key, within one command.
+
+    `owner` becomes the owner of new delete markers, and of versions that are added to another bucket.
+    """
 
     counters: Counters
     scope: Scope
@@ -269,7 +280,11 @@ class Steps:
 
     @classmethod
     def of(cls, counters: Counters, space: int, scope: Scope, owner: str) -> Self | Failed:
-        """Refused: NoSuchBucket, InvalidOwner, a point that is not kept. Unavailable: FeedFull."""
+        """Look up the buckets and the source revision of a job, and return an object that applies its steps.
+
+        Returns the error NoSuchBucket or InvalidOwner for a bad bucket or owner, an error if the snapshot or point in
+        time is not preserved, and FeedFull (retryable) if a change feed is full.
+        """
         source, target = counters.bucket_of(space, scope.bucket), counters.bucket_of(space, scope.to_bucket)
         if isinstance(source, Failed):
             return source
@@ -283,11 +298,11 @@ class Steps:
         return failed or cls(counters, scope, replace(source, busy=()), revision, replace(target, busy=()), owner)
 
     def views(self) -> tuple[View, View]:
-        """The source and the target, until the next step."""
+        """Return views of the source and the target bucket. The views are valid only until the next step."""
         return View(self.counters.rows, self.source, self.revision), View(self.counters.rows, self.target, None)
 
     def take(self, step: Step, counts: Counts) -> Failed | None:
-        """Take a step and count it, or return why that is not possible."""
+        """Apply one step and add it to `counts`. Returns the error if the step cannot be applied, or None."""
         key = self.scope.target_key(step.key)
         source, old = map(object_in, self.views(), (step.key, key))
         if mark_of(source) != step.source and self.scope.point is not None:
@@ -311,7 +326,7 @@ class Steps:
         return failed
 
     def _unfit(self, source: Version) -> Failed | None:
-        """Why an object cannot move to another bucket without a copy of its content."""
+        """Return an error if an object cannot move to another bucket without copying its content, or None."""
         counters, target = self.counters, self.target
         if against_default(target, source.encryption) is not None:
             return refused("NeedsCopy", f"the bucket {target.name!r} requires another encryption; copy the object")
@@ -340,7 +355,7 @@ class Steps:
 
 
 def rename_prefix(counters: Counters, space: int, command: RenamePrefix) -> Result:
-    """Take all steps of a rename, or none."""
+    """Rename all keys under a prefix atomically: either all keys are renamed, or none."""
     scope, before = command.scope, counters.revision(space)
     if (reason := invalid_scope(scope) if scope.kind == "rename" else "this is no rename") is not None:
         return refused("InvalidArgument", reason)

@@ -1,7 +1,7 @@
-"""Counts the versions and uploads that each version of a named key has wrapped. Pure.
+"""Counts the object versions and uploads whose keys are wrapped by each version of a named key. Does no I/O.
 
-* Whatever writes or deletes the row of a version or an upload calls `recount`, so the counts are exact.
-* Whatever stores a wrapped key asks `unusable_key` first. So a removed key gets no additional use.
+* All code that writes or deletes the row of a version or an upload calls `recount`, so the counts are exact.
+* All code that stores a wrapped key calls `unusable_key` first. So a removed key never gains new uses.
 """
 
 from msgspec.structs import replace
@@ -16,7 +16,11 @@ from metaraft.state.counters import Counters
 
 
 def unusable_key(counters: Counters, encryption: Encryption | None) -> Failed | None:
-    """The refusal NoSuchNamedKey, NamedKeyDisabled or NamedKeyChanged if this must not be stored, or None."""
+    """Return an error if the named key that `encryption` uses cannot be used for a write, or None.
+
+    The error is NoSuchNamedKey if the key was removed, NamedKeyDisabled if it is disabled, and NamedKeyChanged if it
+    was rotated in the meantime.
+    """
     wrapped = None if encryption is None else encryption.by_named_key
     if wrapped is None:
         return None
@@ -31,7 +35,7 @@ def unusable_key(counters: Counters, encryption: Encryption | None) -> Failed | 
 
 
 def recount(counters: Counters, old: Version | Upload | None, new: Version | Upload | None) -> None:
-    """Note that the row `new` replaces the row `old`. None stands for no row."""
+    """Update the use counts of named keys when the row `old` is replaced by `new`. None stands for no row."""
     if old is not None and old.encryption is not None:
         _count(counters, old, old.encryption, -1)
     if new is not None and new.encryption is not None:

@@ -1,12 +1,14 @@
-"""The lease of the one steward that does the undivided background work, and the fencing of its commands. Pure.
+"""Grants the steward lease, and fences the commands of previous lease holders. Does no I/O.
+
+The steward that holds the lease does the background work that is not divided among the stewards.
 
 Rules: one row has the holder of the lease and an **epoch**, which rises with each new holder. The holder renews the
 lease. If the lease is not renewed for `STEWARD_LEASE_MS` of state time, the next process that requests the lease gets
 it, with the next epoch. A command with an epoch other than the current epoch is refused before any other check. So a
 steward that was paused or partitioned has no effect after another steward has taken over.
 
-A steward of an earlier release takes no share (`metaraft.state.slices`), and would repair all chunks. So it neither
-gets nor keeps the lease while another steward has a share.
+A steward of an earlier release does not acquire a share of the work (`metaraft.state.slices`), and would repair all
+chunks. So it can neither acquire nor renew the lease while another steward has a share.
 
 Sources: for leases, Gray and Cheriton, 1989. For fencing by a rising number, Burrows, 'The Chubby lock service', 2.4,
 sequencers.
@@ -26,11 +28,11 @@ from metaraft.rows.slices import shares_of
 from metaraft.state.counters import Counters
 
 HOLDER_BYTES_MAX = 255
-"""Limit of a holder's name in UTF-8: far longer than the name of a node."""
+"""The maximum length of a lease holder's name in UTF-8. It is far longer than the name of a node."""
 
 
 class WithEpoch(Protocol):
-    """A command of a steward."""
+    """A steward's command, which carries an epoch as its fencing token."""
 
     @property
     def epoch(self) -> int: ...
@@ -40,7 +42,11 @@ _decode = msgspec.msgpack.Decoder(LeaseRow).decode
 
 
 def acquire_lease(counters: Counters, _space: int, command: AcquireLease) -> Result:
-    """Acquire the lease (epoch 0), or renew it (its epoch), for a steward without a share."""
+    """Acquire or renew the steward lease for a steward that does not divide the work with others (a release below level
+    4).
+
+    The command has the epoch 0 to acquire the lease, and the current epoch to renew it.
+    """
     if (failed := invalid_holder(command.holder)) is not None:
         return failed
     if _has_shares(counters):
@@ -50,7 +56,10 @@ def acquire_lease(counters: Counters, _space: int, command: AcquireLease) -> Res
 
 
 def grant_lease(counters: Counters, holder: str, epoch: int, rest_ms: int = 0) -> LeaseGranted | Failed:
-    """Acquire the lease (epoch 0), or renew it (its epoch)."""
+    """Grant the steward lease to `holder` if `epoch` is 0, or renew the lease if `epoch` is the holder's current epoch.
+
+    Returns the error StewardshipHeld if the lease is held by another steward or under another epoch.
+    """
     now_ms = counters.state.state_time_ms
     lease = lease_of(counters)
     if epoch == 0:
@@ -64,7 +73,7 @@ def grant_lease(counters: Counters, holder: str, epoch: int, rest_ms: int = 0) -
 
 
 def invalid_holder(holder: str) -> Failed | None:
-    """The refusal of a name that no steward can have, or None."""
+    """Return an error if a steward's name is empty or too long, or None."""
     size = len(holder.encode())
     if not 0 < size <= HOLDER_BYTES_MAX:
         return refused("BadCommand", f"a holder's name has 1 to {HOLDER_BYTES_MAX} bytes, this one {size}")
@@ -72,12 +81,12 @@ def invalid_holder(holder: str) -> Failed | None:
 
 
 def is_current(counters: Counters, renewed_ms: int) -> bool:
-    """Whether a lease or a share that was renewed at this time has not expired."""
+    """Return whether a lease or a share that was last renewed at `renewed_ms` is still valid."""
     return counters.state.state_time_ms - renewed_ms < STEWARD_LEASE_MS
 
 
 def fenced[C: WithEpoch](apply: Callable[[Counters, int, C], Result]) -> Callable[[Counters, int, C], Result]:
-    """Wrap the function of a command, so that a command with an outdated epoch is refused (StaleSteward)."""
+    """Wrap a command handler so that a command with an outdated lease epoch fails with StaleSteward."""
 
     def apply_fenced(counters: Counters, space: int, command: C) -> Result:
         if command.epoch and command.epoch != (epoch := lease_of(counters).epoch):

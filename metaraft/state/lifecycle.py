@@ -1,14 +1,16 @@
-"""Commands of lifecycle: store a bucket's rules, expire or move what is due, and restore from an archive. Pure: see
-`metaraft.state.machine`.
+"""Applies the lifecycle commands, which store a bucket's rules, expire or transition objects, and restore archived
+objects. Does no I/O (see `metaraft.state.machine`).
 
 Rules:
-* Late is allowed, early never. The steward evaluates the rules (`api.lifecycle`), which are opaque here, so that no
-  feature level freezes their meaning. Each expiry names the facts that it depends on, and apply checks them again.
+* An action may happen late, but never early. The steward evaluates the rules (`api.lifecycle`). They are opaque here,
+  so that no feature level freezes their meaning. Each expiry lists the conditions that it depends on, and the state
+  machine checks them again.
 * A bucket has a LIFECYCLE_RULES row and a LIFECYCLE_SCAN row if and only if its `lifecycle` is not 0.
-* A version leaves through `delete_object`, so whatever refuses a client's delete also stops its expiry.
-* A transition has the checks of an expiry, but no lock stops it. It changes the class, and the data follows later.
-* A version that awaits replication neither expires nor moves. As in S3, nothing that a rule does is replicated.
-* A restore moves no data, because an archive is on disks too. So it is complete when it is committed.
+* Versions are expired through `delete_object`, so anything that prevents a client's delete also prevents the expiry.
+* A transition has the same checks as an expiry, but object lock does not prevent it. It changes the storage class, and
+  the data is moved later.
+* A version that awaits replication is neither expired nor transitioned. As in S3, lifecycle actions are not replicated.
+* A restore moves no data, because archive classes are stored on disks too. So it is complete when it is committed.
 """
 
 from itertools import islice
@@ -56,8 +58,11 @@ _RULES_CHANGED = refused("RulesChanged", "the lifecycle rules of the bucket have
 
 
 def set_lifecycle(counters: Counters, bucket: Bucket, command: SetLifecycle) -> Result:
-    """Replace or remove the rules. Equal rules let a scan in progress continue, so that a tool which sets them again
-    and again cannot keep the scan from reaching its end."""
+    """Replace or remove the lifecycle rules of a bucket.
+
+    If the rules are unchanged, a scan in progress continues. Otherwise a tool that sets the same rules repeatedly could
+    keep the scan from ever finishing.
+    """
     rows, rules = counters.rows, command.rules
     if rules is not None and len(rules) > RULES_BYTES_MAX:
         return refused("BadSetting", f"lifecycle rules have at most {RULES_BYTES_MAX} bytes, not {len(rules)}")
@@ -81,14 +86,14 @@ def set_lifecycle(counters: Counters, bucket: Bucket, command: SetLifecycle) -> 
 
 
 def drop_lifecycle(counters: Counters, bucket: Bucket) -> None:
-    """Delete the rows of a bucket's rules, if it has some."""
+    """Delete the rows of a bucket's lifecycle rules and scan, if the bucket has rules."""
     if bucket.lifecycle:
         for kind in (Kind.LIFECYCLE_RULES, Kind.LIFECYCLE_SCAN):
             counters.rows.delete(bucket_key(bucket.space, bucket.bucket_id, kind))
 
 
 def expire(counters: Counters, bucket: Bucket, command: Expire) -> Result:
-    """Apply the expiries whose facts still hold, and count them."""
+    """Apply the expirations and transitions whose conditions still hold, and add them to the scan's counts."""
     if len(command.expiries) > EXPIRIES_MAX:
         return refused("BadCommand", f"one command has at most {EXPIRIES_MAX} expiries, not {len(command.expiries)}")
     if not _has_rules(bucket, command.lifecycle):
@@ -105,7 +110,7 @@ def expire(counters: Counters, bucket: Bucket, command: Expire) -> Result:
 
 
 def restore_object(counters: Counters, bucket: Bucket, command: RestoreObject) -> Result:
-    """Set the time until which a version in an archive is readable. It keeps its revision."""
+    """Make an archived version readable until a given time. The version keeps its revision."""
     if not (0 < command.days <= RESTORE_DAYS_MAX and 0 < command.day_ms <= _DAY_MS_MAX):
         return refused("BadCommand", f"a restore lasts 1 to {RESTORE_DAYS_MAX} days of 1 to {_DAY_MS_MAX} ms")
     found = readable_version(counters, bucket, command.key, command.which)
@@ -129,7 +134,7 @@ def restore_object(counters: Counters, bucket: Bucket, command: RestoreObject) -
 
 
 def _apply(counters: Counters, bucket: Bucket, expiry: Expiry) -> bool:
-    """Whether the expiry took place."""
+    """Apply one lifecycle action if its conditions still hold. Returns whether the action was applied."""
     if expiry.action == "upload":
         upload = find_upload(counters, bucket, expiry.key, expiry.upload_id)
         if not isinstance(upload, Failed):
@@ -159,7 +164,8 @@ def _apply(counters: Counters, bucket: Bucket, expiry: Expiry) -> bool:
 
 
 def _move(counters: Counters, place: Place, found: Found, name: str) -> bool:
-    """Whether the version has got the class of that name."""
+    """Transition a version to the storage class `name`, if that class is colder. Returns whether the class was
+    changed."""
     bucket, storage_class = place.bucket, named_class(counters, name)
     if isinstance(storage_class, Failed) or found.is_marker or feed_full(counters, bucket) is not None:
         return False
@@ -171,7 +177,7 @@ def _move(counters: Counters, place: Place, found: Found, name: str) -> bool:
     return True
 
 
-# ---- the checks
+# ---- conditions of lifecycle actions
 
 
 def _has_rules(bucket: Bucket, lifecycle: int) -> bool:
@@ -200,13 +206,17 @@ def _is_current(counters: Counters, place: Place, found: Found) -> bool:
 
 
 def _has_successor(counters: Counters, place: Place, expiry: Expiry) -> bool:
-    """No version is ever added between two others, so the older one has been noncurrent since the successor came."""
+    """Return whether the newer version `expiry.successor` still exists.
+
+    A version is never inserted between two others, so the expiring version has been noncurrent since that successor was
+    created.
+    """
     is_newer = expiry.revision < expiry.successor <= REVISION_MAX
     return is_newer and counters.rows.get(version_key(place.versions, expiry.successor)) is not None
 
 
 def _has_newer(counters: Counters, place: Place, found: Found, newer: int) -> bool:
-    """Whether the current version and `newer` noncurrent versions come before a version."""
+    """Return whether at least `newer` noncurrent versions, plus the current version, are newer than `found`."""
     if not 0 < newer <= NEWER_VERSIONS_MAX:
         return newer == 0
     return _count(counters, place.versions, found.row_key, newer + 1) > newer
@@ -227,7 +237,7 @@ def _note_progress(
     counters: Counters, bucket: Bucket, done: Expired, step: ScanStep | None, number: int | None
 ) -> None:
     scan, totals = lifecycle_scan(counters.rows, bucket), lifecycle_totals(counters.rows, bucket.space)
-    if scan.cursor is None:  # this is the first command of the next scan
+    if scan.cursor is None:  # the previous scan has finished, so this command starts a new scan
         scan = LifecycleScan(counters.state.expiry_ms, b"")
     skipped = done.skipped
     if step is not None:
@@ -246,7 +256,11 @@ def _note_progress(
 
 
 def _advanced(scan: LifecycleScan, step: ScanStep, number: int | None) -> LifecycleScan:
-    """A divided scan keeps its cursor, from which a steward of an earlier release continues alone."""
+    """Return the scan with its cursor, or the cursor of its range `number`, moved to the position in `step`.
+
+    A scan that is divided into ranges keeps its overall cursor, so that a steward of an earlier release can continue
+    the scan alone.
+    """
     if number is None:
         return replace(scan, cursor=step.cursor, ranges=() if step.cursor is None else step.ranges)
     ranges = (*scan.ranges[:number], step.cursor, *scan.ranges[number + 1 :])

@@ -1,10 +1,12 @@
-"""The rules of object lock (S3 User Guide, 'Object Lock considerations'). Pure.
+"""The rules of object lock (S3 User Guide, 'Object Lock considerations'). Does no I/O.
 
-* **No command removes a protected version.** A version is protected while it has a legal hold, or a retention whose end
-  has not certainly come (`metaraft.protocol.clock`). `metaraft.state.versions` asks `protection` before each removal.
-* The API decides who may bypass the mode GOVERNANCE. A bypass lifts neither COMPLIANCE nor a hold.
+* **No command removes a protected version.** A version is protected while it has a legal hold, or until its retention
+  period has verifiably ended (`metaraft.protocol.clock`). `metaraft.state.versions` calls `protection` before each
+  removal.
+* The API decides who may bypass the mode GOVERNANCE. A bypass overrides neither COMPLIANCE nor a legal hold.
 * Only a bucket with object lock has locked versions. Such a bucket keeps its object lock, and its versioning stays
-  enabled. So only a write with a given id `null` replaces one of its versions, and that write asks `protection` too.
+  enabled. So only a write that specifies the version id `null` can replace one of its versions, and that write calls
+  `protection` too.
 * A delete marker is never locked.
 """
 
@@ -17,7 +19,7 @@ from metaraft.rows.schema import Reader, State
 
 
 def protection(state: State, lock: Lock | None, *, bypass: bool) -> Failed | None:
-    """The refusal ObjectLocked if a version with this lock must not be removed, or None."""
+    """Return the error ObjectLocked if a version with this lock must not be removed, or None."""
     if lock is None:
         return None
     reasons = ["a legal hold"] if lock.hold else []
@@ -27,13 +29,17 @@ def protection(state: State, lock: Lock | None, *, bypass: bool) -> Failed | Non
 
 
 def endangered(rows: Reader, state: State, lock: Lock | None, key_name: str) -> Failed | None:
-    """The refusal ObjectLocked if a version with this lock must not be put under that named key, or None."""
+    """Return the error ObjectLocked if a version with this lock must not be encrypted with the named key `key_name`, or
+    None.
+
+    A protected version must not be encrypted with a key that is stored in Vault.
+    """
     key = None if protection(state, lock, bypass=False) is None else find_named_key(rows, key_name)
     return None if key is None or key.vault is None else refused("ObjectLocked", stays_plain(key_name))
 
 
 def weakening(state: State, old: Retention | None, new: Retention | None, *, bypass: bool) -> Failed | None:
-    """The refusal ObjectLocked if the retention `new` must not replace `old`, or None."""
+    """Return the error ObjectLocked if the retention `new` must not replace `old`, or None."""
     if old is None or not _binds(state, old, bypass=bypass) or _extends(old, new):
         return None
     unless = ", unless it is bypassed" if old.mode == "GOVERNANCE" else ""
@@ -51,14 +57,18 @@ def _extends(old: Retention, new: Retention | None) -> bool:
 
 
 def new_lock(state: State, bucket: Bucket, asked: Lock | None) -> Lock | None:
-    """The lock of a version that is created now: `asked`, with the bucket's default if that has no retention."""
+    """Return the object lock for a new version: `asked`, plus the bucket's default retention if `asked` has no
+    retention."""
     if bucket.lock is None or bucket.lock.default is None or (asked is not None and asked.retention is not None):
         return asked
     return Lock(bucket.lock.default.starting(state.date_ms), None if asked is None else asked.hold)
 
 
 def invalid_lock(bucket: Bucket, lock: Lock | None) -> Failed | None:
-    """The refusal NoObjectLock or InvalidRetentionPeriod if a version in the bucket cannot have this lock, or None."""
+    """Return an error if a version in this bucket cannot have this lock, or None.
+
+    The error is NoObjectLock if the bucket has no object lock, and InvalidRetentionPeriod if the date is out of range.
+    """
     if lock is None:
         return None
     if bucket.lock is None:
@@ -69,13 +79,14 @@ def invalid_lock(bucket: Bucket, lock: Lock | None) -> Failed | None:
 
 
 def fixed_versioning(bucket: Bucket) -> Failed | None:
-    """The refusal InvalidBucketState if the bucket's versioning must not change, or None."""
+    """Return the error InvalidBucketState if the bucket has object lock, so that its versioning must not change.
+    Otherwise return None."""
     if bucket.lock is None:
         return None
     return refused("InvalidBucketState", f"the bucket {bucket.name!r} has object lock, so its versioning stays on")
 
 
 def invalid_default(lock: BucketLock | None) -> Failed | None:
-    """The refusal InvalidRetentionPeriod if a bucket cannot have this default retention, or None."""
+    """Return the error InvalidRetentionPeriod if a bucket's default retention is invalid, or None."""
     reason = None if lock is None or lock.default is None else lock.default.invalid()
     return None if reason is None else refused("InvalidRetentionPeriod", reason)

@@ -1,9 +1,12 @@
-"""Preserves previous versions for a bucket's snapshots and its history. Pure: see `metaraft.state.machine`.
+"""Preserves old object versions for the snapshots and the history of a bucket. Does no I/O.
 
-Rules (docs/internals/bucket-snapshots.md has the reasons, and `metaraft.rows.bucket_snapshots` the rows):
-* A version is **covered** if a snapshot was taken while it existed, or if it ended within the history.
-* A covered version that ends moves to a PAST row. It keeps its references, and still counts for its storage class, its
-  named key and the quotas. So the garbage collector knows nothing of snapshots, and its horizon is never held back.
-* Only `trimming` deletes a PAST row, and that sends its references to the trash.
-* Whatever uncovers rows adds the revisions at which they ended to the bucket's `sweep`.
+Rules (docs/internals/bucket-snapshots.md gives the reasons, and `metaraft.rows.bucket_snapshots` lists the rows):
+* A version **ends** when it is overwritten or deleted. It is **covered** if a snapshot was taken while it existed, or
+  if it ended within the history period.
+* A covered version that ends moves to a PAST row. It keeps its chunk references, and still counts for its storage
+  class, its named key and the quotas. So the garbage collector needs no special case for snapshots, and a snapshot
+  never holds back the collector's horizon.
+* Only the module `trimming` deletes a PAST row. It moves the row's chunk references to the trash.
+* When rows stop being covered, the revisions at which they ended are added to the bucket's `sweep`, which is the range
+  of revisions that trimming still has to examine.
 """

@@ -1,4 +1,5 @@
-"""The history of a bucket: turns it on and off, notes the time of each change, and moves it on. Pure."""
+"""Maintains the history of a bucket: enables and disables it, records the time of each change, and expires its oldest
+part. Does no I/O."""
 
 from msgspec.structs import replace
 
@@ -20,12 +21,15 @@ from metaraft.rows.encoding import encode_row
 from metaraft.state.counters import Counters
 
 ERAS_MAX = 16
-"""How often the date may go back within a history before the history loses its oldest part."""
+"""The maximum number of eras in a bucket's history. A new era starts each time the clock is set back. Beyond this
+limit, the oldest part of the history is dropped."""
 
 
 def set_history(counters: Counters, bucket: Bucket, command: SetHistory) -> Result:
-    """Set the length of the history. A history that is turned on begins now, and a longer one does not reach further
-    back than the previous one did."""
+    """Set the length of a bucket's history period, or disable the history.
+
+    A newly enabled history starts now. Extending the period does not bring back times that have already expired.
+    """
     if not 0 <= command.history_ms <= HISTORY_MS_MAX:
         return refused("InvalidArgument", f"a history lasts at most {HISTORY_MS_MAX // 86_400_000} days")
     if command.history_ms == bucket.history_ms:
@@ -44,8 +48,10 @@ def set_history(counters: Counters, bucket: Bucket, command: SetHistory) -> Resu
 
 
 def note_time(counters: Counters, bucket: Bucket, revision: int) -> None:
-    """Note the date of the change `revision` in a bucket whose history is on. A date that is a little before an earlier
-    one counts as that earlier one."""
+    """Record the time of the change `revision`, in a bucket that has its history enabled.
+
+    If the clock has gone back slightly, the change gets the latest time recorded so far.
+    """
     timeline = _in_era(timeline_of(counters.rows, bucket), counters.state.date_ms, revision - 1)
     time_ms = max(timeline.latest_ms, counters.state.date_ms)
     key = tick_key(bucket, timeline.eras[-1], time_ms)
@@ -55,7 +61,10 @@ def note_time(counters: Counters, bucket: Bucket, revision: int) -> None:
 
 
 def moved_on(counters: Counters, bucket: Bucket, timeline: Timeline) -> Timeline:
-    """The timeline without the part of the history that has expired. The present command must have taken a revision."""
+    """Return the timeline without the expired part of the history.
+
+    The current command must already have incremented the revision.
+    """
     revision = counters.revision(bucket.space)
     timeline = _in_era(timeline, counters.state.date_ms, revision)
     oldest_ms = oldest_time(bucket, timeline, counters.state)
@@ -68,8 +77,10 @@ def moved_on(counters: Counters, bucket: Bucket, timeline: Timeline) -> Timeline
 
 
 def _in_era(timeline: Timeline, date_ms: int, revision: int) -> Timeline:
-    """The timeline, with a new era after `revision` if the date has gone back. That era takes over the dates that come
-    again."""
+    """Return the timeline, with a new era starting after `revision` if the clock has been set back.
+
+    Times that occur twice then refer to the new era.
+    """
     if not timeline.is_set_back(date_ms):
         return timeline
     eras = (*(era for era in timeline.eras if era.since_ms < date_ms), Era(revision, date_ms))[-ERAS_MAX:]
@@ -81,7 +92,8 @@ def _raised(timeline: Timeline, floor: int) -> Timeline:
 
 
 def with_sweep(timeline: Timeline, after: int, through: int) -> Timeline:
-    """The timeline with a sweep that includes the rows which ended in this range of revisions."""
+    """Return the timeline with its `sweep` extended, so that trimming examines the rows that ended in the revisions
+    (after, through]."""
     if after >= through:
         return timeline
     begun = timeline.sweep or (after, through)

@@ -1,4 +1,5 @@
-"""Keeps what a change of a bucket would destroy, if it is covered. Pure."""
+"""Preserves the data that a change would destroy, if a snapshot or the history of the bucket still needs it. Does no
+I/O."""
 
 from msgspec.structs import replace
 
@@ -23,7 +24,10 @@ from metaraft.state.counters import Counters
 
 
 def keep_version(counters: Counters, bucket: Bucket, version_row: bytes, version: Version, ended: int) -> None:
-    """Write the PAST row of a covered version whose VERSION row the mutation `ended` has deleted."""
+    """Preserve a version for snapshots and the history, by writing its PAST row.
+
+    `ended` is the revision of the mutation that has deleted the version's VERSION row.
+    """
     rows, row_key = counters.rows, preserved_key(version_row)
     rows.insert(row_key, encode_row(replace(version, ended=ended)))
     rows.insert(ended_key(bucket, ended), row_key)
@@ -31,12 +35,14 @@ def keep_version(counters: Counters, bucket: Bucket, version_row: bytes, version
     span = (bucket.snapshot, first_snapshot(rows, bucket, version.revision)) if is_shown else None
     count_preserved(counters, bucket, version, span, 1)
     conversions = bucket_key(bucket.space, bucket.bucket_id, Kind.CONVERSION)
-    if rows.first(conversions, successor(conversions)) is not None:  # it may not have reached the version yet
+    # A running conversion may not have reached this version yet.
+    if rows.first(conversions, successor(conversions)) is not None:
         convert_version(counters, bucket, row_key, version.revision)
 
 
 def keep_former(counters: Counters, bucket: Bucket, version_row: bytes, old: Version, changed: int) -> None:
-    """Keep the tags, ACL and lock that a version had before the mutation `changed`, if anything shows them."""
+    """Preserve the tags, ACL and lock that a version had before the revision `changed`, if a snapshot or the history
+    needs them."""
     if bucket.history_ms:
         note_time(counters, bucket, changed)
     elif old.revision > bucket.snapshot or first_former(counters.rows, version_row, bucket.snapshot) is not None:
@@ -47,7 +53,8 @@ def keep_former(counters: Counters, bucket: Bucket, version_row: bytes, old: Ver
 
 
 def keep_heads(counters: Counters, bucket: Bucket, versions: bytes, heads: Heads, changed: int) -> None:
-    """Keep the heads that a key had before the mutation `changed`, if a snapshot or the history shows them."""
+    """Preserve which versions of a key were its current and its null version (its `Heads`) before the revision
+    `changed`, if a snapshot or the history needs that."""
     rows, version_row = counters.rows, heads_row(versions)
     if bucket.history_ms or first_former(rows, version_row, bucket.snapshot) is None:
         row_key = former_key(version_row, changed)
@@ -58,7 +65,10 @@ def keep_heads(counters: Counters, bucket: Bucket, versions: bytes, heads: Heads
 def count_preserved(
     counters: Counters, bucket: Bucket, version: Version, span: tuple[int, int] | None, sign: int
 ) -> None:
-    """Count a PAST row that is written (1) or deleted (-1). `span` has the newest and oldest snapshot that show it."""
+    """Update the quotas and the usage totals for a preserved version that is added (`sign` 1) or deleted (-1).
+
+    `span` has the revisions of the newest and the oldest snapshot that contain the version.
+    """
     if isinstance(version.body, DeleteMarker):
         return
     size = sign * version.size

@@ -1,5 +1,7 @@
-"""Takes and removes snapshots, by a command or by a schedule. Pure. The cost grows with the number of the bucket's
-snapshots, and not with its size."""
+"""Takes and removes bucket snapshots, on request or on a schedule. Does no I/O.
+
+The cost grows with the number of snapshots in the bucket, but not with the size of the bucket.
+"""
 
 from collections.abc import Iterable
 
@@ -27,13 +29,15 @@ from metaraft.state.bucket_snapshots.history import put_timeline, with_sweep
 from metaraft.state.counters import Counters
 
 REMOVALS_MAX = 8
-"""Snapshots that one command removes for a schedule, which bounds the time to apply it."""
+"""The maximum number of snapshots that one command removes for a schedule. The limit bounds the time to apply the
+command."""
 
 _UNITS = (("d", 86_400), ("h", 3600), ("m", 60), ("s", 1))
 
 
 def add_snapshot(counters: Counters, bucket: Bucket, command: AddSnapshot) -> SnapshotAdded | Failed:
-    """Take a snapshot. This changes the row of the bucket."""
+    """Validate the label and take a snapshot of a bucket. This changes the bucket's row, so `bucket` is stale
+    afterwards."""
     rows, label = counters.rows, command.label
     if not LABEL.fullmatch(label):
         rule = "1 to 63 letters, digits, dots, hyphens and underscores, and starts with a letter or a digit"
@@ -46,13 +50,16 @@ def add_snapshot(counters: Counters, bucket: Bucket, command: AddSnapshot) -> Sn
 
 
 def take_snapshot(counters: Counters, bucket: Bucket, label: str) -> SnapshotAdded | Failed:
-    """Take a snapshot under a label that is valid and free. Refused: TooManySnapshots."""
+    """Take a snapshot of a bucket. The label must be valid and unused.
+
+    Returns the error TooManySnapshots if the bucket has reached its limit.
+    """
     schedules = [one.schedule for one in timeline_of(counters.rows, bucket).schedules]
     return _too_many(counters, bucket, schedules, 1) or SnapshotAdded(_take(counters, bucket, label, 0))
 
 
 def remove_snapshot(counters: Counters, bucket: Bucket, command: RemoveSnapshot) -> Result:
-    """Remove a snapshot. This changes the row of the bucket."""
+    """Remove a snapshot of a bucket. This changes the bucket's row, so `bucket` is stale afterwards."""
     snapshot = labeled(counters.rows, bucket, command.label)
     if isinstance(snapshot, Failed):
         return snapshot
@@ -66,7 +73,10 @@ def _is_pinned(counters: Counters, bucket: Bucket, snapshot: Snapshot) -> bool:
 
 
 def _too_many(counters: Counters, bucket: Bucket, schedules: list[Schedule], more: int) -> Failed | None:
-    """The refusal TooManySnapshots, or None. The snapshots that the schedules may keep always have room."""
+    """Return the error TooManySnapshots if `more` additional snapshots would exceed the bucket's limit, or None.
+
+    The snapshots that the schedules may keep are reserved within the limit.
+    """
     periods = {one.every_ms for one in schedules}
     others = sum(one.every_ms not in periods for one in snapshots_of(counters.rows, bucket))
     if others + sum(one.keep for one in schedules) + more <= SNAPSHOTS_MAX:
@@ -77,7 +87,7 @@ def _too_many(counters: Counters, bucket: Bucket, schedules: list[Schedule], mor
 
 def _take(counters: Counters, bucket: Bucket, label: str, every_ms: int) -> Snapshot:
     rows, revision = counters.rows, counters.revise(bucket.space)
-    counters.flush()  # the usage row lacks the changes of this transaction
+    counters.flush()  # writes the pending usage changes, so that the usage row is up to date
     row = rows.get(bucket_key(bucket.space, bucket.bucket_id, Kind.BUCKET_USAGE))
     usage = Usage() if row is None else decode_usage(row)
     snapshot = Snapshot(label, revision, counters.state.date_ms, usage, every_ms)
@@ -106,8 +116,8 @@ def _remove(counters: Counters, bucket: Bucket, snapshot: Snapshot) -> int:
 
 
 def _pass_on(counters: Counters, bucket: Bucket, removed: int, older: int, newer: list[int]) -> None:
-    """Move the sums of the KEPT rows that name a removed snapshot to the snapshots next to it."""
-    counters.flush()  # the rows lack the changes of this transaction
+    """Reassign the usage totals (KEPT rows) of a removed snapshot to the neighbouring snapshots."""
+    counters.flush()  # writes the pending totals, so that the KEPT rows are up to date
     rows, start = counters.rows, preserved_usage_key(bucket, removed)
     for key, value in list(rows.scan(start, successor(start))):
         rows.delete(key)
@@ -123,7 +133,7 @@ def _pass_on(counters: Counters, bucket: Bucket, removed: int, older: int, newer
 
 
 def set_schedules(counters: Counters, bucket: Bucket, command: SetSchedules) -> Result:
-    """Replace the schedules. A schedule with an unchanged period goes on with its snapshots."""
+    """Replace the snapshot schedules of a bucket. A schedule whose period is unchanged keeps its existing snapshots."""
     schedules = sorted(command.schedules, key=lambda one: one.every_ms)
     timeline = timeline_of(counters.rows, bucket)
     if schedules == [one.schedule for one in timeline.schedules]:
@@ -150,8 +160,11 @@ def _invalid(schedules: list[Schedule]) -> Failed | None:
 
 
 def follow_schedules(counters: Counters, bucket: Bucket) -> Bucket:
-    """Take one snapshot for each schedule that is due, however many periods it has missed, and remove the oldest beyond
-    those that it keeps. Returns the bucket as it is then."""
+    """Take a snapshot for each schedule that is due, and remove the snapshots beyond the number that the schedule
+    keeps.
+
+    A schedule takes only one snapshot, however many periods it has missed. Returns the updated bucket.
+    """
     rows, date_ms = counters.rows, counters.state.date_ms
     schedules = timeline_of(rows, bucket).schedules
     due = [one.schedule for one in schedules if one.is_due(date_ms)]
@@ -173,7 +186,10 @@ def _surplus(snapshots: Iterable[Snapshot], schedule: Schedule) -> list[Snapshot
 
 
 def _label(counters: Counters, bucket: Bucket, schedule: Schedule) -> str:
-    """A label such as `auto-1h-20270131-140000`. If that date has come before, the revision follows."""
+    """Return the label for a scheduled snapshot, such as `auto-1h-20270131-140000`.
+
+    If that label is already in use, the revision is appended.
+    """
     seconds = schedule.every_ms // 1000
     period = next(f"{seconds // length}{unit}" for unit, length in _UNITS if seconds % length == 0)
     label = f"{SCHEDULED}{period}-{date_of(counters.state.date_ms):%Y%m%d-%H%M%S}"
@@ -182,7 +198,7 @@ def _label(counters: Counters, bucket: Bucket, schedule: Schedule) -> str:
 
 
 def reread(counters: Counters, bucket: Bucket) -> Bucket:
-    """The row of a bucket after a command has changed it."""
+    """Read a bucket's row again after a command has changed it, and return the updated bucket."""
     found = counters.bucket(bucket.name)
     assert found is not None, "the command has not deleted it"
     return found

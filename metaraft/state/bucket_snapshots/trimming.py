@@ -1,4 +1,8 @@
-"""Frees preserved versions: what nothing covers, one key on request, and the rest when a bucket is deleted. Pure."""
+"""Frees preserved object versions. Does no I/O.
+
+Versions are freed when no snapshot or history needs them any more, when a user erases their key, and when their bucket
+is deleted.
+"""
 
 from bisect import bisect_left
 from itertools import islice
@@ -39,14 +43,14 @@ from metaraft.state.trash import add_trash
 from metaraft.state.versions import Found, place_of, release_version
 
 BATCH_ROWS = 250
-"""Ended versions and changes that one command examines, and ticks that it deletes. This bounds the time to apply it
-(as for lifecycle)."""
+"""The number of preserved rows that one command examines, and of TICK rows that it deletes. As for lifecycle commands,
+the limit bounds the time to apply the command."""
 
 _decode_version = msgspec.msgpack.Decoder(Version).decode
 
 
 def tend_snapshots(counters: Counters, bucket: Bucket, _command: TendSnapshots) -> Result:
-    """Follow the schedules, move the history on, and sweep a batch."""
+    """Take the scheduled snapshots that are due, expire old history, and free one batch of preserved rows."""
     rows = counters.rows
     counters.revise(bucket.space)
     bucket = follow_schedules(counters, bucket)
@@ -56,7 +60,10 @@ def tend_snapshots(counters: Counters, bucket: Bucket, _command: TendSnapshots) 
 
 
 def _sweep(counters: Counters, bucket: Bucket, timeline: Timeline) -> Timeline:
-    """Delete a batch of expired ticks, and of uncovered rows. The sweep lasts until neither is left."""
+    """Delete one batch of expired TICK rows, and one batch of preserved rows that no snapshot or history needs.
+
+    Returns the updated timeline. Its `sweep` stays set while rows of either kind are left.
+    """
     if timeline.sweep is None:
         return timeline
     rows, (after, through) = counters.rows, timeline.sweep
@@ -66,7 +73,7 @@ def _sweep(counters: Counters, bucket: Bucket, timeline: Timeline) -> Timeline:
             rows.delete(key)
     batch = list(islice(rows.scan(ended_key(bucket, after + 1), ended_key(bucket, through + 1)), BATCH_ROWS))
     snapshots = _revisions(counters, bucket) if batch else []
-    if batch:  # the cursor is a revision, so the batch must have both rows of its last revision
+    if batch:  # the cursor is a revision, so a batch must not end between two rows of the same revision
         batch += rows.scan(batch[-1][0] + b"\x00", successor(batch[-1][0]))
     for key, row_key in batch:
         after = int.from_bytes(key[VERSION_HEAD_BYTES : VERSION_HEAD_BYTES + REVISION_BYTES])
@@ -79,7 +86,10 @@ def _sweep(counters: Counters, bucket: Bucket, timeline: Timeline) -> Timeline:
 
 
 def _drop(counters: Counters, bucket: Bucket, row_key: bytes, snapshots: list[int]) -> None:
-    """Delete a PAST row or a FORMER row. `snapshots` has the revisions of all snapshots."""
+    """Delete a preserved version (PAST row) or preserved attributes (`FORMER` row).
+
+    `snapshots` has the revisions of all snapshots of the bucket.
+    """
     rows = counters.rows
     value = rows.get(row_key)
     assert value is not None, "an ENDED row names a row that exists"
@@ -96,11 +106,13 @@ def _drop(counters: Counters, bucket: Bucket, row_key: bytes, snapshots: list[in
 
 
 def erase_key(counters: Counters, bucket: Bucket, command: EraseKey) -> Result:
-    """Delete the oldest PAST rows of a key, after the FORMER rows of these versions. The heads of the key go last,
-    because readers rely on them while any PAST row is left.
+    """Erase an object key from all snapshots and from the history, one batch at a time.
 
-    No version of the bucket is touched, so object lock has nothing to check. The oldest go first and no older version
-    remains, so no point in time shows a version as current that was not current then.
+    Each batch deletes the oldest preserved versions (PAST rows), after their preserved attributes (`FORMER` rows). The
+    key's `Heads` are deleted last, because readers rely on them while any PAST row is left.
+
+    No live version is touched, so object lock needs no check. The oldest versions are deleted first and no older
+    version remains. So no past state shows a version as current that was not current at that time.
     """
     place = place_of(bucket, command.key)
     if isinstance(place, Failed):
@@ -121,7 +133,7 @@ def erase_key(counters: Counters, bucket: Bucket, command: EraseKey) -> Result:
     def batch_of(start: bytes, stop: bytes) -> list[bytes]:
         return [key for key, _ in islice(rows.scan(start, stop), BATCH_ROWS)]
 
-    # Rows can only be read from the newest on, so the end of the batch is found by bisection.
+    # Versions can only be scanned from newest to oldest, so the batch of the oldest versions is found by binary search.
     last = bisect_left(range(through + 1), True, key=lambda revision: len(up_to(revision)) > BATCH_ROWS) - 1
     start, first_head = (former_key(row_key, 0) for row_key in (version_key(ended, last), heads_row(ended)))
     formers = batch_of(start, first_head)
@@ -143,8 +155,11 @@ def _erase_version(counters: Counters, bucket: Bucket, ended: bytes, revision: i
 
 
 def still_preserved(counters: Counters, bucket: Bucket) -> Failed | None:
-    """The refusal BucketNotEmpty or PastNotFreed if snapshots or the history keep an empty bucket from being deleted,
-    or None."""
+    """Return an error if snapshots or the history prevent the deletion of an empty bucket, or None.
+
+    The error is BucketNotEmpty if the user must remove them first, and PastNotFreed while their rows are still being
+    freed.
+    """
     if bucket.snapshot:
         return refused("BucketNotEmpty", f"the bucket {bucket.name!r} has snapshots; remove them first")
     ended, ticks = (len(_first_rows(counters, bucket, kind, BATCH_ROWS + 1)) for kind in (Kind.ENDED, Kind.TICK))
@@ -156,7 +171,10 @@ def still_preserved(counters: Counters, bucket: Bucket) -> Failed | None:
 
 
 def drop_preserved(counters: Counters, bucket: Bucket) -> None:
-    """Delete the rest of the snapshots and history of a bucket that `still_preserved` lets go."""
+    """Delete the remaining snapshot and history rows of a bucket that is being deleted.
+
+    `still_preserved` must have returned None for the bucket.
+    """
     for _, row_key in _first_rows(counters, bucket, Kind.ENDED, BATCH_ROWS):
         _drop(counters, bucket, row_key, [])
     for key, _ in _first_rows(counters, bucket, Kind.TICK, BATCH_ROWS):

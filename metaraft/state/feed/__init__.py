@@ -1,12 +1,13 @@
-"""Change feeds in the state machine. Pure: see `metaraft.state.machine`.
+"""Maintains the change feeds of buckets. Does no I/O (see `metaraft.state.machine`).
 
 Rules:
-* `Bucket.feed` is set if and only if the bucket's FEED row is `on`. Then each change of one of its objects writes a
-  CHANGE row in the same transaction. Otherwise a change reads and writes no row of a feed.
-* A feed has every change after its `floor`. Switching it on or off raises the floor, so no cursor spans a time in which
-  it was off. Revisions are never reused, so no cursor of a deleted bucket is valid in a later one.
-* The cursor of a subscription is never below the floor. If the floor passes it, the subscription gets a gap.
-* A feed is full only while a subscription that blocks has undelivered changes.
-* `Feed.edges` is the bucket's `edge_responses`. While it is set, a change of any setting of the bucket, and the
-  bucket's deletion, raise `purged`.
+* `Bucket.feed` is set if and only if the bucket's FEED row has the state `on`. Each change of an object in such a
+  bucket writes a CHANGE row in the same transaction. In other buckets, a change neither reads nor writes feed rows.
+* A feed contains every change after the revision `floor`. Enabling or disabling the feed raises the floor, so no cursor
+  spans a time in which the feed was off. Revisions are never reused, so a cursor of a deleted bucket is not valid in a
+  later bucket.
+* The cursor of a subscription is never below the floor. If the floor passes the cursor, the subscription records a gap.
+* A feed is full only while a blocking subscription has undelivered changes.
+* `Feed.edges` equals the bucket's `edge_responses`. While it is set, changing any setting of the bucket or deleting the
+  bucket raises `purged`, which makes the edges evict the bucket's responses.
 """

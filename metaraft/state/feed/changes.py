@@ -1,4 +1,4 @@
-"""Records changes in the feed of their bucket."""
+"""Records changes of objects in the change feed of their bucket."""
 
 from msgspec.structs import replace
 
@@ -29,7 +29,7 @@ _CHANGED: dict[type, ChangeKind] = {SetAcl: "acl", SetRetention: "retention", Se
 
 
 def record(counters: Counters, bucket: Bucket, key: str, version: Version, kind: ChangeKind) -> None:
-    """Record the change that has taken the newest revision, if the bucket's feed is on."""
+    """Append a change to the bucket's feed, under the newest revision. Does nothing if the feed is off."""
     if not bucket.feed:
         return
     feed, revision = feed_on(counters, bucket), counters.revision(bucket.space)
@@ -59,7 +59,7 @@ def record(counters: Counters, bucket: Bucket, key: str, version: Version, kind:
 
 
 def record_added(counters: Counters, bucket: Bucket, key: str, version: Version) -> None:
-    """Record that the present command has added a version or a delete marker."""
+    """Record in the change feed that the current command has added a version or a delete marker."""
     command, origin = counters.envelope.command, counters.envelope.origin
     kind: ChangeKind
     if isinstance(version.body, DeleteMarker):
@@ -72,12 +72,12 @@ def record_added(counters: Counters, bucket: Bucket, key: str, version: Version)
 
 
 def record_removed(counters: Counters, bucket: Bucket, key: str, version: Version) -> None:
-    """Record that the present command has removed a version or a delete marker."""
+    """Record in the change feed that the current command has removed a version or a delete marker."""
     record(counters, bucket, key, version, "expire" if isinstance(counters.envelope.command, Expire) else "delete")
 
 
 def record_changed(counters: Counters, bucket: Bucket, version: Version) -> None:
-    """Record that the present command has changed the tags, the ACL or the lock of a version."""
+    """Record in the change feed that the current command has changed the tags, the ACL or the lock of a version."""
     command = counters.envelope.command
     if isinstance(command, SetTags):
         record(counters, bucket, command.key, version, "tags_put" if command.tags else "tags_deleted")
@@ -86,7 +86,7 @@ def record_changed(counters: Counters, bucket: Bucket, version: Version) -> None
 
 
 def record_transaction(counters: Counters, bucket: Bucket, before: int) -> None:
-    """Mark the changes of a bucket after the revision `before` as those of one transaction."""
+    """Mark all changes in a bucket's feed after the revision `before` as belonging to one transaction."""
     feed, recorded = feed_on(counters, bucket), [*changes_after(counters.rows, bucket.space, bucket.bucket_id, before)]
     grown = 0
     for place, (row_key, row) in enumerate(recorded, 1):
@@ -99,14 +99,14 @@ def record_transaction(counters: Counters, bucket: Bucket, before: int) -> None:
 
 
 def feed_on(counters: Counters, bucket: Bucket) -> Feed:
-    """The feed of a bucket that has it on."""
+    """Return the change feed of a bucket. The feed must be enabled."""
     feed = counters.feeds.get(bucket.space, bucket.bucket_id)
     assert feed is not None, "a bucket with its feed on has a FEED row"
     return feed
 
 
 def feed_full(counters: Counters, bucket: Bucket) -> Failed | None:
-    """The error FeedFull if the objects of a bucket cannot be changed now, or None."""
+    """Return the error FeedFull if the bucket's change feed is full and therefore blocks writes, or None."""
     if not bucket.feed or not feed_on(counters, bucket).full:
         return None
     message = "the bucket's change feed is full, and one of its targets must not miss a change; try again later"

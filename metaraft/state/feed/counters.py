@@ -1,4 +1,4 @@
-"""What the commands of feeds need of the state machine."""
+"""The interface through which the change feed commands use the state machine."""
 
 from typing import Protocol
 
@@ -9,7 +9,7 @@ from metaraft.rows.schema import Rows, State
 
 
 class Counters(Protocol):
-    """A part of `metaraft.state.counters.Counters`."""
+    """The subset of `metaraft.state.counters.Counters` that the change feed commands use."""
 
     rows: Rows
     state: State

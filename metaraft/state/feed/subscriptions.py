@@ -1,4 +1,4 @@
-"""Commands that switch a feed, and that change its subscriptions."""
+"""Applies the commands that enable or disable a change feed, and that change its subscriptions."""
 
 from msgspec.structs import replace
 
@@ -28,7 +28,7 @@ from metaraft.state.feed.counters import Counters
 
 
 def switch_feed(counters: Counters, bucket: Bucket, command: SwitchFeed) -> Result:
-    """Switch a feed on or off."""
+    """Enable or disable the change feed of a bucket. The feed stays on while subscriptions or edges need it."""
     if command.on or bucket.feed:
         feed = start_feed(counters, bucket)
         feed.switched = command.on
@@ -37,7 +37,7 @@ def switch_feed(counters: Counters, bucket: Bucket, command: SwitchFeed) -> Resu
 
 
 def set_subscriptions(counters: Counters, bucket: Bucket, command: SetSubscriptions) -> Result:
-    """Replace the subscriptions of a bucket."""
+    """Replace the subscriptions to the change feed of a bucket."""
     rows, space = counters.rows, bucket.space
     before = {one.name: one for one in subscriptions_of(rows, space, bucket.bucket_id)}
     if command.replaces not in (None, {name: one.subscriber.config for name, one in before.items()}):
@@ -77,7 +77,7 @@ def _invalid(command: SetSubscriptions) -> str | None:
 
 
 def remove_subscription(counters: Counters, space: int, command: RemoveSubscription) -> Result:
-    """Remove a subscription."""
+    """Remove a subscription to a change feed."""
     found = _find(counters, space, command.subscription)
     if isinstance(found, Failed):
         return found
@@ -87,7 +87,7 @@ def remove_subscription(counters: Counters, space: int, command: RemoveSubscript
 
 
 def replay_changes(counters: Counters, space: int, command: ReplayChanges) -> Result:
-    """Move a cursor back."""
+    """Move the cursor of a subscription back, so that changes are delivered again."""
     found = _find(counters, space, command.subscription)
     if isinstance(found, Failed):
         return found
@@ -101,7 +101,11 @@ def replay_changes(counters: Counters, space: int, command: ReplayChanges) -> Re
 
 
 def skip_changes(counters: Counters, space: int, command: SkipChanges) -> Result:
-    """Move a cursor forward. The follower continues, so that it does not repeat what it has finished beyond."""
+    """Move the cursor of a subscription forward, so that changes are skipped.
+
+    The delivery is not restarted unless there was a gap, so it does not repeat the changes that it has finished beyond
+    the new cursor.
+    """
     found = _find(counters, space, command.subscription)
     if isinstance(found, Failed):
         return found
@@ -120,7 +124,7 @@ def skip_changes(counters: Counters, space: int, command: SkipChanges) -> Result
 
 
 def report_progress(counters: Counters, space: int, command: ReportProgress) -> Result:
-    """Store the progress of a follower. The cursor never moves back by it."""
+    """Store the delivery progress of a subscription. A progress report never moves the cursor back."""
     found = _find(counters, space, command.subscription)
     if isinstance(found, Failed):
         return found
@@ -142,25 +146,27 @@ def report_progress(counters: Counters, space: int, command: ReportProgress) -> 
 
 
 def end_feed(counters: Counters, bucket: Bucket) -> None:
-    """Note that a bucket is being deleted. Its subscriptions still get what the feed has."""
+    """Mark the change feed of a bucket as deleted. Its subscriptions still receive the remaining changes."""
     if bucket.feed:
         feed_on(counters, bucket).state = "deleted"
         counters.feeds.announce(bucket.space, bucket.bucket_id, counters.revise(bucket.space))
 
 
 def revise_subscriptions(counters: Counters, space: int) -> int:
-    """Take a revision for a change of subscriptions, of which the steward must learn."""
+    """Increment the revision, and record it as the latest change of subscriptions so that the steward reloads them.
+    Returns the revision."""
     revision = counters.feeds.changed_feeds(space).subscriptions = counters.revise(space)
     return revision
 
 
 def restarted(subscription: Subscription, generation: int) -> Subscription:
-    """The subscription with a new generation, whose follower starts again at the cursor."""
+    """Return the subscription with a new generation, which makes its delivery restart at the cursor."""
     return replace(subscription, generation=generation, progress=replace(subscription.progress, ahead=0, failing=0))
 
 
 def number_after(counters: Counters, space: int, feed: Feed, cursor: int) -> int:
-    """The number that the first change after a cursor has, or will have."""
+    """Return the sequence number of the first change after a cursor, or of the next change to be written if there is
+    none."""
     change = first_change(counters.rows, space, feed.bucket_id, cursor)
     return feed.changes if change is None else change.number
 
@@ -175,7 +181,7 @@ def _find(counters: Counters, space: int, name: SubscriptionId) -> tuple[Feed, S
 
 
 def start_feed(counters: Counters, bucket: Bucket) -> Feed:
-    """The feed of a bucket, which is on afterwards."""
+    """Enable the change feed of a bucket, creating it if necessary, and return the feed."""
     feed = counters.feeds.get(bucket.space, bucket.bucket_id)
     feed = feed or counters.feeds.add(bucket.space, Feed(bucket.bucket_id, bucket.name, bucket.owner, bucket.region))
     if feed.state == "off":
@@ -184,7 +190,10 @@ def start_feed(counters: Counters, bucket: Bucket) -> Feed:
 
 
 def settle_feed(counters: Counters, space: int, feed: Feed) -> None:
-    """Turn off a feed that nobody needs, and admit changes again if no subscription has a reason to block them."""
+    """Update the state of a change feed after its subscriptions or settings have changed.
+
+    Clears `full` if no blocking subscription has undelivered changes, and disables the feed if nothing uses it.
+    """
     subscriptions = subscriptions_of(counters.rows, space, feed.bucket_id)
     feed.full = feed.full and any(
         one.subscriber.blocks and number_after(counters, space, feed, one.progress.cursor) < feed.changes
@@ -201,5 +210,6 @@ def _turn(counters: Counters, feed: Feed, *, on: bool) -> None:
     feed.floor, feed.floor_ms = counters.revise(bucket.space), counters.state.date_ms
     counters.put_bucket(replace(bucket, feed=on))
     counters.feeds.announce(bucket.space, bucket.bucket_id, feed.floor)
-    # API processes cache a bucket with its access rules, and send the origin of a change only if its feed is on.
+    # API processes cache a bucket together with its access rules, and must reload it now: they include the request's
+    # origin in a command only if the bucket's feed is on.
     counters.revise_access()

@@ -1,4 +1,4 @@
-"""Deletes the oldest changes of a feed, and at last the feed itself."""
+"""Deletes the oldest changes of a change feed, and deletes the feed itself once it is disabled and empty."""
 
 from itertools import islice
 
@@ -22,7 +22,7 @@ from metaraft.state.feed.subscriptions import restarted, revise_subscriptions
 
 
 def trim_feed(counters: Counters, space: int, command: TrimFeed) -> Result:
-    """Trim a feed, if it still exists."""
+    """Delete one batch of the oldest changes of a change feed, if the feed still exists."""
     rows, feed = counters.rows, counters.feeds.get(space, command.bucket_id)
     if feed is None:
         return Trimmed(more=False)
@@ -45,7 +45,10 @@ def trim_feed(counters: Counters, space: int, command: TrimFeed) -> Result:
 def _choose(
     counters: Counters, space: int, feed: Feed, subscriptions: list[Subscription], command: TrimFeed
 ) -> tuple[list[Change], bool]:
-    """The changes to delete, and whether a subscription blocks the deletion of one that exceeds the cap."""
+    """Return the changes to delete from a feed, and whether the feed is full.
+
+    The feed is full if it exceeds its size limit, and a blocking subscription still needs the oldest change.
+    """
     delivered = _slowest(subscriptions)
     expendable = _slowest([one for one in subscriptions if one.subscriber.blocks])
     before_ms = counters.state.passed_ms - command.retention_ms
@@ -79,7 +82,7 @@ def _leave_gap(counters: Counters, space: int, subscription: Subscription, trimm
 
 
 def _maybe_end(counters: Counters, space: int, subscription: Subscription) -> bool:
-    """Remove a subscription of a deleted bucket if it has got everything. Returns whether it has."""
+    """Remove a subscription of a deleted bucket if all its changes are delivered. Returns whether it was removed."""
     cursor = subscription.progress.cursor
     if subscription.gap is not None or first_change(counters.rows, space, subscription.bucket_id, cursor) is not None:
         return False

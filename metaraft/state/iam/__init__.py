@@ -1,1 +1,1 @@
-"""Commands on users, access keys, groups, roles and policies."""
+"""Applies the IAM commands on users, access keys, groups, roles and policies."""

@@ -1,4 +1,4 @@
-"""Commands on access keys. Pure: see `metaraft.state.machine`."""
+"""Applies the commands that add, change and remove access keys. Does no I/O (see `metaraft.state.machine`)."""
 
 import msgspec
 
@@ -29,23 +29,24 @@ from metaraft.state.iam.writer import (
 )
 
 USER_KEYS_MAX = 100
-"""Access keys of one user. The number is bounded because a listing of users includes all their keys."""
+"""The maximum number of access keys of one user. There is a limit because a listing of users includes all their
+keys."""
 
 ACCESS_KEY_BYTES_MAX = 128
-"""IAM's AccessKey: AccessKeyId has 16 to 128 characters."""
+"""The maximum length of an access key id. In IAM's AccessKey type, AccessKeyId has 16 to 128 characters."""
 
 SEALED_SECRET_BYTES_MAX = 1024
-"""Far longer than a sealed secret key of 128 characters."""
+"""The maximum size of an encrypted secret key. It is far more than a secret key of 128 characters needs."""
 
 KEYS_CHANGED_MAX = 1000
-"""The most keys whose last use or encryption one command may change."""
+"""The maximum number of access keys whose last-use time or encrypted secret one command may change."""
 
 _USE_TEXT_CHARACTERS_MAX = 64
 _EXTERNAL_CHARACTERS_MAX = 8192
 
 
 def invalid_key(key: AccessKey, level: int) -> str | None:
-    """Why an access key cannot be added, or None."""
+    """Return the reason why an access key is invalid and cannot be added, or None if it is valid."""
     if not 0 < len(key.sealed_secret) <= SEALED_SECRET_BYTES_MAX:
         return f"a sealed secret has 1 to {SEALED_SECRET_BYTES_MAX} bytes, this one {len(key.sealed_secret)}"
     if key.used is not None:
@@ -62,7 +63,7 @@ def _invalid_additions(key: AccessKey, level: int) -> str | None:
 
 
 def taken_key(writer: Writer, key: AccessKey) -> Failed | None:
-    """The refusal KeyExists, or None."""
+    """Return the error KeyExists if an access key with the same id exists, or None."""
     if writer.rows.get(access_key_key(key.access_key)) is not None:
         return refused("KeyExists", f"there is an access key {key.access_key!r} already")
     return None
@@ -75,7 +76,7 @@ def insert_key(writer: Writer, key: AccessKey) -> None:
 
 
 def keys_of(writer: Writer, name: str) -> list[str]:
-    """The access keys of a user."""
+    """Return the ids of a user's access keys."""
     start = user_keys_key(name)
     return [key[len(start) :].decode() for key, _ in writer.rows.scan(start, successor(start))]
 
@@ -92,7 +93,7 @@ def _drop_key(writer: Writer, name: str, access_key: str) -> None:
 
 
 def move_keys(writer: Writer, name: str, renamed: str) -> None:
-    """Change the name of the user that access keys belong to."""
+    """Reassign the access keys of the user `name` to the user's new name, `renamed`."""
     for access_key in keys_of(writer, name):
         key = _find_key(writer, access_key)
         assert key is not None, "a key in the list of a user exists"
@@ -130,7 +131,7 @@ def add_access_key(writer: Writer, space: int, command: AddAccessKey) -> Result:
 
 
 def remove_access_key(writer: Writer, space: int, command: RemoveAccessKey) -> Result:
-    """Delete an access key. A user may have none."""
+    """Delete an access key. A user's last key may be deleted too."""
     key = _find_key(writer, command.access_key)
     if key is None:
         return _no_such_key(command.access_key)
@@ -174,7 +175,8 @@ def report_key_use(writer: Writer, space: int, command: ReportKeyUse) -> Result:
 
 
 def replace_sealed_secrets(writer: Writer, space: int, command: ReplaceSealedSecrets) -> Result:
-    """Replace the sealed secrets of access keys, each only if the stored one is what the command expects."""
+    """Replace the encrypted secrets of access keys. A secret is replaced only if its stored value is the one that the
+    command expects."""
     if len(command.secrets) > KEYS_CHANGED_MAX:
         return _too_many(len(command.secrets))
     if any(not 0 < len(new) <= SEALED_SECRET_BYTES_MAX for _, new in command.secrets.values()):

@@ -1,8 +1,10 @@
-"""The subjects whose access rules a command changes. Pure. `metaraft.protocol.iam.changes` says what each covers.
+"""Determines the subjects (users, keys, buckets and so on) whose access rules a command changes. Does no I/O.
 
-A command that links two entities also changes counts and lists of the other one, such as the members of a group. No
-decision reads those, so they belong to no subject. A decision that finds an access key also rests on the key's user, so
-the removal or renaming of a user need not name its keys.
+`metaraft.protocol.iam.changes` describes what each subject covers.
+
+A command that links two entities also changes counts and lists of the second entity, such as the members of a group. No
+authorization decision reads these, so they belong to no subject. A decision that looks up an access key also depends on
+the key's user, so removing or renaming a user need not list the user's keys.
 """
 
 from metaraft.protocol.command_and_query import Command
@@ -27,8 +29,13 @@ from metaraft.protocol.named_keys import NamedKey
 from metaraft.rows.access import entity_of
 
 
-def changed_subjects(command: Command[object]) -> Subjects:  # mypy needs seconds to narrow the union of all commands
-    """The subjects of a command that has raised the access revision. Without any, it voids all decisions."""
+# Not typed as the union of all commands, which mypy takes seconds to narrow.
+def changed_subjects(command: Command[object]) -> Subjects:
+    """Return the subjects (users, keys, buckets and so on) whose access rules a command has changed.
+
+    The command must have incremented the access revision. An empty result invalidates all cached authorization
+    decisions.
+    """
     match command:
         case CreateBucket(name=name) | DeleteBucket(name=name) | SetBucketSetting(bucket=name):
             return (bucket_subject(name),)

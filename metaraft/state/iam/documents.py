@@ -1,4 +1,4 @@
-"""Checks the length of policy documents. The state machine does not parse the documents. Pure."""
+"""Checks the length of policy documents. The state machine does not parse the documents. Does no I/O."""
 
 from collections.abc import Collection
 
@@ -14,12 +14,12 @@ _WHITE_SPACE = " \t\r\n"
 
 
 def characters(document: str) -> int:
-    """The length of a document as IAM counts it: without JSON's white space."""
+    """Return the length of a policy document as IAM counts it: without JSON white space."""
     return len(document) - sum(map(document.count, _WHITE_SPACE))
 
 
 def invalid_document(documents: Collection[str], characters_max: int) -> str | None:
-    """Why these documents together exceed their quota, or None."""
+    """Return an error message if these policy documents together exceed their size limit, or None."""
     size = sum(map(characters, documents))
     if size > characters_max:
         return f"at most {characters_max} characters of policies are possible here, not {size}"
@@ -28,6 +28,7 @@ def invalid_document(documents: Collection[str], characters_max: int) -> str | N
 
 
 def invalid_policy(document: str, level: int) -> str | None:
-    """Why the document of a managed policy or of an access key exceeds its quota, or None."""
+    """Return an error message if the document of a managed policy or of an access key exceeds its size limit, or
+    None."""
     is_of_minio = level >= DIALECT_LEVEL and f'"{DIALECT}"' in document
     return invalid_document((document,), DIALECT_CHARACTERS_MAX if is_of_minio else POLICY_CHARACTERS_MAX)

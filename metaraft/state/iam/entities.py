@@ -1,5 +1,7 @@
-"""Commands that create, change and delete groups, roles, managed policies and instance profiles. Commands that apply
-to several kinds of entities, including users, are here too. Pure: see `metaraft.state.machine`.
+"""Applies the commands that create, change and delete groups, roles, managed policies and instance profiles.
+
+Commands that apply to several kinds of entities, including users, are here too. Does no I/O (see
+`metaraft.state.machine`).
 
 Rules: names are unique in an account, and ids are unique in the cluster. An entity that is in use cannot be deleted
 (IAM: DeleteConflict).
@@ -89,7 +91,7 @@ _ACCOUNT_MAX = {
 
 
 def _uncreatable(writer: Writer, entity: Group | Role | ManagedPolicy | InstanceProfile) -> Failed | None:
-    """Why an entity cannot be created, or None."""
+    """Return the error that prevents the creation of an IAM entity, or None if it can be created."""
     kind = kind_of(entity)
     reason = (
         invalid_name(f"a {kind}'s name", entity.name, 1, NAME_CHARACTERS_MAX[kind])
@@ -217,7 +219,7 @@ def delete_entity(writer: Writer, space: int, command: DeleteEntity) -> Result:
 
 
 def _use_of(writer: Writer, entity: AnyEntity) -> str | None:
-    """Why an entity cannot be deleted, or None."""
+    """Return a phrase that says how an entity is still in use, such as "has users", or None if it can be deleted."""
     if isinstance(entity, ManagedPolicy):
         if entity.attachments or entity.boundaries:
             return "is attached, or is a permissions boundary"
@@ -274,7 +276,7 @@ def rename_entity(writer: Writer, space: int, command: RenameEntity) -> Result:
 
 
 def change_role(writer: Writer, space: int, command: ChangeRole) -> Result:
-    """Change the trust policy, description or longest session of a role."""
+    """Change the trust policy, description or maximum session duration of a role."""
     place = Entity("role", command.account, command.name)
     role = find(writer, place)
     if not isinstance(role, Role):
@@ -313,7 +315,7 @@ def tag_entity(writer: Writer, space: int, command: TagEntity) -> Result:
 
 
 def set_membership(writer: Writer, space: int, command: SetMembership) -> Result:
-    """Add a user to a group, or remove it."""
+    """Add a user to a group, or remove the user from the group."""
     group = find(writer, Entity("group", command.account, command.group))
     if not isinstance(group, Group):
         return no_such_entity(Entity("group", command.account, command.group))
@@ -340,7 +342,7 @@ def set_membership(writer: Writer, space: int, command: SetMembership) -> Result
 
 
 def set_profile_role(writer: Writer, space: int, command: SetProfileRole) -> Result:
-    """Put a role into an instance profile, or take it out."""
+    """Add a role to an instance profile, or remove the role from the profile."""
     profile = find(writer, command.profile)
     if not isinstance(profile, InstanceProfile):
         return no_such_entity(command.profile)

@@ -1,5 +1,5 @@
-"""Commands on policies: managed ones with their versions, inline ones, and permissions boundaries. Pure: see
-`metaraft.state.machine`.
+"""Applies the commands on managed policies and their versions, inline policies, and permissions boundaries. Does no I/O
+(see `metaraft.state.machine`).
 
 Rules: the row of a user, group or role has the ids of its managed policies. Each such use of a policy also has a
 POLICY_USE row, and is counted in the policy's row. So a policy in use is never deleted, and one read finds all policies
@@ -43,13 +43,16 @@ from metaraft.state.iam.documents import invalid_document, invalid_policy
 from metaraft.state.iam.writer import Writer, changed, find, invalid_name, no_such_entity, put_entity, unchanged
 
 INLINE_POLICIES_MAX = 100
-"""Inline policies of one user, group or role (one command may have to delete them all)."""
+"""The maximum number of inline policies of one user, group or role. One command may have to delete them all."""
 
 # ---- finding
 
 
 def find_identity(writer: Writer, entity: Entity) -> Identity | Failed:
-    """A user, group or role. Refused: NoSuchEntity, BadEntity."""
+    """Return the user, group or role that `entity` refers to.
+
+    Returns the error NoSuchEntity if it does not exist, and BadEntity if it is of a kind that cannot have policies.
+    """
     found = find(writer, entity)
     if isinstance(found, ManagedPolicy | InstanceProfile):
         return refused("BadEntity", f"a {entity.kind} has no policies")
@@ -57,13 +60,17 @@ def find_identity(writer: Writer, entity: Entity) -> Identity | Failed:
 
 
 def find_policy(writer: Writer, entity: Entity) -> ManagedPolicy | Failed:
-    """A managed policy. Refused: NoSuchEntity."""
+    """Return the managed policy that `entity` refers to, or the error NoSuchEntity if it does not exist."""
     found = find(writer, entity)
     return found if isinstance(found, ManagedPolicy) else no_such_entity(entity)
 
 
 def _usable_policy(writer: Writer, identity: Identity, entity: Entity) -> ManagedPolicy | Failed:
-    """A managed policy that an identity may have. Refused: NoSuchEntity."""
+    """Return a managed policy that can be attached to an identity.
+
+    Returns the error NoSuchEntity if the policy does not exist, or belongs neither to the identity's account nor to
+    AWS.
+    """
     if entity.account not in (account_of(identity), AWS_ACCOUNT):
         return no_such_entity(entity)
     return find_policy(writer, entity)
@@ -73,7 +80,8 @@ def _usable_policy(writer: Writer, identity: Identity, entity: Entity) -> Manage
 
 
 def _use(writer: Writer, identity: Identity, policy: ManagedPolicy, change: int, *, boundary: bool = False) -> None:
-    """Add (1) or remove (-1) one use of a policy."""
+    """Record that an identity starts (`change` 1) or stops (-1) using a policy, as an attachment or as its
+    `boundary`."""
     row_key = use_key(policy.policy_id, identity, boundary=boundary)
     if change > 0:
         writer.rows.insert(row_key, b"")
@@ -128,7 +136,8 @@ def set_boundary(writer: Writer, space: int, command: SetBoundary) -> Result:
 
 
 def release_policies(writer: Writer, identity: Identity) -> None:
-    """Before an identity is deleted: detach its policies, remove its boundary, and delete its inline policies."""
+    """Detach the policies of an identity that is being deleted, remove its permissions boundary, and delete its inline
+    policies."""
     for policy_id in identity.attached:
         _use(writer, identity, policy_by_id(writer.rows, policy_id), -1)
     if not isinstance(identity, Group) and identity.boundary:
@@ -205,7 +214,7 @@ def add_version(writer: Writer, policy: ManagedPolicy, document: str, *, default
 
 
 def change_policy_version(writer: Writer, space: int, command: ChangePolicyVersion) -> Result:
-    """Delete a version of a managed policy, or make it the default one."""
+    """Delete a version of a managed policy, or make it the default version."""
     policy = find_policy(writer, command.policy)
     if isinstance(policy, Failed):
         return policy

@@ -1,7 +1,7 @@
-"""Commands that add and remove users. Pure: see `metaraft.state.machine`.
+"""Applies the commands that add and remove users. Does no I/O (see `metaraft.state.machine`).
 
 Rules: names, canonical ids, email addresses and access keys are each unique in the cluster. They can be used again
-after their user is removed. The exception is the canonical id of a root user, because buckets and versions still name
+after their user is removed. The exception is the canonical id of a root user, because buckets and versions still have
 that id as their owner.
 """
 
@@ -37,11 +37,12 @@ from metaraft.state.iam.writer import (
 )
 
 USERS_MAX = 10_000
-"""Users of a cluster. A constant, because configuration must not affect how entries are applied."""
+"""The maximum number of users in a cluster. It is a constant, because configuration must not affect how log entries are
+applied."""
 
 DISPLAY_NAME_BYTES_MAX = 256
 EMAIL_BYTES_MAX = 254
-"""RFC 5321, 4.5.3.1.3: a path of 256 octets with its brackets."""
+"""The maximum length of an email address. RFC 5321, 4.5.3.1.3, allows 256 octets including the angle brackets."""
 
 _CODES_OF_IAM = {"UserExists": "EntityAlreadyExists", "BadUser": "BadEntity", "TooManyUsers": "LimitExceeded"}
 
@@ -84,7 +85,10 @@ def create_user(writer: Writer, space: int, command: CreateUser) -> Result:
 
 
 def _refusal(writer: Writer, user: User, reason: str | None) -> Failed | None:
-    """Why a user cannot be added, or None. `reason` is the invalid value that the caller has found, if any."""
+    """Return the error that prevents adding a user, or None.
+
+    `reason` describes an invalid value that the caller has already found, if any.
+    """
     if reason is not None:
         return refused("BadUser", reason)
     rows = writer.rows
@@ -161,7 +165,7 @@ def _drop_all_but_keys(writer: Writer, space: int, user: User) -> None:
 
 
 def account_in_use(writer: Writer, user: User) -> Failed | None:
-    """The refusal to delete the root user of an account that has entities, or None."""
+    """Return the error DeleteConflict if `user` is the root user of an account that still has IAM entities, or None."""
     counts = AccountCounts() if user.account else account_counts(writer.rows, user.canonical_id)
     if counts == AccountCounts():
         return None
@@ -172,7 +176,7 @@ def account_in_use(writer: Writer, user: User) -> Failed | None:
 
 
 def drop_user(writer: Writer, user: User) -> None:
-    """Delete the rows of a user that has no keys, groups and policies any more."""
+    """Delete the rows of a user. The user's keys, group memberships and policies must already be removed."""
     rows = writer.rows
     if user.email:
         rows.delete(user_email_key(user.email))
@@ -187,7 +191,7 @@ def drop_user(writer: Writer, user: User) -> None:
 
 
 def rename_user(writer: Writer, user: User, name: str, path: str) -> None:
-    """Move a user, with its access keys, to another name and path."""
+    """Change the name and path of a user, and reassign its access keys to the new name."""
     rows = writer.rows
     renamed = msgspec.structs.replace(user, name=name, path=path)
     if user.name != renamed.name:

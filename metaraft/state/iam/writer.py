@@ -1,6 +1,6 @@
-"""Helpers for all commands on access control: they write rows, check limits and count an account's entities. Pure.
+"""Helpers for all IAM commands: they write rows, check limits and count an account's entities. Does no I/O.
 
-Only lengths and NUL are checked in the state machine. IAM's other rules for names, paths and documents are checked
+The state machine checks only lengths and NUL characters. IAM's other rules for names, paths and documents are checked
 before a command enters the log.
 """
 
@@ -41,7 +41,7 @@ from metaraft.rows.spellings import spellings
 
 
 class Writer(Protocol):
-    """The part of `metaraft.state.counters.Counters` that these commands use."""
+    """The subset of `metaraft.state.counters.Counters` that the IAM commands use."""
 
     rows: Rows
     state: State
@@ -50,20 +50,20 @@ class Writer(Protocol):
         """Increment the revision of a space and return it."""
 
     def revision(self, space: int) -> int:
-        """The newest revision of a space."""
+        """Return the newest revision of a space."""
 
     def revise_access(self) -> None:
-        """Note a change of access rules."""
+        """Increment the access revision, because access rules have changed."""
 
 
 def changed(writer: Writer, space: int) -> Done:
-    """Raise the access revision and the revision, and return the result of a command that changed access rules."""
+    """Increment the revision and the access revision, and return the result of a command that changed access rules."""
     writer.revise_access()
     return Done(writer.revise(space))
 
 
 def unchanged(writer: Writer, space: int) -> Done:
-    """The result of a command that had nothing to change."""
+    """Return the result of a command that succeeded without changing anything."""
     return Done(writer.revision(space))
 
 
@@ -71,12 +71,13 @@ def unchanged(writer: Writer, space: int) -> Done:
 
 
 def find(writer: Writer, entity: Entity) -> AnyEntity | None:
-    """The entity with that name."""
+    """Return the stored user, group, role, policy or instance profile that `entity` refers to, or None."""
     return find_entity(writer.rows, entity, writer.state.level)
 
 
 def namesakes(writer: Writer, entity: AnyEntity) -> list[str]:
-    """The names in the account of an entity that count as equal to the entity's name."""
+    """Return the existing names in the entity's account that conflict with its name, for example by differing only in
+    case."""
     named = entity_of(entity)
     return spellings(writer.rows, names_key(named.kind, named.account), named.name, writer.state.level)
 
@@ -93,7 +94,7 @@ def put_access_key(writer: Writer, key: AccessKey) -> None:
 
 
 def count_entity(writer: Writer, kind: EntityKind, account: str, change: int) -> None:
-    """Change how many entities of a kind an account has."""
+    """Add `change` to an account's count of entities of one kind."""
     counts = account_counts(writer.rows, account)
     setattr(counts, kind, getattr(counts, kind) + change)
     if counts == AccountCounts():
@@ -102,11 +103,12 @@ def count_entity(writer: Writer, kind: EntityKind, account: str, change: int) ->
         writer.rows.put(account_key(account), encode_row(counts))
 
 
-# ---- refusals
+# ---- validation
 
 
 def invalid_name(what: str, value: str, bytes_min: int, bytes_max: int) -> str | None:
-    """Why a name has the wrong length, or cannot be in the key of a row; None if it can."""
+    """Return an error message if a name has the wrong length or contains NUL, which a row key cannot store. Otherwise
+    return None."""
     size = len(value.encode())
     if bytes_min <= size <= bytes_max and "\x00" not in value:
         return None
@@ -114,12 +116,15 @@ def invalid_name(what: str, value: str, bytes_min: int, bytes_max: int) -> str |
 
 
 def invalid_text(what: str, value: str, characters_max: int) -> str | None:
-    """Why a text is too long, or None."""
+    """Return an error message if a text is too long, or None."""
     return None if len(value) <= characters_max else f"{what} has at most {characters_max} characters, not {len(value)}"
 
 
 def invalid_account(writer: Writer, account: str) -> str | None:
-    """Why an account cannot have entities, or None. The operator's account has no root user in the rows."""
+    """Return the reason why IAM entities cannot be created in an account, or None.
+
+    The operator's account is valid although no row exists for its root user.
+    """
     reason = invalid_name("an account's canonical id", account, 1, NAME_BYTES_MAX)
     if reason is not None or account == AWS_ACCOUNT:
         return reason
@@ -136,12 +141,12 @@ _decode_user = msgspec.msgpack.Decoder(User).decode
 
 
 def invalid_path(path: str) -> str | None:
-    """Why a path is too long, or None."""
+    """Return an error message if an IAM path is too long, or None."""
     return invalid_text("a path", path, PATH_CHARACTERS_MAX)
 
 
 def invalid_tags(tags: dict[str, str]) -> Failed | None:
-    """The refusal of tags that are too many or too long, or None."""
+    """Return an error if there are too many tags, or a tag's key or value is too long. Otherwise return None."""
     if len(tags) > TAGS_MAX:
         return refused("LimitExceeded", f"at most {TAGS_MAX} tags are possible, not {len(tags)}")
     for name, value in tags.items():
@@ -153,5 +158,5 @@ def invalid_tags(tags: dict[str, str]) -> Failed | None:
 
 
 def no_such_entity(entity: Entity) -> Failed:
-    """The refusal NoSuchEntity."""
+    """Return the error NoSuchEntity for an entity."""
     return refused("NoSuchEntity", f"there is no {entity.kind} {entity.name!r} in this account")
