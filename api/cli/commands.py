@@ -20,10 +20,10 @@ class Lazy(NamedTuple):
 type Entry = Lazy | Verbs
 
 
-def _group(text: str, sources: Mapping[str, str], former: Mapping[str, str] = {}) -> Verbs:
+def _group(text: str, sources: Mapping[str, str], old_names: Mapping[str, str] = {}) -> Verbs:
     """Build a command group whose subcommands come from several modules. The first line of `text` is the group's
     summary in `trilith --help`."""
-    return Verbs(help=text, sources=sources, former=former)
+    return Verbs(help=text, sources=sources, old_names=old_names)
 
 
 _HOST = {

@@ -26,7 +26,7 @@ class Verbs(click.Group):
     accepts `ls` and `rm` for `list` and `remove`.
 
     * `sources` maps additional verbs to arguments of `load`. Each is imported only when it is needed.
-    * `former` maps the hidden old names of verbs to their current names.
+    * `old_names` maps the hidden old names of verbs to their current names.
     * `unlisted` has commands that work here, but that the help lists elsewhere.
     """
 
@@ -34,13 +34,13 @@ class Verbs(click.Group):
         self,
         *args: Any,
         sources: Mapping[str, str] = {},
-        former: Mapping[str, str] = {},
+        old_names: Mapping[str, str] = {},
         unlisted: Mapping[str, click.Command] = {},
         **others: Any,
     ) -> None:
         super().__init__(*args, **others)
         self._sources = sources
-        self._synonyms = {name: verb for name, verb in {**_SYNONYMS, **former}.items() if name not in sources}
+        self._synonyms = {name: verb for name, verb in {**_SYNONYMS, **old_names}.items() if name not in sources}
         self._unlisted = unlisted
 
     def other_names(self) -> list[str]:
@@ -103,9 +103,9 @@ class Renamed(click.Option):
     """An option that also accepts its previous name as a hidden alias. Help, completion and errors show only the
     current name."""
 
-    def __init__(self, *args: Any, formerly: str, **others: Any) -> None:
+    def __init__(self, *args: Any, old_name: str, **others: Any) -> None:
         super().__init__(*args, **others)
-        self.formerly = formerly
+        self.formerly = old_name
 
     def add_to_parser(self, parser: Any, ctx: click.Context) -> None:
         """Register both the current and the previous name with the parser."""

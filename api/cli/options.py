@@ -47,7 +47,7 @@ def version_option[F: Callable[..., Any]](
     text: str = "Use this version instead of the current one.",
 ) -> Callable[[F], F]:
     """Return the option --version-id, which sets the parameter `version`."""
-    return click.option("--version-id", "version", cls=Renamed, formerly="--version", metavar="ID", help=text)
+    return click.option("--version-id", "version", cls=Renamed, old_name="--version", metavar="ID", help=text)
 
 
 def with_options[F](function: F, options: Sequence[Callable[[F], F]]) -> F:

@@ -26,9 +26,11 @@ from api.host.admin.replace_disk import replace_disk
     "--socket",
     "listen",
     cls=Renamed,
-    formerly="--listen",
+    old_name="--listen",
     metavar="SOCKET",
-    help="Socket of the chunk daemon: tcp:HOST:PORT or unix:PATH (default: the same kind as this host's other disks).",
+    help=(
+        "Socket of the disk's process: tcp:HOST:PORT or unix:PATH (default: the same kind as this host's other disks)."
+    ),
 )
 @click.option(
     "--remote", metavar="SOCKET", help="Only register a disk that already runs on another host, at this socket."
@@ -81,7 +83,7 @@ add_disk = variant(
 @click.argument("name")
 @dir_option()
 @click.option(
-    "--disk-id", cls=Renamed, formerly="--disk", help="Id of the disk to replace, if several are registered under NAME."
+    "--disk-id", cls=Renamed, old_name="--disk", help="Id of the disk to replace, if several are registered under NAME."
 )
 @click.option(
     "--lose-chunks",

@@ -108,7 +108,7 @@ def drain(name: str, cancel: bool, force: bool, plan: bool, yes: bool, cluster: 
 def remove(name: str, lose_chunks: bool, plan: bool, yes: bool, cluster: NamedCluster, printer: Printer) -> None:
     """Remove the disk NAME, after it was lost or after `trilith disk drain` has emptied it.
 
-    On the disk's host, the chunk daemon stops and its section is removed from cluster.toml. The disk's folder is not
+    On the disk's host, the disk's process stops and its section is removed from cluster.toml. The disk's folder is not
     deleted.
 
     NAME may also be a folder of `trilith server`, such as /mnt/d4 or ./d4. The server then moves the data and the

@@ -23,14 +23,14 @@ from cluster.local.sudo import readable
     "--count",
     "hosts",
     cls=Renamed,
-    formerly="--hosts",
+    old_name="--hosts",
     type=click.IntRange(1, 64),
     help="Number of hosts that may join (default 1; with --address, enough to reach three hosts).",
 )
 @click.option(
     "--address",
     cls=Renamed,
-    formerly="--listen",
+    old_name="--listen",
     help="Address at which other hosts reach this host. Needed if the cluster has run on one machine so far.",
 )
 @click.option(

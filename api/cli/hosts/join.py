@@ -44,12 +44,12 @@ _LISTENS = ("listen", "admin_listen")  # a container may set these options to em
 @click.option(
     "--address",
     cls=Renamed,
-    formerly="--listen",
+    old_name="--listen",
     help="Address at which other hosts reach this host (default: the address from which it connects to them).",
 )
 @disk_option
 @click.option(
-    "--zone", cls=Renamed, formerly="--name", help="Failure zone of this host's disks (default: the host's address)."
+    "--zone", cls=Renamed, old_name="--name", help="Failure zone of this host's disks (default: the host's address)."
 )
 @apis_option
 @discard_option
@@ -117,7 +117,7 @@ def join(
     "--s3-listen",
     "listen",
     cls=Renamed,
-    formerly="--listen",
+    old_name="--listen",
     metavar="ADDRESS",
     help="Address of the object port (default 127.0.0.1).",
 )

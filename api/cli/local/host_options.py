@@ -134,7 +134,7 @@ def shape_options[**P, R](
     `chunkds` is the help text of --chunkds. Set `has_own_listen` if the command defines --listen itself; otherwise
     --listen is a hidden alias of --s3-listen.
     """
-    renamed: dict[str, Any] = {} if has_own_listen else {"cls": Renamed, "formerly": "--listen"}
+    renamed: dict[str, Any] = {} if has_own_listen else {"cls": Renamed, "old_name": "--listen"}
     options = (
         click.option("--members", type=click.Choice(["1", "3", "5"]), help="Number of metadata members (default 3)."),
         click.option("--chunkds", type=click.IntRange(1, HOST_DISKS_MAX), help=chunkds),

@@ -132,7 +132,7 @@ def up(directory: str | None, detach: bool, peers: tuple[str, ...], **options: A
     "--run-as",
     "user",
     cls=Renamed,
-    formerly="--user",
+    old_name="--user",
     metavar="ACCOUNT",
     default="",
     help="Run as this Unix user (default: the owner of DIRECTORY).",

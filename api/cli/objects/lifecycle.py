@@ -118,7 +118,7 @@ def _rule_options[**P](function: Callable[P, None]) -> Callable[P, None]:
             "--rule",
             "rule_id",
             cls=Renamed,
-            formerly="--id",
+            old_name="--id",
             metavar="NAME",
             type=TEXT,
             help="Name of the rule (default: derived from its conditions).",
@@ -127,7 +127,7 @@ def _rule_options[**P](function: Callable[P, None]) -> Callable[P, None]:
     return with_options(function, options)
 
 
-@click.group(cls=Verbs, former={"show": "list", "add": "set"})
+@click.group(cls=Verbs, old_names={"show": "list", "add": "set"})
 def lifecycle() -> None:
     """Expire objects and old versions by age, or move them to another storage class.
 
@@ -203,7 +203,7 @@ def show(bucket: str, cluster: NamedCluster, as_json: bool) -> None:
     "--rule",
     "rule_id",
     cls=Renamed,
-    formerly="--id",
+    old_name="--id",
     metavar="NAME",
     type=TEXT,
     help="Remove only the rule with this name.",

@@ -28,7 +28,7 @@ from metaraft.protocol.search import ANY, Filter
     "pattern",
     type=TEXT,
     cls=Renamed,
-    formerly="--name",
+    old_name="--name",
     metavar="PATTERN",
     help="Only keys whose last path component matches this pattern, such as '*.jpg'.",
 )

@@ -11,7 +11,7 @@ from api.client.paths import upload_path
 from api.client.progress import shown
 
 
-@click.group(cls=Verbs, former={"abort": "remove"})
+@click.group(cls=Verbs, old_names={"abort": "remove"})
 def uploads() -> None:
     """List and remove unfinished multipart uploads."""
 

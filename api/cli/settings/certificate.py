@@ -6,7 +6,7 @@ import click
 import msgspec
 from cryptography import x509
 
-from api.cli.grammar import Verbs
+from api.cli.grammar import Renamed, Verbs
 from api.cli.options import config_of, dir_option, json_option
 from api.cli.output import print_json, say
 from api.host.first_start import advice_for_clients, https_settings, is_private_server, plain_port_warning
@@ -55,7 +55,12 @@ def set_certificate(chain: Path, key: Path, directory: str | None) -> None:
 @certificate.command()
 @click.argument("names", metavar="[NAME]...", nargs=-1)
 @click.option(
-    "--new-authority", is_flag=True, help="Also replace the cluster's CA. Clients must then trust the new CA."
+    "--new-ca",
+    "new_authority",
+    cls=Renamed,
+    old_name="--new-authority",
+    is_flag=True,
+    help="Also replace the cluster's CA. Clients must then trust the new CA.",
 )
 @dir_option("the cluster")
 def renew(names: tuple[str, ...], new_authority: bool, directory: str | None) -> None:

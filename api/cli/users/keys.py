@@ -17,7 +17,7 @@ from urllib.parse import quote
 import click
 import msgspec
 
-from api.cli.grammar import Verbs
+from api.cli.grammar import Renamed, Verbs
 from api.cli.options import (
     TEXT,
     Duration,
@@ -46,7 +46,7 @@ _ROOT_SECRET = re.compile(r"[!-~]{8,128}")
 class _Rights(click.ParamType[list[str]]):
     """A click type for a comma-separated list of permissions."""
 
-    name = "rights"
+    name = "permissions"
 
     def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> list[str]:
         """Split the value at commas, and check that each part is a known permission."""
@@ -76,10 +76,13 @@ def takes_rights[**P, R](function: Callable[P, R]) -> Callable[P, R]:
     """Add the options --bucket and --permissions to a command. The command passes them to `rights_body`."""
     for option in (
         click.option(
-            "--rights",
+            "--permissions",
+            "rights",
+            cls=Renamed,
+            old_name="--rights",
             type=_Rights(),
             multiple=True,
-            metavar="RIGHTS",
+            metavar="PERMISSIONS",
             help=f"Any of {','.join(RIGHTS)}. Give it once for all buckets, or once for each --bucket.",
         ),
         click.option(

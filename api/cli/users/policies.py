@@ -120,7 +120,7 @@ def check(file: str, bucket: str | None, trust: bool, cluster: NamedCluster, as_
     type=TEXT,
     help="The user who sends the request, or root. Without this option and --access-key, the request is anonymous.",
 )
-@click.option("--access-key", cls=Renamed, formerly="--key", type=TEXT, help="The access key that signs the request.")
+@click.option("--access-key", cls=Renamed, old_name="--key", type=TEXT, help="The access key that signs the request.")
 @click.option("--policy", "file", help="Evaluate the request as if this file were the bucket's policy.")
 @click.option(
     "--context", type=TEXT, multiple=True, metavar="KEY=VALUE", help="A condition key, such as aws:SourceIp=10.0.0.1."

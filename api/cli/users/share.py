@@ -9,6 +9,7 @@ from urllib.parse import urlsplit
 
 import click
 
+from api.cli.grammar import Renamed
 from api.cli.options import Duration, dir_option, json_option, version_option
 from api.cli.output import print_json, say
 from api.cli.shell.names import complete_name
@@ -34,13 +35,23 @@ port is published."""
     help="How long the link is valid, such as 30d, or never (default 1h).",
 )
 @click.option(
-    "--withdrawable",
+    "--revocable",
+    "withdrawable",
+    cls=Renamed,
+    old_name="--withdrawable",
     is_flag=True,
     help="Store even a short-lived link to an object in the cluster, so that you can revoke it.",
 )
 @click.option("--put", is_flag=True, help="Create an upload link, valid for at most 7d. Use it with: curl -T FILE LINK")
 @click.option("--list", "lists", is_flag=True, help="List your links and the public folders of BUCKET.")
-@click.option("--withdraw", metavar="ID", help="Revoke the link with this ID in BUCKET.")
+@click.option(
+    "--revoke",
+    "withdraw",
+    cls=Renamed,
+    old_name="--withdraw",
+    metavar="ID",
+    help="Revoke the link with this ID in BUCKET.",
+)
 @click.option("--public", is_flag=True, help="Let everybody read the folder, without a link.")
 @click.option("--with-listing", is_flag=True, help="With --public: everybody may also list the folder.")
 @click.option("--private", is_flag=True, help="Undo --public.")

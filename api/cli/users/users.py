@@ -45,12 +45,17 @@ def user() -> None:
 @click.argument("name", type=TEXT)
 @takes_key
 @click.option(
-    "--no-rights", is_flag=True, help="The user may do nothing until you assign permissions, a policy or a group."
+    "--no-permissions",
+    "no_rights",
+    cls=Renamed,
+    old_name="--no-rights",
+    is_flag=True,
+    help="The user may do nothing until you assign permissions, a policy or a group.",
 )
 @click.option(
     "--canonical-id",
     cls=Renamed,
-    formerly="--id",
+    old_name="--id",
     type=TEXT,
     help="The user's canonical id, which is recorded as the owner of buckets and objects (default: generated).",
 )

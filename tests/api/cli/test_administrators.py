@@ -22,7 +22,7 @@ async def test_an_administrator_from_an_issuer_adds_a_reader_who_can_change_noth
             names = ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN")
             admin = Trilith(NO_KEYS | dict(zip(names, keys.values(), strict=True)))
             await admin("bucket", "add", "photos", *objects)
-            made = json.loads((await admin("user", "add", "ben", "--no-rights", "--json", *operator)).stdout)
+            made = json.loads((await admin("user", "add", "ben", "--no-permissions", "--json", *operator)).stdout)
             await admin("policy", "attach", "ClusterReadOnly", "--user", "ben", *objects)
 
             # The session token stays in the environment, and must not spoil the other key.

@@ -9,9 +9,12 @@ import re
 from collections import defaultdict
 
 import click
+import pytest
 
 from api.cli.options import takes_cluster
 from tests.api.cli.listed import listed_commands, listed_options
+from tests.api.cli.objects.scripted import KEYS
+from tests.api.cli.served import invoke
 from tests.stored import interface
 
 MEANINGS = """
@@ -24,7 +27,7 @@ MEANINGS = """
 --apply               | a file of `trilith apply` for each start        | autojoin server up
 --bucket              | the bucket that it is limited to                | group import key policy target trace user
 --bypass              | override governance retention                   | bucket lock rm
---ca                  | the authorities of a server                     | login notification target
+--ca                  | the CA certificates of a server                 | login notification target
 --cancel              | end the work that the command has begun         | disk replication
 --certificate         | the client certificate for a target             | notification target
 --chunkds             | the number of disks in the cluster's folder     | backup init up
@@ -65,6 +68,7 @@ MEANINGS = """
 --operator-endpoint   | the URL of the operator port                    | import login
 --overwrite           | replace objects at the destination              | backup mv replication
 --password-file       | the secret for signing in at a target           | notification target
+--permissions         | what it may do in a --bucket                    | group key user
 --plan                | print what would happen, and change nothing     | *
 --port                | the number of the object port                   | backup edge init recover up
 --prefix              | only keys that begin with this                  | bucket lifecycle notification replication
@@ -75,7 +79,7 @@ MEANINGS = """
 --read                | verify the stored bytes                         | backup check replication
 --recursive           | everything below                                | backup bucket cp get lock ls mv put rm thaw
 --repair              | make missing replicas                           | backup check replication
---rights              | what it may do in a --bucket                    | group key user
+--revoke              | make a secret or a link invalid immediately     | key share
 --root-key-file       | the root key of a new cluster                   | autojoin init up
 --s3-listen           | the address that the object port binds          | autojoin backup edge init up
 --secret-file         | the secret by which hosts join                  | autojoin host
@@ -86,12 +90,12 @@ MEANINGS = """
 --tag                 | a tag that objects must have                    | find lifecycle
 --tls-cert            | the certificate for clients                     | autojoin backup edge host init up
 --tls-key             | the key of --tls-cert                           | autojoin backup edge host init up
---tls-name            | a further name in the certificate for clients   | autojoin backup host init up
+--tls-name            | another name in the certificate for clients     | autojoin backup host init up
 --to                  | the state that objects are brought to           | bucket lifecycle
 --transport           | how the processes of a host talk                | backup init up
 --user                | the user whose requests are meant               | policy trace
 --version-id          | a version of an object                          | backup cat cp get lock rm share stat tag thaw
---versions            | also former versions and delete markers         | backup inventory ls
+--versions            | also previous versions and delete markers       | backup inventory ls
 --yes                 | do not ask for confirmation                     | *
 --zone                | a failure zone                                  | disk join
 -n                    | --plan                                          | *
@@ -108,6 +112,19 @@ WITHOUT_JSON = {
         process stop, process start, process cert, member add, member remove, member move-leader, member replace,
         member prepare""",
 }
+
+RENAMED_FLAGS = [
+    ("user add", "ann --bucket photos {} read,list", "--rights", "--permissions"),
+    ("user set", "ann --bucket photos {0} read --bucket music {0}=all", "--rights", "--permissions"),
+    ("key add", "ann --bucket photos {} read", "--rights", "--permissions"),
+    ("group add", "staff --bucket photos {} read", "--rights", "--permissions"),
+    ("group set", "staff --bucket photos {} read", "--rights", "--permissions"),
+    ("user add", "ann {}", "--no-rights", "--no-permissions"),
+    ("share", "photos {} 0123456789ab", "--withdraw", "--revoke"),
+    ("share", "photos/cat.jpg {}", "--withdrawable", "--revocable"),
+    ("certificate renew", "{}", "--new-authority", "--new-ca"),
+]
+"""A command, its arguments with `{}` for the flag, the released name that stays as a hidden alias, and the new name."""
 
 
 def test_each_command_takes_json_unless_it_reports_nothing() -> None:
@@ -145,7 +162,8 @@ def test_an_option_takes_a_value_in_all_commands_or_in_none() -> None:
     for command in listed_commands().values():
         for flag, option in listed_options(command).items():
             kinds[flag].add(option.is_flag or option.flag_value == "")  # that value can be left out
-    assert [flag for flag, found in kinds.items() if len(found) > 1] == []
+    # `share --revoke ID` needs the id of a link, whereas `key rotate-root --revoke` can only mean the old root key.
+    assert [flag for flag, found in kinds.items() if len(found) > 1] == ["--revoke"]
 
 
 def test_a_command_that_takes_a_cluster_gets_it_from_its_options():
@@ -157,3 +175,25 @@ def test_a_command_that_takes_a_cluster_gets_it_from_its_options():
         is_bundled = any(getattr(one, "__code__", None) is bundling for one in layers)
         assert is_bundled == ("cluster" in inspect.signature(layers[-1]).parameters), name
         assert not is_bundled or {"directory", "endpoint"} <= {one.name for one in command.params}, name
+
+
+@pytest.mark.parametrize(("name", "arguments", "old", "new"), RENAMED_FLAGS)
+def test_both_names_pass_the_same_values_to_the_command(name: str, arguments: str, old: str, new: str) -> None:
+    command = listed_commands()[name]
+    with_old, with_new = (command.make_context(name, arguments.format(flag).split()).params for flag in (old, new))
+    (option,) = (each for each in command.params if new in each.opts)
+    assert with_old == with_new
+    assert with_old[option.name]
+
+
+@pytest.mark.parametrize(("name", "old", "new"), [(name, old, new) for name, _, old, new in RENAMED_FLAGS])
+def test_the_help_lists_only_the_current_name(name: str, old: str, new: str) -> None:
+    command = listed_commands()[name]
+    text = command.get_help(click.Context(command, terminal_width=1000))
+    assert new in text
+    assert old not in text
+
+
+def test_the_old_name_must_alternate_with_the_buckets_too() -> None:
+    words = ["user", "set", "ann", "--bucket", "a", "--bucket", "b", "--rights", "read", "--permissions", "write"]
+    assert "the order of --bucket and --permissions is ambiguous" in invoke(*words, code=2, env=KEYS).stderr

@@ -28,7 +28,7 @@ FIRST_WEEK = "up server status bucket ls cp rm sync share user backup down"
         ("backup add", "--force"),
         ("disk rm", "--lose-chunks"),
         ("user ls", "--json"),
-        ("user key add", "--rights"),
+        ("user key add", "--permissions"),
         ("node add", "--directory"),
         ("node invite", "--expires"),
         ("chaos sim", "--seeds"),

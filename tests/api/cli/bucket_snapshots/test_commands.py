@@ -64,7 +64,7 @@ async def test_the_history_and_the_schedules_are_set_and_a_time_is_read():
             await trilith("bucket", "set", "photos", *wrong.split(), code=2)
         assert (await trilith("bucket", "snapshots", "photos")).stdout.splitlines()[:2] == schedules
         off = await trilith("bucket", "set", "photos", "--history", "none", "--snapshot-every", "none")
-        assert off.stdout == "photos\n  no schedule\n  history off\n"
+        assert off.stdout == "photos\n  no snapshot schedule\n  history off\n"
         past = (await cluster.get(f"{B}/snapshots")).json
         assert (past["history"], past["schedules"]) == (None, [])
 

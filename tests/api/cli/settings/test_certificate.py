@@ -37,7 +37,7 @@ def test_the_cluster_issues_a_certificate_and_keeps_its_authority_until_told(tmp
     assert (tmp_path / "tls/public-ca.pem").read_bytes() == authority
     assert "edge" not in run(tmp_path, "renew", "192.0.2.1").stderr
     assert "it is renewed automatically" in run(tmp_path, "renew").stdout
-    renewed = run(tmp_path, "renew", "--new-authority")
+    renewed = run(tmp_path, "renew", "--new-ca")
     assert "names    a.example, 192.0.2.1\n" in renewed.stdout
     assert "Give each edge a new token" in renewed.stderr
     assert (tmp_path / "tls/public-ca.pem").read_bytes() != authority

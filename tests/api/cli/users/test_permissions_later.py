@@ -40,10 +40,10 @@ async def host(folder):
 
 async def test_a_user_gets_rights_later_and_keeps_its_key(tmp_path):
     async with host(tmp_path) as (trilith, add_user):
-        ann, ben, carl = await add_user("ann"), await add_user("ben"), await add_user("carl", "--no-rights")
+        ann, ben, carl = await add_user("ann"), await add_user("ben"), await add_user("carl", "--no-permissions")
         await ben("bucket", "add", "bens")
         await carl("bucket", "add", "carls", code=4)
-        rights = ("--bucket", "photos", "--rights", "read")
+        rights = ("--bucket", "photos", "--permissions", "read")
         for name, user in (("ann", ann), ("carl", carl)):
             await user("cat", "photos/k", code=4)
             done = await trilith("user", "set", name, *rights)
@@ -75,9 +75,9 @@ async def test_the_list_says_whom_a_stand_in_stands_for(tmp_path):
 async def test_groups_give_their_rights_to_their_users(tmp_path):
     async with host(tmp_path) as (trilith, add_user):
         ann, ben = await add_user("ann"), await add_user("ben")
-        rights = ("--bucket", "photos", "--rights", "read")
+        rights = ("--bucket", "photos", "--permissions", "read")
         await trilith("group", "add", "staff", "nobody", *rights, code=3)
-        await trilith("group", "add", "staff", "--bucket", "fotos", "--rights", "read", code=3)
+        await trilith("group", "add", "staff", "--bucket", "fotos", "--permissions", "read", code=3)
         await trilith("group", "add", "staff", "ann", *rights)
         await ann("cat", "photos/k")
         await trilith("group", "set", "staff", "--add-user", "ben", "--remove-user", "ann")
@@ -121,7 +121,7 @@ async def test_a_policy_with_the_name_of_a_built_in_one_is_not_attached_in_its_p
     name, file = "AmazonS3ReadOnlyAccess", tmp_path / "policy.json"
     file.write_text(json.dumps(READ).replace("GetObject", "*"))
     async with host(tmp_path) as (trilith, add_user):
-        ann = await add_user("ann", "--no-rights")
+        ann = await add_user("ann", "--no-permissions")
         await trilith("policy", "add", name.lower(), str(file))
         await trilith("policy", "add", name.lower(), str(file), "--force")
         built_in = f"arn:aws:iam::aws:policy/{name}"

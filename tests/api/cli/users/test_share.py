@@ -99,8 +99,8 @@ async def test_long_links_and_public_folders_are_made_listed_and_ended() -> None
         assert "because default/a/ is" in (await trilith("share", "default/a/b/", "--private", code=1)).stderr
         assert "nothing has changed" in (await trilith("share", "default/typo/", "--private", code=3)).stderr
         await trilith("share", "default/a/", "--private")
-        await trilith("share", "default", "--withdraw", long)
-        await trilith("share", "default", "--withdraw", long, code=3)
+        await trilith("share", "default", "--revoke", long)
+        await trilith("share", "default", "--revoke", long, code=3)
         assert [await status(url) for url in (folder["url"], long, f"{public}b/c")] == [200, 403, 403]
 
 

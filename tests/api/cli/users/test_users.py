@@ -137,7 +137,7 @@ def test_all_pages_are_listed_with_rights_and_keys() -> None:
 
 
 def test_rights_and_expiry_are_sent_with_a_user_and_with_a_key() -> None:
-    options = ["--bucket", "photos", "--bucket", "music/2026/", "--rights", "read, Write", "--expires", "30d"]
+    options = ["--bucket", "photos", "--bucket", "music/2026/", "--permissions", "read, Write", "--expires", "30d"]
     for arguments in (["user", "add"], ["key", "add"], ["user", "key", "add"]):
         with scripted(created(access_key="a")) as script:
             done = run_on(script, *arguments, "app", *options)
@@ -151,15 +151,18 @@ def test_rights_and_expiry_are_sent_with_a_user_and_with_a_key() -> None:
 @pytest.mark.parametrize(
     ("options", "message"),
     [
-        (["--bucket", "photos"], "--bucket needs --rights: any of read,write,delete,list,past,snapshot,import,all"),
-        (["--rights", "read"], "--rights needs --bucket"),
         (
-            ["--bucket", "photos", "--rights", "reed"],
+            ["--bucket", "photos"],
+            "--bucket needs --permissions: any of read,write,delete,list,past,snapshot,import,all",
+        ),
+        (["--permissions", "read"], "--permissions needs --bucket"),
+        (
+            ["--bucket", "photos", "--permissions", "reed"],
             "'reed' is not one of read, write, delete, list, past, snapshot, import, all",
         ),
         (
-            ["--bucket=a", "--bucket=b", "--rights=read", "--bucket=c", "--rights=all"],
-            "2 --rights cannot be paired with 3 --bucket",
+            ["--bucket=a", "--bucket=b", "--permissions=read", "--bucket=c", "--permissions=all"],
+            "2 --permissions cannot be paired with 3 --bucket",
         ),
         (["--expires", "30"], "'30' is not a duration such as 15m, 12h or 30d"),
         (["--expires", "never"], "'never' is not a duration such as 15m, 12h or 30d"),
@@ -173,13 +176,13 @@ def test_a_wrong_option_is_refused_with_what_is_allowed(options: list[str], mess
 
 def test_the_rights_of_a_user_are_replaced() -> None:
     with scripted(answering(204)) as script:
-        done = run_on(script, "user", "set", "a/b", "--bucket", "photos", "--rights", "all")
+        done = run_on(script, "user", "set", "a/b", "--bucket", "photos", "--permissions", "all")
     assert done.stdout == "changed a/b\n"
     assert script.seen[0].head.startswith(b"PUT /users/a%2Fb ")
     assert sent(script) == {"buckets": ["photos"], "rights": ["all"]}
     nothing = invoke("user", "set", "app", code=None, env=KEYS)
     assert nothing.exit_code == 2
-    assert "give --bucket and --rights" in nothing.stderr
+    assert "give either --bucket and --permissions" in nothing.stderr
 
 
 def test_a_key_is_changed() -> None:
@@ -241,10 +244,10 @@ def test_a_warning_about_a_key_goes_to_standard_error() -> None:
 @pytest.mark.parametrize(
     ("words", "body"),
     [
-        ("--bucket a --bucket b --rights read", {"buckets": ["a", "b"], "rights": ["read"]}),
-        ("--bucket a --rights read --rights list", {"buckets": ["a"], "rights": ["read", "list"]}),
+        ("--bucket a --bucket b --permissions read", {"buckets": ["a", "b"], "rights": ["read"]}),
+        ("--bucket a --permissions read --permissions list", {"buckets": ["a"], "rights": ["read", "list"]}),
         (
-            "--bucket a --rights read --bucket b --rights write,list",
+            "--bucket a --permissions read --bucket b --permissions write,list",
             {"grants": [{"buckets": ["a"], "rights": ["read"]}, {"buckets": ["b"], "rights": ["write", "list"]}]},
         ),
     ],
@@ -258,7 +261,7 @@ def test_rights_are_paired_with_their_buckets(words: str, body: dict[str, Any]) 
 
 @pytest.mark.parametrize("command", ["add", "set", "key add"])
 def test_rights_in_an_ambiguous_order_are_refused(command: str) -> None:
-    words = f"{command} ann --bucket a --bucket b --rights read --bucket c --rights write --rights list"
+    words = f"{command} ann --bucket a --bucket b --permissions read --bucket c --permissions write --permissions list"
     with scripted() as script:
         done = run_on(script, "user", *words.split())
     assert (done.exit_code, "ambiguous" in done.stderr) == (2, True)
