@@ -1,4 +1,4 @@
-# Alert rules for a Trilith cluster. Each link names the page that says what to do.
+# Alert rules for a Trilith cluster. Each runbook_url points to the page of the manual that explains what to do.
 groups:
   - name: trilith
     rules:
@@ -7,7 +7,7 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: The cluster serves no writes. Start the members or chunk daemons that `trilith status` names.
+          summary: The cluster does not accept writes. Start the members or chunk daemons that `trilith status` lists as down.
           runbook_url: docs/runbook.md#the-quorum-is-lost
       - alert: TrilithDegraded
         expr: >-
@@ -16,28 +16,28 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "The status has a problem with {{ $labels.subject }}. `trilith status` says what, where, and which command mends it."
+          summary: "The cluster has a problem with {{ $labels.subject }}. `trilith status` shows the details and the command that fixes it."
           runbook_url: docs/status.md#findings
       - alert: TrilithDriveOrHostFailed
         expr: max without (instance) (trilith_failed{subject=~"folders|hosts"}) == 1
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "The drive or the host of {{ $labels.cause }} has failed. `trilith status` says whether clients are served, and what to do."
+          summary: "The drive or the host of {{ $labels.cause }} has failed. `trilith status` shows whether clients are still served, and what to do."
           runbook_url: docs/status.md#one-cause-one-finding
       - alert: TrilithStatusUnknown
         expr: min without (subject) (max without (instance) (trilith_subject_known)) == 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: Parts of the status cannot be read, so their alerts cannot fire. `trilith status` names the parts and the cause.
+          summary: Parts of the cluster status cannot be read, so their alerts cannot fire. `trilith status` lists those parts and the cause.
           runbook_url: docs/status.md#unknown
       - alert: TrilithApiDown
         expr: (up{job=~"trilith.*"} == 0 or trilith_api_up == 0) unless on (job) trilith_failed{subject="hosts"}
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: An API process ({{ $labels.instance }} {{ $labels.process }}) does not respond. Run `trilith status` on its host, which says why and how to start it.
+          summary: An API process ({{ $labels.instance }} {{ $labels.process }}) does not respond. Run `trilith status` on its host to see the cause and how to start the process.
           runbook_url: docs/troubleshooting.md#common-problems
       - alert: TrilithServiceDown
         expr: >-
@@ -46,14 +46,14 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.service }} does not run. See its log on its host, and start it with `trilith process start`."
+          summary: "{{ $labels.service }} is not running. Check its log on its host, and start it with `trilith process start`."
           runbook_url: docs/runbook.md#an-api-process-or-a-steward-is-down
       - alert: TrilithChunksLost
         expr: max without (instance) (trilith_lost_chunks) > 0
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $value }} chunks have no replica. Mount the disks that had them, or list the affected objects with `trilith check`."
+          summary: "{{ $value }} chunks have no replica. Mount the disks that stored them, or list the affected objects with `trilith check`."
           runbook_url: docs/runbook.md#chunks-are-lost
       - alert: TrilithMemberDown
         expr: >-
@@ -71,7 +71,7 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: The member {{ $labels.member }} refuses commands or is corrupt. `trilith status` says why; free space on its disk, or replace it.
+          summary: The member {{ $labels.member }} refuses commands or is corrupt. `trilith status` shows why. Free up space on its drive, or replace the member.
           runbook_url: docs/disks.md#full-disks
       - alert: TrilithMirrorNotCurrent
         expr: >-
@@ -80,7 +80,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: The member {{ $labels.member }} has no current mirror of the metadata. `trilith status` names the disk; free space on it, or replace it.
+          summary: The member {{ $labels.member }} has no up-to-date mirror of the metadata. Free up space on the disk that `trilith status` shows, or replace that disk.
           runbook_url: docs/members.md#mirrors
       - alert: TrilithLeaderChanges
         expr: max without (instance) (changes(trilith_leader_term[1h])) > 5
@@ -103,14 +103,14 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: Lifecycle scans do not advance, or take more than a day, so data expires late. Check that a steward runs, and read its log.
+          summary: Lifecycle scans are stalled or take more than a day, so objects expire late. Check that a steward is running, and read its log.
           runbook_url: docs/lifecycle.md#watch-it
       - alert: TrilithGarbageBehind
         expr: max without (instance) (trilith_garbage_oldest_due_seconds) > 86400
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: Deleted content has been due for more than a day, and its space is not free. Run trilith status, which names the disks that garbage collection waits for.
+          summary: Garbage collection is more than a day behind, so the space of deleted objects is not freed. `trilith status` lists the disks that it is waiting for.
           runbook_url: docs/capacity.md#when-space-is-freed
       - alert: TrilithScrubBehind
         expr: max without (instance) (trilith_disk_scrub_late_seconds) > 172800
@@ -126,7 +126,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "A scheduled snapshot is {{ $value | humanizeDuration }} late. `trilith status` names its bucket. Check that a steward runs, and read its log."
+          summary: "A scheduled snapshot is {{ $value | humanizeDuration }} late. `trilith status` shows the bucket. Check that a steward is running, and read its log."
           runbook_url: docs/snapshots.md#take-snapshots-by-a-schedule
       - alert: TrilithNotificationsLate
         expr: >-
@@ -135,7 +135,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "An event has waited {{ $value | humanizeDuration }} for the target {{ $labels.target }}. `trilith target list` shows its last error."
+          summary: "An event has waited {{ $value | humanizeDuration }} for the target {{ $labels.target }}. `trilith target list` shows the target's last error."
           runbook_url: docs/notifications.md#a-target-is-down
       - alert: TrilithRewriteStuck
         expr: >-
@@ -145,14 +145,14 @@ groups:
         for: 30m
         labels: {severity: warning}
         annotations:
-          summary: Existing objects cannot be encrypted or get their new scheme. `trilith status` names the bucket and the reason.
+          summary: Existing objects cannot be rewritten with their bucket's new encryption or redundancy. `trilith status` shows the bucket and the reason.
           runbook_url: docs/operating.md#rewrites
       - alert: TrilithFeedBacklog
         expr: max without (instance) (trilith_feed_backlog_bytes / trilith_feed_cap_bytes) >= 0.5
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: Undelivered changes take half of the change feeds' cap. At the cap, a target misses changes or its bucket refuses them. Repair or remove the target that lags.
+          summary: Undelivered changes use at least half of the size limit of the change feeds. At the limit, a target misses changes or its bucket refuses writes. Fix or remove the lagging target.
           runbook_url: docs/events.md#retention-and-the-cap
       - alert: TrilithReplicationBehind
         expr: >-
@@ -163,7 +163,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: The target {{ $labels.target }} lacks versions of the bucket {{ $labels.bucket }}. `trilith replication list {{ $labels.bucket }}` says why.
+          summary: The target {{ $labels.target }} is missing object versions of the bucket {{ $labels.bucket }}. `trilith replication list {{ $labels.bucket }}` shows why.
           runbook_url: docs/replication.md#watch-it
       - alert: TrilithNoBackup
         expr: max without (instance) (trilith_backup_exists) == 0 and max without (instance) (trilith_objects) > 0
@@ -188,14 +188,14 @@ groups:
         for: 2h
         labels: {severity: warning}
         annotations:
-          summary: This restored cluster replicates nothing, makes no backups and frees no space. Run `trilith resume`, unless it is a practice.
+          summary: Replication, backups and garbage collection are paused in this restored cluster. Run `trilith resume`, unless this is a test restore.
           runbook_url: docs/restore.md#resume
       - alert: TrilithClockUnconfirmed
         expr: max without (instance) (abs(trilith_clock_unconfirmed_seconds)) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: Retention and expiry are {{ $value }} seconds late. Check the date with `trilith clock`, and confirm it.
+          summary: Object retention and expiry are {{ $value }} seconds behind the clock. Check the date with `trilith clock`, and confirm it with --confirm.
           runbook_url: docs/operating.md#the-clock
       - alert: TrilithQuotaNearlyFull
         expr: >-
@@ -213,7 +213,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The disk of {{ $labels.disk }} cannot be used ({{ $labels.state }}). Start the daemon, or replace the disk."
+          summary: "The disk of {{ $labels.disk }} cannot be used ({{ $labels.state }}). Start its chunk daemon, or replace the disk."
           runbook_url: docs/runbook.md#a-disk-is-lost
       - alert: TrilithDiskFull
         expr: min without (instance) (trilith_disk_free_bytes / trilith_disk_size_bytes) < 0.1
@@ -234,14 +234,14 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: The database of member {{ $labels.member }} nears its limit, at which writes are refused. Raise `limits.map_bytes`.
+          summary: The database of member {{ $labels.member }} is close to its size limit, at which writes are refused. Raise `limits.map_bytes`.
           runbook_url: docs/members.md#a-full-database
       - alert: TrilithMemberSpaceRunsOut
         expr: min without (instance) (predict_linear(trilith_member_free_bytes[6h], 4 * 86400)) < 2147483648
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: The disk of member {{ $labels.member }} will be full within four days, and writes will be refused. Free space on it, or move the member.
+          summary: The drive of member {{ $labels.member }} will be full within four days, and writes will then be refused. Free up space on the drive, or move the member.
           runbook_url: docs/disks.md#full-disks
       - alert: TrilithRepairStalls
         expr: >-
@@ -250,21 +250,21 @@ groups:
         for: 30m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} chunks lack replicas, and do not get fewer. Start the disks and the steward that `trilith status` names, or add a disk."
+          summary: "{{ $value }} chunks are under-replicated, and repair is making no progress. Start the disks and the steward that `trilith status` lists as down, or add a disk."
           runbook_url: docs/disks.md#lost-and-corrupt-replicas
       - alert: TrilithReplicasCrowded
         expr: max without (instance) (trilith_crowded_chunks + trilith_wrong_zone_disks) > 0
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: Chunks have or may get several replicas on one host or drive. `trilith status` names the disks whose zones are wrong.
+          summary: Several replicas of a chunk are, or may be, stored on the same host or drive. `trilith status` lists the disks whose zones are wrong.
           runbook_url: docs/runbook.md#replicas-share-a-host-or-a-drive
       - alert: TrilithCorruptReplicas
         expr: max without (instance) (trilith_disk_corrupt_replicas) > 0
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.disk }} has {{ $value }} corrupt replicas that are not restored. Check the disk, and replace it if it has errors."
+          summary: "{{ $labels.disk }} has {{ $value }} corrupt replicas that have not been repaired. Check the disk, and replace it if it has errors."
           runbook_url: docs/disks.md#lost-and-corrupt-replicas
       - alert: TrilithErrors
         expr: >-
@@ -273,7 +273,7 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $value | humanizePercentage }} of the requests fail. The dashboard shows their error codes, and the page what to do for each."
+          summary: "{{ $value | humanizePercentage }} of the requests fail. The dashboard shows their error codes, and the runbook explains what to do for each."
           runbook_url: docs/troubleshooting.md#common-problems
       - alert: TrilithSlow
         expr: >-
@@ -282,7 +282,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "One of a hundred reads waits {{ $value | humanizeDuration }} for its first byte. Look for a slow disk on the dashboard, and drain it."
+          summary: "The 99th percentile of the time to first byte of reads is {{ $value | humanizeDuration }}. Look for a slow disk on the dashboard, and drain it."
           runbook_url: docs/runbook.md#a-node-is-slow
       - alert: TrilithOverloaded
         expr: >-
@@ -291,18 +291,18 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: Requests are refused because there are too many. Add API processes, or raise the limit that the responses name.
+          summary: Requests are refused because the cluster is overloaded. Add API processes, or raise the limit that the error responses mention.
           runbook_url: docs/troubleshooting.md#common-problems
       - alert: TrilithOpenFiles
         expr: max without (instance) (trilith_process_open_fds / trilith_process_max_fds) > 0.8
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.process }} uses {{ $value | humanizePercentage }} of its file descriptors. Raise the limit of open files, and restart it."
+          summary: "{{ $labels.process }} uses {{ $value | humanizePercentage }} of its file descriptors. Raise the open files limit, and restart the process."
           runbook_url: docs/monitoring.md#alert-rules
       - alert: TrilithCertificateExpires
         expr: min without (instance) (trilith_certificate_expiry_timestamp_seconds) - time() < 14 * 86400
         labels: {severity: warning}
         annotations:
-          summary: "The certificate {{ $labels.certificate }} expires in {{ $value | humanizeDuration }}. Renew it; processes read the new one by themselves."
+          summary: "The certificate {{ $labels.certificate }} expires in {{ $value | humanizeDuration }}. Renew it; the processes load the new certificate automatically."
           runbook_url: docs/network.md#certificates
