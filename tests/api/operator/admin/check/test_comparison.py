@@ -484,7 +484,7 @@ def test_each_difference_is_printed_in_a_line(capsys: pytest.CaptureFixture[str]
         "3 objects and uploads are affected",
     ]
     assert err.splitlines() == [
-        "chunk-4 did not respond: what it has is unknown",
+        "chunk-4 did not respond: its replicas could not be checked",
         "not compared: orphaned replicas on chunk-4: gone",
         "not examined: 3 more chunks with too few replicas; --repair repairs them too",
     ]
