@@ -1,1 +1,2 @@
-"""The APIs of the object port: S3, REST, IAM and STS, and the protocol that edges use. They call `api.core`."""
+"""The APIs of the object port: S3, REST, IAM and STS, and the protocol between edges and their origin. All of them are
+built on `api.core`."""

@@ -1,1 +1,1 @@
-"""The S3 dialect: from a request to its operation, its handler and the response."""
+"""The S3 API: maps each request to an operation, runs its handler and builds the response."""

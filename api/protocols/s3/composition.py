@@ -1,4 +1,4 @@
-"""Composes the S3 dialect over the operations of an API process."""
+"""Builds the S3 API of an API process by wiring its handlers to the core operations."""
 
 import time
 from collections.abc import Callable, Mapping
@@ -58,7 +58,7 @@ _HOST_ID_CONTEXT = "trilith 2026 s3 host id v1"
 
 @dataclass(frozen=True, slots=True)
 class S3:
-    """The dialect and the service that must run for it."""
+    """The S3 request handler, and the background service that it needs for long-running responses."""
 
     dialect: S3Dialect
     long_responses: LongResponses
@@ -73,7 +73,8 @@ def compose_s3(
     notifications: Notifications,
     now: Callable[[], float] = time.time,
 ) -> S3:
-    """The dialect of the API process `name`. `now` is the wall clock, which signatures and form policies refer to."""
+    """Build the S3 API for the API process `name`. `now` is the wall clock, which is used to validate signatures and
+    form policies."""
     host_id = blake3(f"{config.cluster_id}/{name}".encode(), derive_key_context=_HOST_ID_CONTEXT).hexdigest()
     long_responses = LongResponses(host_id)
     parts = s3_components(config, host_id, operations, keyring, access, notifications, long_responses, now)
@@ -90,7 +91,8 @@ def s3_components(
     long_responses: LongResponses,
     now: Callable[[], float] = time.time,
 ) -> Components:
-    """The components of the dialect. `long_responses` must be running."""
+    """Build the handlers and services that `S3Dialect` uses. `long_responses` must be running before requests
+    arrive."""
     buckets, section, authorizer, acls = operations.buckets, config.s3, access.authorizer, Acls(access)
     new_objects = NewObjects(acls, section.like_minio)
     regions = Regions(section.region)
@@ -159,7 +161,8 @@ def object_handlers(
     long_responses: LongResponses,
     domains: tuple[str, ...],
 ) -> Mapping[str, Handler]:
-    """The handlers for objects and uploads by operation. `domains` are those of virtual-hosted-style requests."""
+    """Return the handlers for objects and multipart uploads by operation name. `domains` are the base domains for
+    virtual-hosted-style requests."""
     acls, authorizer = new_objects.acls, new_objects.acls.access.authorizer
     lifecycles, large_puts = operations.lifecycles, LargePuts(operations, limits)
     objects = ObjectHandlers(operations.objects, authorizer, new_objects, limits, lifecycles, large_puts)

@@ -1,8 +1,8 @@
-"""The calls of S3 Control on the tags of a bucket: ListTagsForResource, TagResource and UntagResource.
+"""The S3 Control operations for bucket tags: ListTagsForResource, TagResource and UntagResource.
 
-S3 Control is an API of its own with the signatures of S3. Its requests have the header `x-amz-account-id`, so a bucket
-may still have the name that their paths begin with. SDKs also put the account in front of the host name, which is
-ignored. The tags are those of GetBucketTagging. Source: S3 API reference, 'Amazon S3 Control'.
+S3 Control is a separate API that uses S3's signatures. Its requests are recognized by the header `x-amz-account-id`, so
+a bucket may still be named like the first segment of their paths. SDKs also prefix the host name with the account,
+which is ignored. The operations use the same tags as GetBucketTagging. Source: S3 API reference, 'Amazon S3 Control'.
 """
 
 from collections.abc import Callable, Mapping
@@ -40,7 +40,7 @@ _OPERATIONS = {"GET": "ListTagsForResource", "POST": "TagResource", "DELETE": "U
 
 
 def is_control_call(request: Request) -> bool:
-    """Whether a request is meant for S3 Control."""
+    """Return whether a request is addressed to the S3 Control API."""
     return _ACCOUNT in request.headers and request.path.startswith(_PATH)
 
 
@@ -54,7 +54,7 @@ class ControlApi:
     now: Callable[[], float]
 
     async def handle(self, request: Request) -> Response:
-        """The response to a request, also for an error."""
+        """Handle an S3 Control request. Errors are returned as responses, not raised."""
         try:
             opened = await self._open(request)
             match request.method:
@@ -72,11 +72,11 @@ class ControlApi:
         sender = await self.authentication.authenticate_control(request)
         name = _OPERATIONS.get(request.method)
         if name is None or not request.path.startswith(_TAGS_PATH):
-            raise not_implemented("an operation of S3 Control other than those on the tags of a bucket")
+            raise not_implemented("an S3 Control operation other than listing, adding or removing bucket tags")
         request.notes.operation = name
         arn = unquote(request.path.removeprefix(_TAGS_PATH))
         if not arn.startswith(_BUCKET_ARN):
-            raise Refused("InvalidURI", f"{arn[:200]!r} is not the ARN of a bucket, which is {_BUCKET_ARN}NAME")
+            raise Refused("InvalidURI", f"{arn[:200]!r} is not a bucket ARN; use the form {_BUCKET_ARN}NAME")
         call = Call(
             sender.principal, request.deadline, request.request_id, invocation_id(request.headers), notes=request.notes
         )
@@ -85,7 +85,8 @@ class ControlApi:
         return S3Request(request, operation, bucket, "", {}, call, sender.payload, context)
 
     async def _authorize(self, request: S3Request, added: Mapping[str, str], removed: tuple[str, ...]) -> None:
-        """The account in the request must be that of the caller or of the bucket. Raises Refused."""
+        """Check that the caller may perform the tagging operation, and that `x-amz-account-id` is the account of the
+        caller or of the bucket's owner. Raises Refused otherwise."""
         await require_tagging(self.authorizer, f"s3:{request.operation.name}", request, added, removed)
         account = request.headers[_ACCOUNT]
         if account != request.call.principal.caller.account_id:
@@ -103,29 +104,31 @@ class ControlApi:
             return check_tags({**kept, **added}, BUCKET_TAGS_MAX) or None
 
         await self._authorize(request, added, removed)
-        # After this code Terraform uses PutBucketTagging, as in the regions of AWS that lack these calls.
+        # On MethodNotAllowed, Terraform falls back to PutBucketTagging, as it does in AWS regions that lack these
+        # operations.
         with refused_as("LevelTooLow", "MethodNotAllowed"):
             await TAGS.update(self.buckets, request.bucket, changed, request.call, (dict(added), removed))
         return no_content()
 
 
 async def _added(request: S3Request) -> dict[str, str]:
-    """The tags in the body of TagResource."""
+    """Read the tags to add from the body of a TagResource request."""
     document = await read_document(request, "TagResourceRequest")
     xml.check_children(document, "Tags")
     return parse_tags(xml.required_child(document, "Tags"), most=BUCKET_TAGS_MAX)
 
 
 def _removed(query: bytes) -> tuple[str, ...]:
-    """The keys in the query of UntagResource, which repeats its parameter for each key."""
+    """Return the tag keys to remove from the query of an UntagResource request, which repeats `tagKeys` for each
+    key."""
     keys = tuple(value for item in query.split(b"&") for name, value in parse_query(item).items() if name == "tagKeys")
     if len(keys) > BUCKET_TAGS_MAX:
-        raise invalid_argument("tagKeys", keys[-1], f"At most {BUCKET_TAGS_MAX} keys are allowed, not {len(keys)}")
+        raise invalid_argument("tagKeys", keys[-1], f"At most {BUCKET_TAGS_MAX} tag keys are allowed, not {len(keys)}")
     return keys
 
 
 def _error_response(error: TrilithError, request_id: str) -> Response:
-    """An error with the codes of S3, in the envelope of S3 Control."""
+    """Return an error response in the XML format of S3 Control, which uses S3's error codes."""
     code = s3_code(error)
     message = xml.readable(s3_message(error))
     described = xml.group("Error", xml.element("Code", code), xml.element("Message", message))

@@ -1,11 +1,11 @@
 """Applies the CORS rules of a bucket: responds to preflight requests, and adds CORS headers to other responses.
 
-The first rule that matches the origin, the method and every announced header of a request applies. Without such a rule
-nothing is allowed. Only an origin that a rule spells out may send credentials. Unlike in S3, a pattern never allows
-them, because `https://*` or `https://*.com` matches every site.
+The first rule that matches the origin, the method and every requested header applies. If no rule matches, nothing is
+allowed. Only an origin that a rule lists literally may send credentials. Unlike in S3, a wildcard pattern never allows
+credentials, because `https://*` or `https://*.com` matches every site.
 
-Preflight requests are anonymous, so they must not disclose which buckets exist: a missing bucket looks like one without
-rules. Source: S3, 'Using cross-origin resource sharing' and 'OPTIONS object'; Fetch, 'CORS protocol'.
+Preflight requests are anonymous, so they must not disclose which buckets exist: a missing bucket is treated like a
+bucket without rules. Source: S3, 'Using cross-origin resource sharing' and 'OPTIONS object'; Fetch, 'CORS protocol'.
 """
 
 from collections.abc import Iterable, Sequence
@@ -23,7 +23,7 @@ from cluster.config import S3Config
 from cluster.errors import Refused, suppress_refused
 
 REQUESTED_HEADERS_MAX = 100
-"""In one preflight; a request cannot have more headers."""
+"""The maximum number of header names in a preflight request. An actual request cannot have more headers than this."""
 
 VARY = ("vary", "Origin, Access-Control-Request-Headers, Access-Control-Request-Method")
 
@@ -38,13 +38,18 @@ _NOT_ALLOWED = (
 
 @dataclass(frozen=True, slots=True)
 class CorsHandlers:
-    """Applies the stored rules to requests that have an Origin. `default` applies where there are none."""
+    """Applies a bucket's CORS rules to requests that have an Origin header. `default` has the rules for buckets without
+    their own."""
 
     buckets: Buckets
     default: CorsRules = ()
 
     async def preflight(self, request: Request, bucket: str, call: Call) -> Response:
-        """The response to an OPTIONS request; `bucket` can be ''. Raises Refused (BadRequest, AccessForbidden)."""
+        """Respond to a CORS preflight (OPTIONS) request. `bucket` may be ''.
+
+        Raises Refused: BadRequest if the origin or the method is missing or invalid, AccessForbidden if no rule allows
+        the request.
+        """
         origin, method = request.headers.get("origin"), request.headers.get(_METHOD)
         if not origin:
             raise Refused("BadRequest", "Insufficient information. Origin request header needed.")
@@ -62,12 +67,15 @@ class CorsHandlers:
         return empty_response(*headers)
 
     async def headers(self, request: Request, bucket: str, call: Call) -> tuple[tuple[str, str], ...]:
-        """The headers to add to the response to a request with an Origin. If the bucket has rules, they include Vary
-        for caches, even if no rule allows this origin."""
+        """Return the CORS headers for the response to a request that has an Origin header.
+
+        If the bucket has rules, the result includes Vary for the sake of caches, even if no rule allows this origin.
+        """
         rules = await self._rules(bucket, call)
         if not rules:
             return ()
-        method = request.headers.get(_METHOD, request.method)  # as in S3; browsers do not send it here
+        # S3 honours this header outside preflights too; browsers do not send it.
+        method = request.headers.get(_METHOD, request.method)
         return cors_headers(rules, CorsRequest(request.headers["origin"], method)) or (VARY,)
 
     async def _rules(self, bucket: str, call: Call) -> CorsRules:
@@ -79,7 +87,11 @@ class CorsHandlers:
 
 
 def default_rules(section: S3Config) -> CorsRules:
-    """The rules for buckets that have none. With credentials, a browser takes no star for the exposed headers."""
+    """Return the CORS rules for buckets that have none of their own.
+
+    The common exposed headers are listed by name, because browsers do not treat `*` as a wildcard in requests with
+    credentials.
+    """
     origins = section.cors_origins or (("*",) if section.like_minio else ())
     return (CorsRule(tuple(METHODS), origins, ("*",), (*USUALLY_EXPOSED, "*")),) if origins else ()
 
@@ -88,7 +100,8 @@ def default_rules(section: S3Config) -> CorsRules:
 
 
 class CorsRequest(msgspec.Struct, frozen=True):
-    """What a browser requests: the origin of the page, the method, and in a preflight the headers to be sent."""
+    """The parts of a request that CORS rules match: the page's origin, the method and, in a preflight, the names of the
+    headers to be sent."""
 
     origin: str
     method: str
@@ -96,17 +109,17 @@ class CorsRequest(msgspec.Struct, frozen=True):
 
 
 def requested_headers(value: str | None) -> tuple[str, ...]:
-    """The distinct names in Access-Control-Request-Headers, in lower case."""
+    """Return the distinct names in Access-Control-Request-Headers, in lower case."""
     names = (name.strip().lower() for name in (value or "").split(","))
     return tuple(dict.fromkeys(name for name in names if name))
 
 
 def cors_headers(rules: Iterable[CorsRule], request: CorsRequest) -> tuple[tuple[str, str], ...] | None:
-    """The response headers of the first rule that allows the request, None if no rule does."""
+    """Return the response headers of the first rule that allows the request, or None if no rule does."""
     if not request.origin.isascii() or len(request.headers) > REQUESTED_HEADERS_MAX:
         return None
     if any(HEADER_NAME.fullmatch(name) is None for name in request.headers):
-        return None  # invalid as a header name, which the response would repeat
+        return None  # the response would echo the invalid header name
     for rule in rules:
         if request.method not in rule.methods:
             continue
@@ -117,7 +130,7 @@ def cors_headers(rules: Iterable[CorsRule], request: CorsRequest) -> tuple[tuple
 
 
 def matches(pattern: str, text: str) -> bool:
-    """Whether a text matches a pattern, in which one `*` stands for any number of characters."""
+    """Return whether `text` matches `pattern`, in which one `*` stands for any number of characters."""
     before, star, after = pattern.partition("*")
     if not star:
         return pattern == text
@@ -143,7 +156,7 @@ def _headers(rule: CorsRule, request: CorsRequest, pattern: str) -> tuple[tuple[
         found.append(("access-control-expose-headers", exposed))
     if rule.max_age_s is not None:
         found.append(("access-control-max-age", str(rule.max_age_s)))
-    # Any page can have the origin `null`, in a sandboxed frame.
+    # Never allow credentials for the origin `null`, because any page can get that origin by using a sandboxed frame.
     if not any_origin and request.origin in rule.origins and request.origin != "null" and "*" not in request.origin:
         found.append(("access-control-allow-credentials", "true"))
     return (*found, VARY)

@@ -1,8 +1,8 @@
-"""The entry point of the S3 dialect: dispatches requests to their handlers and writes errors as XML.
+"""The entry point of the S3 API: dispatches requests to their handlers and converts errors to XML responses.
 
-A request is checked in this order: its signature, before any name in it; that the bucket exists; the permission of
-the caller; the bucket owner that the client expects; unsupported features, which are refused, never ignored. Then its
-handler runs.
+Before its handler runs, a request is checked in this order: the signature (before any bucket name or key is validated),
+the bucket's existence, the caller's permission, the expected bucket owner, and unsupported features. Unsupported
+features are refused, never ignored.
 """
 
 import re
@@ -53,11 +53,15 @@ from metaraft.protocol.envelope import ObjectName
 from metaraft.protocol.model import Which
 
 _WITHOUT_ORIGIN = (("vary", "Origin"),)
-"""Otherwise a cache would serve a response without CORS headers to a page that needs them (Fetch, 'CORS protocol and
-HTTP caches'). It is sent whether or not the bucket has rules, which saves reading them."""
+"""The Vary header for responses to requests without an Origin.
+
+Without it, a cache would serve a response that lacks CORS headers to a page that needs them (Fetch, 'CORS protocol and
+HTTP caches'). It is sent whether or not the bucket has CORS rules, which saves reading the rules.
+"""
 
 _FORMER_BUCKET = re.compile(r"[A-Za-z0-9._-]{3,255}")
-"""The names that buckets of Amazon S3 could get until 2018. It answers NoSuchBucket for them."""
+"""Matches the bucket names that Amazon S3 allowed until 2018. For these, S3 returns NoSuchBucket instead of
+InvalidBucketName."""
 
 _DECIDED_BY_BODY = {
     "PutObjectTagging": ("s3:PutObjectTagging", "s3:PutObjectVersionTagging"),
@@ -66,12 +70,13 @@ _DECIDED_BY_BODY = {
     "PutBucketInventoryConfiguration": ("s3:PutInventoryConfiguration",),
     "RenameObject": ("s3:DeleteObject",),
 }
-"""Operations that their handlers authorize by the body or the source, with actions they may need."""
+"""The operations whose handlers do the authorization, because it depends on the request body or the source object. Each
+maps to the actions that it may need."""
 
 
 @dataclass(frozen=True, slots=True)
 class Components:
-    """The components of the dialect. `handlers` and `extensions` are by operation."""
+    """The services and settings that `S3Dialect` uses. `handlers` and `extensions` are keyed by operation name."""
 
     authentication: SignatureAuthentication
     authorizer: Authorizer
@@ -97,7 +102,7 @@ class S3Dialect:
         self._control = ControlApi(parts.authentication, parts.authorizer, parts.buckets, parts.now)
 
     def handle(self, request: Request) -> Awaitable[Response]:
-        """The response to a request, also for an error."""
+        """Handle an S3 or S3 Control request. Errors are returned as responses, not raised."""
         return self._respond_to_control(request) if is_control_call(request) else self.respond(request)
 
     async def _respond_to_control(self, request: Request) -> Response:
@@ -106,8 +111,12 @@ class S3Dialect:
     async def respond(
         self, request: Request, *, shows_missing: bool = False, sender: Authenticated | None = None
     ) -> Response:
-        """The response to an operation of S3. With `shows_missing` or `like_minio`, a caller who may read a key
-        learns that it is missing even without the right to list. A `sender` takes the place of a signature."""
+        """Handle an S3 request, and return the response with CORS headers and request ids.
+
+        With `shows_missing` or `like_minio`, a caller who may read a missing key gets NoSuchKey even without the
+        permission to list the bucket. If `sender` is given, the request is already authenticated and needs no
+        signature.
+        """
         try:
             response = await self._dispatch(request, sender, shows_missing=shows_missing)
         except TrilithError as error:
@@ -122,7 +131,7 @@ class S3Dialect:
         return self._with_ids(response, request.request_id)
 
     def error(self, error: TrilithError, request_id: str, method: str, path: bytes) -> Response:
-        """The response to a request that failed before it reached the dialect."""
+        """Return the S3 error response for a request that failed before it was dispatched."""
         return self._with_ids(self._error_response(error, request_id, method, path), request_id)
 
     def _error_response(self, error: TrilithError, request_id: str, method: str, path: bytes) -> Response:
@@ -130,7 +139,11 @@ class S3Dialect:
         return error_response(error, request_id, self._components.host_id, resource, head=method == "HEAD")
 
     def _for_missing_bucket(self, error: TrilithError, request: Request) -> TrilithError:
-        """The error for a name that no bucket can have. MinIO also hides from anonymous callers which buckets exist."""
+        """Return the error to report in place of NoSuchBucket.
+
+        A name that no bucket can have gets InvalidBucketName. In MinIO mode, anonymous callers get AccessDenied, which
+        hides which buckets exist. Otherwise the error is returned unchanged.
+        """
         name, like_minio = (self._address(request).bucket or b"").decode(errors="replace"), self._components.like_minio
         if not (may_exist(name) or name.endswith(SUFFIX) or (not like_minio and _FORMER_BUCKET.fullmatch(name))):
             return Refused("InvalidBucketName", "The specified bucket is not valid.", detail={"bucket": name[:255]})
@@ -140,7 +153,8 @@ class S3Dialect:
         return error
 
     def _note_attempt(self, request: Request) -> None:
-        """Note action and resource of a request that failed before any decision, as far as they can be parsed."""
+        """Record for the logs the action and resource of a request that failed before authorization, as far as they can
+        be parsed."""
         if request.notes.resource:
             return
         with suppress(Refused):
@@ -154,7 +168,10 @@ class S3Dialect:
     async def _dispatch(  # noqa: PLR0912, PLR0915 - the hot path
         self, request: Request, sender: Authenticated | None = None, *, shows_missing: bool = False
     ) -> Response:
-        """`sender` is given for a PUT inside a batch, and for a link."""
+        """Authenticate, route and authorize a request, then run its handler.
+
+        `sender` is given if the request is already authenticated: for a PUT inside a batch, and for a share link.
+        """
         address = self._address(request)
         target, bucket = _target(address), _bucket_name(address.bucket or b"")
         if request.method == "OPTIONS":
@@ -215,7 +232,8 @@ class S3Dialect:
                 await self._components.authorizer.hide_missing(error, bucket, key, call, context)
             raise
         if not call.authority.confirmed:
-            await self._components.buckets.disks(call)  # any read: it shows whether the rules were in force
+            # Any metadata read confirms that the cached access rules were current.
+            await self._components.buckets.disks(call)
         return response
 
     async def _extended(self, request: S3Request) -> Response:
@@ -251,14 +269,14 @@ class S3Dialect:
         action = action_of(operation.name, version="versionId" in query)
         version, upload = (_version_of(query), maybe_upload_id(query.get("uploadId", ""))) if query else (None, None)
         await authorizer.require(action, bucket, key, call, context, version, upload=upload)
-        if operation.name == "GetObjectAttributes":  # needs both actions
+        if operation.name == "GetObjectAttributes":  # also needs the permission for GetObject
             reading = action_of("GetObject", version="versionId" in query)
             await authorizer.require(reading, bucket, key, call, context, version)
         elif operation.method not in ("GET", "HEAD") and needs_read(action, headers):
             await authorizer.require_read(ObjectName(bucket, key, version), call, context)
 
     async def _with_region(self, error: Refused, bucket: str, call: Call) -> Refused:
-        """The error for a HeadBucket with the bucket's region, which SDKs look up without credentials."""
+        """Add the bucket's region to a HeadBucket error, because SDKs look up the region without credentials."""
         try:
             found = await self._components.buckets.for_writing(bucket, call)
         except Refused:
@@ -273,7 +291,7 @@ class S3Dialect:
         call = Call(ANONYMOUS, request.deadline, request.request_id)
         try:
             added = await self._components.cors.headers(request, _bucket_name(bucket), call)
-        except TrilithError:  # the response is still valid; without the headers a browser does not show it
+        except TrilithError:  # the response is still valid, though a browser blocks it without CORS headers
             request.notes.cache_tags = ()
             return response
         return response.with_headers(added)
@@ -287,7 +305,7 @@ def _bucket_name(raw: bytes) -> str:
     try:
         return raw.decode()
     except UnicodeDecodeError:
-        raise Refused("InvalidBucketName", "the bucket name is not UTF-8") from None
+        raise Refused("InvalidBucketName", "the bucket name is not valid UTF-8") from None
 
 
 def _target(address: Address) -> Target:
@@ -303,9 +321,11 @@ def _operation(target: Target, request: Request, query: Mapping[str, str]) -> Op
         raise not_implemented(f"an operation on the subresource {unknown[:80]!r}")
     if found is None:
         allowed = ", ".join(methods(target))
-        message = f"{request.method} with these parameters is not an operation on a {target}; allowed: {allowed}"
+        message = (
+            f"{request.method} with these parameters is not a valid {target} operation; allowed methods: {allowed}"
+        )
         raise Refused("MethodNotAllowed", message, detail={"allow": allowed})
-    if found.name == "PostObject":  # forms were handled before
+    if found.name == "PostObject":  # valid form uploads were already dispatched by their content type
         condition = "Bucket POST must be of the enclosure-type multipart/form-data"
         message = f"At least one of the pre-conditions you specified did not hold: {condition}"
         raise Refused("PreconditionFailed", message, detail={"condition": condition})
@@ -313,18 +333,24 @@ def _operation(target: Target, request: Request, query: Mapping[str, str]) -> Op
 
 
 def _without_hoisted(query: Mapping[str, str], headers: Mapping[str, str]) -> dict[str, str]:
-    """The parameters without the conditions that are also among the headers, where they have their effect."""
+    """Return the query without the conditional parameters (such as `if-match`) that have already been copied to the
+    headers."""
     hoisted = headers.keys() & CONDITION_HEADERS
     return {name: value for name, value in query.items() if name.lower() not in hoisted}
 
 
 def _names_revision(operation: Operation, request: Request) -> bool:
-    """Whether `REVISION` counts. It must not lead a presigned URL or a cached response to another version."""
+    """Return whether the `REVISION` header is honoured for this request.
+
+    It is honoured only in a HeadObject with an Authorization header, so that it cannot redirect a presigned URL or a
+    cached response to another version.
+    """
     return operation.name == "HeadObject" and "authorization" in request.headers
 
 
 def _version_of(query: Mapping[str, str]) -> Which | None:
-    """The version that a request names. An invalid id is refused by the handler."""
+    """Return the version that `versionId` selects, or None if it is absent or invalid. The handler refuses an invalid
+    id later."""
     try:
         return parse_version(query["versionId"]) if "versionId" in query else None
     except Refused:

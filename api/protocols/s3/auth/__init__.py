@@ -1,1 +1,1 @@
-"""Signatures V4 and V2, presigned URLs, POST policies, signed bodies."""
+"""Authentication of S3 requests: Signature Versions 4 and 2, presigned URLs, POST policies and signed bodies."""

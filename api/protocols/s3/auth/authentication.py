@@ -26,10 +26,10 @@ from cluster.errors import Refused
 
 
 class Keys(Protocol):
-    """Finds access keys: `api.core.access.keyring.Keyring`."""
+    """The interface for looking up access keys. `api.core.access.keyring.Keyring` implements it."""
 
     async def find(self, access_key: str, *, deadline: float, trace_id: str = "") -> KnownKey | None:
-        """The key, or None."""
+        """Return the access key with its secret and principal, or None if it does not exist."""
 
     async def match(
         self,
@@ -41,14 +41,14 @@ class Keys(Protocol):
         service: str = "s3",
         region: str = "",
     ) -> KnownKey | None:
-        """The key if `matches` returns True for its secret."""
+        """Return the access key if `matches` returns True for its secret, otherwise None."""
 
     async def open_session(self, access_key: str, token: str, *, deadline: float, trace_id: str = "") -> KnownKey:
-        """Temporary credentials."""
+        """Validate the session token of temporary credentials, and return their secret and principal."""
 
 
 class SignedPayload:
-    """A signed body as `api.protocols.s3.protocol.request.Payload`."""
+    """Adapts a signed request body to the `api.protocols.s3.protocol.request.Payload` interface."""
 
     def __init__(self, body: Body) -> None:
         self.size = body.length
@@ -57,14 +57,17 @@ class SignedPayload:
         self._body = body
 
     def body(self, *, digested: bool = False) -> RequestBody:
-        """The bytes, which can be read once. `digested`: the caller checks their SHA-256 itself, as the writer of
-        objects does, which hashes them anyway and compares before it commits."""
+        """Return the body stream, which can be read only once.
+
+        With `digested`, the stream does not verify the SHA-256, and the caller must do so. The object writer uses this
+        because it hashes the bytes anyway, and compares the hash before it commits.
+        """
         if digested:
             self._body.skip_hash()
         return self._body
 
     def trailers(self) -> Mapping[str, str]:
-        """The trailers; empty until the whole body was read."""
+        """Return the trailing headers. They are empty until the entire body has been read."""
         return self._body.trailers
 
 
@@ -78,7 +81,11 @@ class SignatureAuthentication:
         self._now = now
 
     async def authenticate(self, request: Request, bucket: str | None) -> Authenticated:
-        """The sender and the body. `bucket` is the one in the Host header. Raises Refused, Unavailable, Corrupt."""
+        """Verify the request's signature, and return the authenticated principal together with the request body.
+
+        `bucket` is the bucket in the Host header of a virtual-hosted-style request. Raises Refused if the signature or
+        the access key is invalid, and Unavailable or Corrupt if the key cannot be read.
+        """
         try:
             claim = parse(request, v2=self._v2, like_minio=self._like_minio)
         except Refused:
@@ -90,21 +97,31 @@ class SignatureAuthentication:
         return await self._verify(claim, request, bucket)
 
     async def _with_plain_query(self, request: Request, bucket: str | None) -> Authenticated:
-        """MinIO ignores an application's own parameters, which may repeat. Version 4 signs them, and 2 does not."""
+        """Authenticate a request after removing application-specific parameters from its query.
+
+        MinIO ignores such parameters, and allows them to be repeated. Signature Version 4 covers them, but Version 2
+        does not.
+        """
         plain = replace(request, query=plain_query(request.query))
         claim = parse(plain, v2=self._v2, like_minio=True)
         return await self._verify(claim, plain, bucket, None if isinstance(claim, ClaimV2) else request)
 
     async def authenticate_control(self, request: Request) -> Authenticated:
-        """As `authenticate`, for S3 Control: only Version 4 counts, and the query may repeat a parameter if the
-        signature is in the header. The signature still covers the query."""
+        """Authenticate an S3 Control request.
+
+        Unlike `authenticate`, this accepts only Signature Version 4, and allows repeated query parameters if the
+        signature is in the Authorization header. The signature still covers the query.
+        """
         signed = replace(request, query=b"") if "authorization" in request.headers else request
         return await self._verify(parse(signed, like_minio=self._like_minio), request, None)
 
     async def _verify(
         self, claim: Claim | None, request: Request, bucket: str | None, sent: Request | None = None
     ) -> Authenticated:
-        """`sent` is the request that was signed, if `request` has a shorter query."""
+        """Verify the parsed signature `claim` and open the request body. Without a claim, the request is anonymous.
+
+        If parameters were removed from the query of `request`, `sent` is the original request, which the client signed.
+        """
         if claim is None:
             if (ticket := current_ticket.get()) is not None:
                 await ticket.enter(request)
@@ -126,12 +143,14 @@ class SignatureAuthentication:
 async def match_key[T](
     keys: Keys, claim: Claim | PostClaim, check: Callable[[str], T], request: Request
 ) -> tuple[KnownKey, T]:
-    """The key of a claim, and the result of `check` for its secret. `check` may run more than once. Notes the
-    access key for the logs if it exists: an unknown one may be a secret in the wrong place. A request that passes
-    then waits for its place.
+    """Look up the access key of a parsed signature, and return the key together with the result of `check(secret)`.
 
-    Raises what `check` raises for the current secret; Refused (InvalidAccessKeyId, InvalidToken, ExpiredToken,
-    InvalidCredentials), Unavailable, Corrupt.
+    `check` may run more than once. The access key is recorded for the logs only if it exists, because an unknown key
+    may be a secret that was entered in the wrong field. After a successful check, the request waits for a request slot
+    (admission control).
+
+    Raises the error that `check` raises for the current secret; Refused (InvalidAccessKeyId, InvalidToken,
+    ExpiredToken, InvalidCredentials) for bad credentials; Unavailable or Corrupt if the key cannot be read.
     """
     access_key, ticket = claim.access_key, current_ticket.get()
     if claim.token:

@@ -25,18 +25,18 @@ from cluster.errors import Refused
 from cluster.limits import KIB
 
 LINE_BYTES_MAX = 4 * KIB
-"""Of the header of a chunk; a typical one has about 90 bytes."""
+"""The maximum length of a chunk's header line. A typical header has about 90 bytes."""
 
 TRAILER_BYTES_MAX = 16 * KIB
 TRAILERS_MAX = 16
 
 SMALL_CHUNKS_MAX = 1024
 CHUNK_BYTES_MEAN_MIN = KIB
-"""Required mean size of the chunks after the first SMALL_CHUNKS_MAX. S3 requires 8 KiB of each but the last, but some
-clients send less."""
+"""The minimum average chunk size, which applies after the first SMALL_CHUNKS_MAX chunks. S3 requires 8 KiB for every
+chunk but the last, but some clients send smaller chunks."""
 
 PADDING_BYTES_MAX = 16
-"""Of line ends after the body: some clients send one too many."""
+"""The maximum number of CR and LF bytes after the end of the body. Some clients send an extra line ending."""
 
 TRAILER_SIGNATURE = "x-amz-trailer-signature"
 
@@ -64,7 +64,7 @@ class ChunkedDecoder:
     """
 
     def __init__(self, form: Chunked, size: int, announced: Sequence[str], key: ChunkKey | None) -> None:
-        assert form.signed == (key is not None), "signed chunks need a key, others have none"
+        assert form.signed == (key is not None), "a signing key must be given if and only if the chunks are signed"
         self.trailers: dict[str, str] = {}
         self._form = form
         self._size = size
@@ -83,7 +83,10 @@ class ChunkedDecoder:
         self._padding = 0
 
     def feed(self, data: bytes) -> list[bytes]:
-        """The payload in the next bytes of the body, in at most one piece: each piece costs its reader time."""
+        """Decode the next bytes of the body, and return the payload that they contain.
+
+        The result has at most one piece, because every piece adds overhead for the reader.
+        """
         pieces: list[memoryview] = []
         view, position, stop = memoryview(data), 0, len(data)
         while position < stop:
@@ -115,7 +118,7 @@ class ChunkedDecoder:
         return [b"".join(pieces)] if pieces else []
 
     def end(self) -> None:
-        """Verify the whole after the last byte."""
+        """Check that the body is complete and its trailers are valid. Call this after feeding the last byte."""
         if self._state is _State.TRAILER and not self._line:
             self._finish()
         if self._state is not _State.DONE:
@@ -125,7 +128,7 @@ class ChunkedDecoder:
 
     def _begin(self, size: int, provided: bytes | None) -> None:
         if (provided is not None) != self._form.signed:
-            raise _incomplete("the header of a chunk is invalid")
+            raise _incomplete("an aws-chunked chunk header is invalid")
         self._signature = "" if provided is None else provided.decode()
         if size > self._size - self._received or (not size and self._received < self._size):
             raise Refused(
@@ -143,7 +146,7 @@ class ChunkedDecoder:
         if self._chunks - SMALL_CHUNKS_MAX > self._received // CHUNK_BYTES_MEAN_MIN:
             raise Refused(
                 "InvalidChunkSizeError",
-                f"{self._chunks} chunks have {self._received} bytes together; "
+                f"The first {self._chunks} chunks total only {self._received} bytes; "
                 "only the last chunk is allowed to have a size less than 8192 bytes",
                 limit={"chunk_bytes_mean_min": CHUNK_BYTES_MEAN_MIN},
             )
@@ -158,14 +161,14 @@ class ChunkedDecoder:
     # ---- lines
 
     def _read_line(self, data: bytes, position: int) -> int:
-        """Take bytes up to the next line feed; the position after them."""
+        """Consume bytes up to and including the next line feed, and return the position after them."""
         found = data.find(b"\n", position)
         stop = len(data) if found < 0 else found + 1
         self._line += data[position:stop]
         if self._state is _State.TRAILER:
             self._trailer_bytes += stop - position
             if self._trailer_bytes > TRAILER_BYTES_MAX:
-                raise _malformed_trailer(f"the trailers are over {TRAILER_BYTES_MAX} bytes")
+                raise _malformed_trailer(f"the trailers are larger than {TRAILER_BYTES_MAX} bytes")
         elif len(self._line) > (2 if self._state is _State.DATA_END else LINE_BYTES_MAX):
             raise _incomplete("a line is too long, or a chunk is longer than its header states")
         if found >= 0:
@@ -176,13 +179,13 @@ class ChunkedDecoder:
         if not self._line.endswith(b"\r\n"):
             if self._state is _State.TRAILER:
                 return  # some clients send a line feed before the CRLF
-            raise _incomplete("a line does not end in CRLF")
+            raise _incomplete("a line of the aws-chunked framing does not end in CRLF")
         line = bytes(self._line[:-2])
         self._line.clear()
         match self._state:
             case _State.HEADER:
                 if (header := _HEADER.fullmatch(line)) is None:
-                    raise _incomplete("the header of a chunk is invalid")
+                    raise _incomplete("an aws-chunked chunk header is invalid")
                 self._begin(int(header[1], 16), header[2])
             case _State.DATA_END:
                 self._state = _State.HEADER
@@ -196,20 +199,22 @@ class ChunkedDecoder:
         raw_name, colon, raw_value = line.partition(b":")
         raw_name, raw_value = raw_name.strip(b" \t"), raw_value.strip(b" \t")
         if not colon or not _NAME.fullmatch(raw_name) or not _VALUE.fullmatch(raw_value):
-            raise _malformed_trailer("a line is not NAME:VALUE")
+            raise _malformed_trailer("a trailer line is not in the format NAME:VALUE")
         name, value = raw_name.decode().lower(), raw_value.decode()
         if not self._form.trailer or self._trailer_signature is not None:
-            raise _malformed_trailer("a trailer is not allowed there")
+            raise _malformed_trailer("a trailer was not announced, or follows the trailer signature")
         if self._form.signed and name == TRAILER_SIGNATURE:
             self._trailer_signature = value
             return
         if name in self.trailers or len(self.trailers) == TRAILERS_MAX:
-            raise _malformed_trailer(f"{name[:80]} is duplicate, or there are more than {TRAILERS_MAX}")
+            raise _malformed_trailer(
+                f"the trailer {name[:80]} is repeated, or there are more than {TRAILERS_MAX} trailers"
+            )
         self.trailers[name] = value
 
     def _finish(self) -> None:
         if self.trailers.keys() != self._announced:
-            raise _malformed_trailer("they are not those that x-amz-trailer announced")
+            raise _malformed_trailer("the trailers do not match the names in the x-amz-trailer header")
         if self._key is not None and self._form.trailer:
             if self._trailer_signature is None:
                 raise _incomplete(f"{TRAILER_SIGNATURE} is missing")

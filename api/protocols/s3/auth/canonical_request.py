@@ -1,10 +1,10 @@
-"""The canonical request of Signature Version 4 (S3 API Reference, 'Signature Calculations for the Authorization
-Header'): method, path, query, headers and payload as one text. Pure.
+"""Builds the canonical request of Signature Version 4: the method, path, query, headers and payload hash as one string
+(S3 API Reference, 'Signature Calculations for the Authorization Header'). Does no I/O.
 
-Rules: a path is decoded once and encoded once, and never normalised, because `a//b` and `a/../b` are valid keys. Some
-clients sign the path or query as they send it, without encoding all characters that S3 encodes. Those forms are
-accepted too. That is safe, because each accepted form, parsed by `api.runtime.http.messages`, gives the same key and
-parameters as the request itself: no signature is valid for two different requests.
+A path is decoded once and encoded once. It is never normalised, because `a//b` and `a/../b` are valid keys. Some
+clients sign the path or query exactly as they send it, without encoding all characters that S3 encodes. These forms are
+accepted too. This is safe because `api.runtime.http.messages` parses every accepted form to the same key and parameters
+as the request itself, so no signature is valid for two different requests.
 """
 
 import re
@@ -23,12 +23,12 @@ _VISIBLE = bytes(range(0x21, 0x7F))
 
 
 def canonical_paths(path: bytes) -> tuple[str, ...]:
-    """The forms in which clients sign a path; the documented one is first."""
+    """Return the encodings of a path that a client may have signed, starting with the one that AWS documents."""
     return _forms(quote_from_bytes(unquote_to_bytes(path), safe="/-_.~") or "/", as_sent(path) or "/")
 
 
 def canonical_queries(query: bytes) -> tuple[str, ...]:
-    """The forms in which clients sign a query; the documented one is first."""
+    """Return the encodings of a query that a client may have signed, starting with the one that AWS documents."""
     if not query:
         return ("",)
     items = [item.partition(b"=") for item in query.split(b"&") if item]
@@ -42,7 +42,8 @@ def canonical_queries(query: bytes) -> tuple[str, ...]:
 
 
 def canonical_headers(headers: Mapping[str, str], signed: Sequence[str]) -> str:
-    """The signed headers, one per line. A missing header is left out, so the signature cannot match."""
+    """Return the signed headers in canonical form, one per line. A missing header is left out, so that the signature
+    cannot match."""
     text = "".join([f"{name}:{headers[name]}\n" for name in signed if name in headers])
     if " " not in text and "\t" not in text:
         return text
@@ -50,24 +51,26 @@ def canonical_headers(headers: Mapping[str, str], signed: Sequence[str]) -> str:
 
 
 def canonical_requests(request: Request, signed_headers: Sequence[str], payload_hash: str) -> list[str]:
-    """The canonical forms of a request, one of which must have been signed."""
+    """Return all canonical forms of a request. The signature must match one of them."""
     headers = canonical_headers(request.headers, signed_headers)
     end = f"{headers}\n{';'.join(signed_headers)}\n{payload_hash}"
-    if not request.query and _PLAIN_PATH.fullmatch(request.path):  # nothing is encoded in any form
+    # No character needs encoding, so there is only one form.
+    if not request.query and _PLAIN_PATH.fullmatch(request.path):
         return [f"{request.method}\n{request.path.decode()}\n\n{end}"]
     queries = canonical_queries(request.query)
     return [f"{request.method}\n{path}\n{query}\n{end}" for path in canonical_paths(request.path) for query in queries]
 
 
 def fold(value: str) -> str:
-    """The value of a header, trimmed and with each run of spaces as one."""
+    """Return a header value without surrounding whitespace, and with each run of spaces and tabs reduced to one
+    space."""
     value = value.strip(" \t")
     return _SPACES.sub(" ", value) if "  " in value or "\t" in value else value
 
 
 def as_sent(raw: bytes) -> str:
-    """A path or query as the client wrote it. Only what is not visible ASCII is encoded, as `api.runtime.server`
-    does."""
+    """Return a path or query as the client sent it. Only bytes outside visible ASCII are percent-encoded, as in
+    `api.runtime.server`."""
     return quote_from_bytes(raw, safe=_VISIBLE)
 
 

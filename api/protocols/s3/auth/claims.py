@@ -1,5 +1,5 @@
-"""Claims: the signatures of requests as they were parsed, before they are verified. `token` is the session token of
-temporary credentials."""
+"""The types for claims. A claim is a request's signature that has been parsed but not yet verified. Its `token` is the
+session token of temporary credentials."""
 
 from dataclasses import field
 from typing import Final
@@ -15,10 +15,11 @@ _IN_HEADER: Final = "REST-HEADER"
 
 @record
 class ClaimV4:
-    """Signature Version 4. `timestamp` is the signed text, `signed_at` the same time in Unix seconds.
+    """A parsed, unverified Signature Version 4.
 
-    `expires_s` is the lifetime of a presigned URL, None for a signature in the Authorization header. `covers_md5`:
-    the signature must cover a Content-MD5.
+    `timestamp` is the request time as the client signed it, and `signed_at` is the same time in Unix seconds.
+    `expires_s` is the lifetime of a presigned URL, or None for a signature in the Authorization header. If `covers_md5`
+    is set, a Content-MD5 header must be signed.
     """
 
     access_key: str
@@ -36,8 +37,8 @@ class ClaimV4:
 
 @record
 class ClaimV2:
-    """Signature Version 2. `expires_at` (Unix seconds) is the end of a presigned URL, None for a signature in the
-    Authorization header."""
+    """A parsed, unverified Signature Version 2. `expires_at` is the expiry time of a presigned URL in Unix seconds, or
+    None for a signature in the Authorization header."""
 
     access_key: str
     signature: str
@@ -50,7 +51,7 @@ type Claim = ClaimV4 | ClaimV2
 
 
 def signature_of(claim: Claim) -> Signature:
-    """What policies may know of a verified signature."""
+    """Return the attributes of a verified signature that policy conditions can test."""
     if isinstance(claim, ClaimV4):
         return Signature(_IN_HEADER if claim.expires_s is None else IN_QUERY, "AWS4-HMAC-SHA256", claim.signed_at)
     return Signature(_IN_HEADER if claim.expires_at is None else IN_QUERY, "AWS")

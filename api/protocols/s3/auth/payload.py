@@ -19,19 +19,20 @@ _SHA256 = re.compile(r"[0-9a-fA-F]{64}")
 
 @record
 class Unsigned:
-    """Any bytes."""
+    """A request body whose content is not covered by the signature."""
 
 
 @record
 class Whole:
-    """Bytes with this SHA-256."""
+    """A request body that is signed in one piece, by its SHA-256."""
 
     sha256: bytes
 
 
 @record
 class Chunked:
-    """Bytes in aws-chunked framing. `signed`: each chunk has a signature. `trailer`: headers may follow the last."""
+    """A request body in aws-chunked framing. If `signed` is set, each chunk has a signature. If `trailer` is set,
+    trailing headers may follow the last chunk."""
 
     signed: bool
     trailer: bool
@@ -60,5 +61,8 @@ def parse_payload(text: str) -> Payload:
 
 
 def payload_of(headers: Mapping[str, str]) -> Payload:
-    """The payload of a request whose signature does not cover it. Raises Refused (InvalidArgument)."""
+    """Parse x-amz-content-sha256 of a request whose signature does not cover the body. The default is an unsigned body.
+
+    Raises Refused (InvalidArgument) for an invalid value.
+    """
     return parse_payload(headers.get(HEADER, UNSIGNED_PAYLOAD))

@@ -33,21 +33,21 @@ from cluster.limits import KIB
 from cluster.text import unique_fields
 
 POLICY_BYTES_MAX = 20 * KIB
-"""As sent, in base64: S3's limit for everything in a form before the file."""
+"""The maximum size of a policy in base64. This is S3's limit for all form fields before the file."""
 
 POLICY_DEPTH_MAX = 8
-"""Of nested lists and objects; a valid policy has 3 levels."""
+"""The maximum nesting depth of lists and objects in a policy. A valid policy has 3 levels."""
 
 _EXEMPT = frozenset({"policy", "x-amz-signature", "signature", "awsaccesskeyid", "file"})
 _EXEMPT_PREFIXES = ("x-ignore-", "x-amz-checksum-")
 _EXPIRATION = re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2}T(?!24)[0-9]{2}:[0-9]{2}:[0-9]{2}(\.[0-9]{1,9})?Z")
-"""Hour 24, which is midnight in ISO 8601, is refused, whatever `datetime` accepts."""
+"""Matches the expiration time of a policy. It rejects hour 24 (midnight in ISO 8601), even if `datetime` accepts it."""
 
 _MEMBERS = ("expiration", "conditions")
 
 _PIECE = re.compile(r'"[^"\\]*(?:\\.[^"\\]*)*"?|[^][{}:," \t\r\n]+|[][{}:,]', re.DOTALL)
-"""Matches each character except white space exactly once, so the time is linear. An unterminated string matches all of
-the rest."""
+"""Matches one JSON token. Each character other than whitespace is matched exactly once, so tokenizing takes linear
+time. An unterminated string matches the rest of the text."""
 
 _ESCAPE = re.compile(r"\\(.)", re.DOTALL)
 _ESCAPES = {"$": "$", "v": r"\u000b"}
@@ -63,7 +63,8 @@ class Condition:
     text: str
 
     def holds(self, fields: Mapping[str, str]) -> bool:
-        """Whether the form meets the condition. An empty prefix allows any value, and a missing field."""
+        """Return whether the form fields satisfy the condition. An empty `starts-with` prefix allows any value, and
+        also a missing field."""
         found = fields.get(self.field)
         if self.operator == "eq":
             return found == self.value
@@ -81,7 +82,7 @@ class SizeRange:
     most: int
 
     def check(self, size: int) -> None:
-        """Raises Refused (EntityTooSmall, EntityTooLarge)."""
+        """Check that `size` is within the range. Raises Refused (EntityTooSmall, EntityTooLarge) otherwise."""
         if size < self.least:
             raise Refused(
                 "EntityTooSmall",
@@ -106,15 +107,17 @@ class Policy:
 
     @property
     def size_range(self) -> SizeRange | None:
-        """The sizes that all ranges of the policy allow, None if there is no range."""
+        """The intersection of all `content-length-range` conditions, or None if the policy has none."""
         if not self.sizes:
             return None
         return SizeRange(max(each.least for each in self.sizes), min(each.most for each in self.sizes))
 
     def check(self, fields: Mapping[str, str], *, bucket: str, now: float) -> None:
-        """Raises Refused (AccessDenied) if the policy does not allow a form for a bucket.
+        """Check that the policy has not expired and allows these form fields for `bucket`. Raises Refused
+        (AccessDenied) otherwise.
 
-        `fields` have lower-case names, and values without `${filename}`. `size_range` has the limits for the file.
+        `fields` must have lower-case names, and `${filename}` must already be substituted in their values. The caller
+        checks the file size against `size_range`.
         """
         if now >= self.expires_at:
             raise Refused("AccessDenied", "Invalid according to Policy: Policy expired.")
@@ -151,7 +154,7 @@ def parse_policy(policy_b64: str) -> Policy:
 
 def _decode(policy_b64: str) -> dict[str, Any]:
     if len(policy_b64) > POLICY_BYTES_MAX:
-        raise _invalid(f"it has {len(policy_b64)} bytes; at most {POLICY_BYTES_MAX} are allowed.")
+        raise _invalid(f"the policy has {len(policy_b64)} bytes; at most {POLICY_BYTES_MAX} are allowed.")
     try:
         raw = base64.b64decode("".join(policy_b64.split()), validate=True)
     except (binascii.Error, ValueError):
@@ -161,26 +164,27 @@ def _decode(policy_b64: str) -> dict[str, Any]:
     except ValueError:
         raise _invalid("Invalid JSON.") from None
     if not isinstance(document, dict):
-        raise _invalid("it must be an Object.")
+        raise _invalid("the policy must be a JSON object.")
     return document
 
 
 def read_json(text: str) -> Any:
-    """Parse JSON with the extensions of a policy. Raises ValueError."""
+    """Parse JSON, allowing the trailing commas and extra escapes of S3's POST policies. Raises ValueError if it is
+    invalid."""
     pieces: list[str] = []
     depth = 0
     for piece in _PIECE.findall(text):
         if piece in "[{":
             depth += 1
             if depth > POLICY_DEPTH_MAX:
-                raise ValueError(f"it has over {POLICY_DEPTH_MAX} levels")
+                raise ValueError(f"the JSON is nested more than {POLICY_DEPTH_MAX} levels deep")
         elif piece in "]}":
             depth -= 1
             if pieces[-1:] == [","] and pieces[-2:-1] not in (["["], ["{"], [","], [":"]):
                 pieces.pop()
         pieces.append(_ESCAPE.sub(lambda match: _ESCAPES.get(match[1], match[0]), piece) if piece[0] == '"' else piece)
     value = json.loads(" ".join(pieces), object_pairs_hook=unique_fields, parse_constant=_refuse_constant)
-    json.dumps(value, ensure_ascii=False).encode()  # raises for half of a surrogate pair
+    json.dumps(value, ensure_ascii=False).encode()  # raises ValueError if a string contains an unpaired surrogate
     return value
 
 
@@ -189,7 +193,7 @@ def _refuse_constant(constant: str) -> Never:
 
 
 def _parse_expiration(value: Any) -> float:
-    with suppress(ValueError):  # such as a 13th month
+    with suppress(ValueError):  # an impossible date, such as month 13
         if isinstance(value, str) and _EXPIRATION.fullmatch(value):
             return datetime.fromisoformat(value).timestamp()
     raise _invalid(f"Invalid 'expiration' value: '{str(value)[:80]}'")
@@ -233,7 +237,8 @@ def _parse_operation(value: list[Any], operator: str, operands: Sequence[Any]) -
 
 
 def _size(value: Any, condition: list[Any]) -> int:
-    """A limit of a range, which may be a number or a string of digits."""
+    """Parse the minimum or maximum of a `content-length-range` condition, which may be a number or a string of
+    digits."""
     if isinstance(value, str):
         if not re.fullmatch(r"[0-9]{1,18}", value):
             raise _failed(_text(condition))

@@ -1,9 +1,10 @@
-"""Verifies the signature of an HTML form, which is over the form's policy (S3 API Reference, 'Authenticating Requests
-in Browser-Based Uploads Using POST', Version 4, and 'Browser-based uploads using POST', Version 2). Pure.
+"""Verifies the signature of an HTML form upload, which signs the form's policy (S3 API Reference, 'Authenticating
+Requests in Browser-Based Uploads Using POST', Version 4, and 'Browser-based uploads using POST', Version 2). Does no
+I/O.
 
-Rules: the signature is over the text of the policy as sent, so it is verified before the policy is decoded. A form with
-some fields of a signature and not all is refused; one without any is anonymous. The policy limits the other fields
-(`api.protocols.s3.auth.post_policy`). Names of fields are in lower case here.
+The signature covers the policy text as it was sent, so it is verified before the policy is decoded. A form with only
+some of the signature fields is refused, and a form with none of them is anonymous. The policy restricts the other
+fields (`api.protocols.s3.auth.post_policy`). This module expects field names in lower case.
 """
 
 from collections.abc import Mapping
@@ -45,9 +46,9 @@ class PostClaim:
 
 
 def parse_post(fields: Mapping[str, str], *, v2: bool = False) -> PostClaim | None:
-    """Parse the signature of a form, None if it has none (anonymous). `v2`: Version 2 is allowed too.
+    """Parse the signature fields of a form. Return None for an anonymous form. `v2` also allows Signature Version 2.
 
-    Raises Refused: InvalidArgument, InvalidRequest, InvalidToken.
+    Raises Refused (InvalidArgument, InvalidRequest, InvalidToken) if the fields are incomplete or invalid.
     """
     is_v4 = any(name.lower() in fields for name in _FIELDS_V4)
     is_v2 = any(name.lower() in fields for name in _FIELDS_V2)
@@ -94,7 +95,8 @@ def _parse_v4(fields: Mapping[str, str]) -> PostClaim:
 
 
 def _check_age(signed_at: float, now: float) -> None:
-    """A signing key is valid for seven days. The policy has the expiration of the form itself."""
+    """Check that the form was signed within the last seven days (the lifetime of a signing key) and not in the future.
+    The expiration in the form's policy is checked separately."""
     if now > signed_at + EXPIRES_S_MAX:
         raise Refused("AccessDenied", "Invalid according to Policy: Policy expired.")
     if signed_at - now > SKEW_S_MAX:

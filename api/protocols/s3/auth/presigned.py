@@ -1,8 +1,8 @@
-"""Presigned URLs: Signature Version 4 in the query (S3 API Reference, 'Authenticating Requests: Using Query
-Parameters'). Pure.
+"""Presigned URLs, which have a Signature Version 4 in the query (S3 API Reference, 'Authenticating Requests: Using
+Query Parameters'). Does no I/O.
 
-Rules: a query with some of the parameters and not all is refused, never treated as unsigned. A URL is valid for at most
-seven days. Like S3, a presigned URL cannot have a body in aws-chunked framing.
+A query with only some of the signature parameters is refused, never treated as unsigned. A URL is valid for at most
+seven days. As in S3, a presigned URL cannot have a body in aws-chunked framing.
 """
 
 import base64
@@ -48,7 +48,7 @@ _NUMBER = re.compile(r"-?[0-9]{1,18}")
 
 
 def is_presigned(parameters: Mapping[str, str]) -> bool:
-    """Whether a query has any parameter of a signature, with its name in any case."""
+    """Return whether the query has a Signature Version 4 parameter. Names are compared case-insensitively."""
     return not _SIGNALS.isdisjoint(map(str.lower, parameters))
 
 
@@ -98,7 +98,11 @@ def parse_presigned(
 
 
 def check_lifetime(signed_at: float, expires_s: int, now: float) -> None:
-    """Raises Refused (AccessDenied) after the end of a URL's lifetime, and before its start by more than SKEW_S_MAX."""
+    """Check that a presigned URL is valid at the time `now`.
+
+    Raises Refused (AccessDenied) if the URL has expired, or if it was signed more than SKEW_S_MAX seconds in the
+    future.
+    """
     expires_at = signed_at + expires_s
     times = {"Expires": iso(expires_at), "ServerTime": iso(now)}
     if now > expires_at or not expires_s:
@@ -108,20 +112,20 @@ def check_lifetime(signed_at: float, expires_s: int, now: float) -> None:
 
 
 def with_hoisted(request: Request) -> dict[str, str]:
-    """The headers of a request with those of its presigned URL.
+    """Return the request's headers, merged with the headers that its presigned URL contains as query parameters.
 
-    A condition in the URL wins over a header, which the holder of the URL could add without a signature. An x-amz-*
-    header wins over the URL, because Signature Version 2 then covers only the header.
+    A conditional header in the URL overrides a real header, which anyone who has the URL could add without signing it.
+    A real x-amz-* header overrides the URL, because Signature Version 2 then covers only the header.
     """
     hoisted = hoisted_headers(request)
     return {**hoisted, **request.headers, **{name: hoisted[name] for name in hoisted.keys() & CONDITION_HEADERS}}
 
 
 def hoisted_headers(request: Request) -> dict[str, str]:
-    """The headers that a presigned URL has as parameters, with their names in any case.
+    """Return the headers that a presigned URL contains as query parameters. Names are compared case-insensitively.
 
-    SDKs move all x-amz-* headers there, so that the holder of the URL need not send them. Some also copy conditions
-    there, which must not be ignored.
+    SDKs move ("hoist") all x-amz-* headers into the query, so that the user of the URL need not send them. Some SDKs
+    also copy conditional headers there, and these must not be ignored.
     """
     parameters = parse_query(request.query)
     is_v4 = is_presigned(parameters)
@@ -134,9 +138,10 @@ def hoisted_headers(request: Request) -> dict[str, str]:
 
 
 def _of_no_body(hoisted: Mapping[str, str]) -> frozenset[str]:
-    """The names of the checksums that say nothing about the body of a PUT, and of the algorithm that repeats them.
+    """Return the names of the hoisted checksum headers to ignore in a PUT: checksums of an empty body, and
+    x-amz-sdk-checksum-algorithm.
 
-    The AWS SDK for JavaScript signs the checksum of an empty body if it has no body when it makes the URL.
+    The AWS SDK for JavaScript signs the checksum of an empty body if it has no body when it creates the URL.
     """
     names = (name for algorithm, name in HEADERS.items() if hoisted.get(name) == _OF_EMPTY_BODY[algorithm])
     return frozenset({_SDK_ALGORITHM, *names})

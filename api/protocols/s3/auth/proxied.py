@@ -1,7 +1,7 @@
-"""Finds what a client has signed, if a proxy has changed its headers. Pure.
+"""Reconstructs the request that a client signed, in case a proxy has changed its headers. Does no I/O.
 
-Only changes that have no effect on a request are undone, and the signature must match the result. So no signature
-becomes valid for another operation, host name or body.
+Only changes that do not affect the meaning of a request are undone, and the signature must match the result. So a
+signature never becomes valid for another operation, host name or body.
 """
 
 from collections.abc import Iterator, Sequence
@@ -13,10 +13,11 @@ from api.runtime.http.messages import Request
 from api.runtime.http.networks import CLIENT_HEADERS
 
 _ATTEMPTS_MAX = 16
-"""Each attempt costs a signature, and anybody can send a wrong one."""
+"""The maximum number of header combinations to try. Each attempt computes a signature, and anybody can trigger the
+attempts by sending a wrong signature."""
 
 _USUAL = {
-    "accept-encoding": ("identity", "gzip"),  # the SDK for Go signs it, and Cloudflare replaces it
+    "accept-encoding": ("identity", "gzip"),  # the AWS SDK for Go signs this header, and Cloudflare replaces it
     "connection": ("keep-alive", "Keep-Alive", "close"),
     "expect": ("100-continue",),
     "transfer-encoding": ("chunked",),
@@ -24,7 +25,7 @@ _USUAL = {
 
 
 def before_proxies(request: Request, signed: Sequence[str]) -> Iterator[Request]:
-    """The other requests that a proxy may have turned into this one."""
+    """Yield the requests that the client may have sent before a proxy changed the signed headers."""
     choices = {name: values for name in signed if (values := _values(request, name))}
     for chosen in islice(product(*choices.values()), _ATTEMPTS_MAX):
         if (headers := {**request.headers, **dict(zip(choices, chosen, strict=True))}) != request.headers:
@@ -32,19 +33,25 @@ def before_proxies(request: Request, signed: Sequence[str]) -> Iterator[Request]
 
 
 def proxy_hint(request: Request, signed: Sequence[str]) -> str:
-    """An additional sentence for the message about a wrong signature; empty if nothing points to a proxy."""
+    """Return a sentence to append to the SignatureDoesNotMatch message if a proxy may be the cause, otherwise ''."""
     if missing := [name for name in signed if name not in request.headers]:
-        return f" These signed headers have not arrived, perhaps because of a proxy: {', '.join(missing)[:200]}."
+        return (
+            " These signed headers are missing from the request, perhaps because a proxy removed them: "
+            f"{', '.join(missing)[:200]}."
+        )
     if not _is_forwarded(request):
         return ""
     host, names = request.headers.get("host", "")[:200], ", ".join(signed)[:200]
-    return f" A proxy has sent this as a {request.method} to {host!r}; it must not change method, path or {names}."
+    return (
+        f" A proxy forwarded this request as {request.method} with the host {host!r}. "
+        f"The proxy must not change the method, the path or these signed headers: {names}."
+    )
 
 
 def _values(request: Request, name: str) -> list[str]:
-    """The present value of a header, and the values that it may have had."""
+    """Return the current value of a header, followed by the values that it may have had before a proxy changed it."""
     headers, former = request.headers, _USUAL.get(name, ())
-    if name == "content-length" and request.length == 0:  # Caddy and Traefik drop it from a GET or a DELETE
+    if name == "content-length" and request.length == 0:  # Caddy and Traefik drop this header from a GET or a DELETE
         former = ("0",)
     elif name == "host" and _is_forwarded(request):
         host, port = host_name(headers.get(name, "")), headers.get("x-forwarded-port", "")

@@ -1,10 +1,14 @@
-"""Verifies the signature of a request: `parse` reads the claim, the caller finds the secret, `verify` checks it. Pure.
+"""Verifies the signature of a request. `parse` extracts the signature (the claim), the caller looks up the secret, and
+`verify` checks the signature. Does no I/O.
 
-Rules (S3 API Reference, 'Authenticating Requests'; comparable stores had a vulnerability where one was missing): a
-request uses one mechanism, in the header or in the query. The signature covers the method, the path, the whole query,
-the host and every x-amz-* header, so nothing that changes the effect of a signed request can be added to it. A
-presigned URL can have any holder, so its signature covers Content-MD5 too. A request with an invalid signature is
-refused, never treated as anonymous. A session token is where the signature is, and covered by it.
+The rules come from the S3 API Reference, 'Authenticating Requests'. Comparable stores had a vulnerability when they
+omitted one of them.
+* A request has its signature either in the Authorization header or in the query, never in both.
+* The signature covers the method, the path, the entire query, the host and every x-amz-* header. So nobody can add
+  anything that changes the effect of a signed request.
+* Anybody may get hold of a presigned URL, so its signature must also cover Content-MD5.
+* A request with an invalid signature is refused, never treated as anonymous.
+* A session token is sent in the same way as the signature (header or query), and the signature covers it.
 """
 
 import re
@@ -51,13 +55,15 @@ from cluster.errors import Refused
 
 _CODE = "AuthorizationHeaderMalformed"
 _MALFORMED = "The authorization header is malformed; "
-_NEEDS_SIGNATURE = re.compile(r"host|x-amz-(?!cf-id\Z).*|content-md5", re.DOTALL)  # CloudFront adds its id
+# CloudFront adds x-amz-cf-id after the client has signed.
+_NEEDS_SIGNATURE = re.compile(r"host|x-amz-(?!cf-id\Z).*|content-md5", re.DOTALL)
 
 _keys = SigningKeys()
 
 
 class Verified(msgspec.Struct, frozen=True):
-    """A verified claim: the access key, the payload, and the key of its chunks if they are signed."""
+    """The result of verifying a signature: the access key, how the body is signed, and the key for chunk signatures if
+    the body has them."""
 
     access_key: str
     payload: Payload
@@ -65,7 +71,7 @@ class Verified(msgspec.Struct, frozen=True):
 
 
 def is_signed(authorization: str, query: bytes) -> bool:
-    """Whether a request has a signature or a part of one. Never raises."""
+    """Return whether a request has a signature, even an incomplete one. Never raises."""
     if authorization[:3].upper() == "AWS":
         return True
     names = (unquote_to_bytes(item.partition(b"=")[0]).decode("latin-1") for item in query.split(b"&") if item)
@@ -76,12 +82,14 @@ def is_signed(authorization: str, query: bytes) -> bool:
 def parse(
     request: Request, *, v2: bool = False, services: tuple[str, ...] = S3_ALONE, like_minio: bool = False
 ) -> Claim | None:
-    """Parse the signature of a request, None if it has none (anonymous). `v2`: Signature Version 2 is allowed too.
-    `services`: those that the request may be signed for. `like_minio`: the region may be empty, a request without a
-    body needs no x-amz-content-sha256, and the holder of a presigned URL may add a Content-MD5.
+    """Parse the signature of a request. Return None for an anonymous request.
 
-    Raises Refused: AuthorizationHeaderMalformed, AuthorizationQueryParametersError, AccessDenied, InvalidArgument,
-    InvalidRequest, InvalidToken.
+    `v2` also allows Signature Version 2. `services` lists the services that the request may be signed for. With
+    `like_minio`, the region may be empty, a request without a body needs no x-amz-content-sha256, and the user of a
+    presigned URL may add an unsigned Content-MD5.
+
+    Raises Refused (AuthorizationHeaderMalformed, AuthorizationQueryParametersError, AccessDenied, InvalidArgument,
+    InvalidRequest, InvalidToken) if the signature is malformed.
     """
     authorization = request.headers.get("authorization", "").strip()
     parameters = parse_query(request.query) if request.query else {}
@@ -158,10 +166,12 @@ def _parse_v4(request: Request, text: str, services: tuple[str, ...], like_minio
 def _parse_shared(
     text: str, amz_date: str | None, date: str, services: tuple[str, ...], like_minio: bool
 ) -> tuple[str, Scope, str, str, float]:
-    """What a client's requests of one second share: access key, scope, signed headers, and the time as signed and in
-    Unix seconds. The Date header counts if there is no x-amz-date.
+    """Parse the Authorization header without the signature's value. The result is cached, because it is the same for
+    all requests of a client within one second.
 
-    `text` has the three components in any order and with any spaces around them, but without the signature's value.
+    Returns the access key, the scope, the signed headers, the timestamp as signed, and that time in Unix seconds. The
+    Date header is used if there is no x-amz-date. `text` may have its three components in any order, with any spaces
+    around them.
     """
     items = text.split(",", 3)
     parts = {name: value for name, _, value in (item.strip().partition("=") for item in items)}
@@ -184,7 +194,7 @@ def _incomplete() -> Refused:
 
 
 def _verify_v4(claim: ClaimV4, request: Request, secret: str, now: float) -> bytes:
-    """The signing key, after the signature was verified."""
+    """Verify a Signature Version 4, and return the signing key."""
     if claim.expires_s is None:
         check_skew(claim.signed_at, claim.timestamp, now)
     else:
@@ -210,12 +220,13 @@ def _verify_v4(claim: ClaimV4, request: Request, secret: str, now: float) -> byt
 
 @lru_cache(maxsize=32)
 def _unsigned(signed: tuple[str, ...], *names: str) -> tuple[str, ...]:
-    """The headers that may need a signature and have none."""
+    """Return the names of the headers that may require a signature but are not in `signed`."""
     return tuple(filter(_NEEDS_SIGNATURE.fullmatch, {"host", *names}.difference(signed)))
 
 
 def _check_coverage(claim: ClaimV4, headers: Mapping[str, str], names: tuple[str, ...]) -> None:
-    """Raises Refused (AccessDenied) if one of these unsigned headers changes the effect of the request.
+    """Check that none of the unsigned headers `names` changes the effect of the request. Raises Refused (AccessDenied)
+    otherwise.
 
     x-amz-content-sha256 also counts as signed if its value is the last line of the canonical request.
     """

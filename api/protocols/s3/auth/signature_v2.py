@@ -1,10 +1,10 @@
 """Signature Version 2, which S3 still accepts from old clients (S3 API Reference, 'Signing and authenticating REST
-requests (AWS signature version 2)'). Pure.
+requests (AWS signature version 2)'). Does no I/O.
 
-It covers the method, Content-MD5, Content-Type, the date, all x-amz-* headers and the path as sent. Of the query it
-only covers a list of sub-resources, and in a presigned URL the x-amz-* parameters that stand for headers. What it does
-not cover must not change the effect of a request. So a parameter is refused if it is neither covered nor known to be
-harmless, and so is a body in aws-chunked framing, as in S3.
+The signature covers the method, Content-MD5, Content-Type, the date, all x-amz-* headers and the path as sent. In the
+query, it covers only a list of sub-resources, and the x-amz-* parameters that stand for headers in a presigned URL.
+Unsigned parts must not change the effect of a request. So a parameter is refused if it is neither covered nor known to
+be harmless. A body in aws-chunked framing is refused too, as in S3.
 """
 
 import base64
@@ -68,7 +68,8 @@ COVERED = frozenset(
         "response-expires",
     }
 )
-"""Signed parameters: the documented list, and the sub-resources that S3 added later."""
+"""The query parameters that Signature Version 2 covers: the documented list, and the sub-resources that S3 added
+later."""
 
 UNCOVERED = frozenset(
     {
@@ -95,10 +96,12 @@ UNCOVERED = frozenset(
         "x-id",
     }
 )
-"""Allowed parameters that are not signed: those of the mechanism itself, and those that only change a listing."""
+"""The query parameters that are allowed although they are not signed: the parameters of the signature itself, and
+parameters that only affect a listing."""
 
 _HEADERS = REPEATED_HEADERS.union(CONDITION_HEADERS)
-"""Also allowed, in any case. They have no effect, or that of a header which is not signed either."""
+"""Header names that are also allowed as unsigned query parameters, in upper or lower case. Such a parameter either has
+no effect, or acts like a header that is not signed either."""
 
 _QUERY = ("AWSAccessKeyId", "Expires", "Signature")
 _SIGNALS = frozenset({"awsaccesskeyid", "signature"})
@@ -107,12 +110,12 @@ _CONTROL = re.compile(r"[\x00-\x1f\x7f]")
 
 
 def is_presigned(parameters: Mapping[str, str]) -> bool:
-    """Whether a query has any parameter of a signature, with its name in any case."""
+    """Return whether the query has a Signature Version 2 parameter. Names are compared case-insensitively."""
     return not _SIGNALS.isdisjoint(map(str.lower, parameters))
 
 
 def sign(secret: str, to_sign: str) -> str:
-    """The signature of a text, in base64."""
+    """Return the HMAC-SHA1 signature of `to_sign`, in base64."""
     return base64.b64encode(hmac.digest(secret.encode(), to_sign.encode(), "sha1")).decode()
 
 
@@ -138,12 +141,16 @@ def parse_presigned(request: Request, parameters: Mapping[str, str]) -> ClaimV2:
     expires = parameters["Expires"]
     if not _SECONDS.fullmatch(expires):
         raise Refused("AccessDenied", f"Invalid date (should be seconds since epoch): {expires[:40]}")
-    signature = parameters["Signature"].replace(" ", "+")  # some clients do not encode the base64
+    signature = parameters["Signature"].replace(" ", "+")  # some clients do not percent-encode the + of base64
     return ClaimV2(parameters["AWSAccessKeyId"], signature, _payload(request), int(expires))
 
 
 def verify(claim: ClaimV2, request: Request, secret: str, now: float, virtual_bucket: str | None) -> None:
-    """Raises Refused: SignatureDoesNotMatch, RequestTimeTooSkewed, AccessDenied, InvalidRequest."""
+    """Verify a Signature Version 2 with the secret of its access key.
+
+    Raises Refused: SignatureDoesNotMatch; RequestTimeTooSkewed or AccessDenied if the time is wrong, missing or
+    expired; InvalidRequest for a query parameter that the signature cannot cover.
+    """
     _check_time(claim, request, now)
     strings = strings_to_sign(claim, request, virtual_bucket)
     if not any(same(claim.signature, sign(secret, to_sign)) for to_sign in strings):
@@ -151,10 +158,12 @@ def verify(claim: ClaimV2, request: Request, secret: str, now: float, virtual_bu
 
 
 def strings_to_sign(claim: ClaimV2, request: Request, virtual_bucket: str | None) -> tuple[str, ...]:
-    """The texts that clients may have signed. Some sign `?acl=` with its `=` and others without, and botocore signs a
-    path of only a bucket with a slash at the end, as if the host had named the bucket.
+    """Return all strings that a client may have signed for this request.
 
-    Raises Refused (InvalidRequest) for parameters that are not covered, or that could be mistaken for others.
+    Some clients sign `?acl=` with its `=` and others without. botocore appends a slash to a path that has only a
+    bucket, as if the bucket were in the Host header.
+
+    Raises Refused (InvalidRequest) for a query parameter that the signature does not cover, or that is ambiguous.
     """
     headers = request.headers
     if claim.expires_at is not None:
@@ -189,8 +198,10 @@ def _resources(request: Request, virtual_bucket: str | None) -> tuple[str, ...]:
 
 
 def hoisted_headers(parameters: Mapping[str, str]) -> dict[str, str]:
-    """The x-amz-* parameters of a presigned URL, which stand for headers. Raises Refused (InvalidArgument) for a value
-    that a header cannot have."""
+    """Return the x-amz-* query parameters of a presigned URL, which stand for headers.
+
+    Raises Refused (InvalidArgument) for a value that is not allowed in a header.
+    """
     hoisted = {name.lower(): value for name, value in parameters.items() if name.lower().startswith("x-amz-")}
     for name, value in hoisted.items():
         if _CONTROL.search(value):  # a line feed would start another header in the signed text
@@ -199,8 +210,11 @@ def hoisted_headers(parameters: Mapping[str, str]) -> dict[str, str]:
 
 
 def _covered(parameters: Mapping[str, str]) -> list[tuple[str, str]]:
-    """The signed parameters in order. Their values are signed without encoding, so a value must not contain an `&` that
-    starts another signed parameter."""
+    """Return the signed query parameters, sorted by name.
+
+    Their values are signed without encoding, so a value must not contain an `&` followed by the name of a signed
+    parameter.
+    """
     unknown = [name for name in parameters.keys() - COVERED - UNCOVERED if name.lower() not in _HEADERS]
     if unknown:
         raise _not_covered(min(unknown))

@@ -32,10 +32,11 @@ class Decoder(Protocol):
     trailers: dict[str, str]
 
     def feed(self, data: bytes) -> list[bytes]:
-        """The payload in the next bytes."""
+        """Decode the next bytes of the body, and return the payload that they contain."""
 
     def end(self) -> None:
-        """Verify the whole after the last byte. Raises Refused."""
+        """Verify the complete body after its last byte. Raises Refused if it is incomplete or does not match its
+        signature."""
 
 
 class Unframed(msgspec.Struct):
@@ -46,13 +47,13 @@ class Unframed(msgspec.Struct):
     trailers: dict[str, str] = {}
 
     def feed(self, data: bytes) -> list[bytes]:
-        """The bytes themselves."""
+        """Return the bytes unchanged, and add them to the hash if the body is signed."""
         if self._signed is not None:
             self._sha256.update(data)
         return [data]
 
     def end(self) -> None:
-        """Raises Refused (XAmzContentSHA256Mismatch)."""
+        """Check the body against its signed SHA-256. Raises Refused (XAmzContentSHA256Mismatch) if they differ."""
         if self._signed is not None and self._signed != (computed := self._sha256.digest()):
             raise Refused(
                 "XAmzContentSHA256Mismatch",
@@ -75,16 +76,17 @@ class Body(msgspec.Struct):
     announced: tuple[str, ...]
     _pieces: list[bytes] = []
     _packets: AsyncIterator[bytes] | None = None
-    _is_whole: bool = False
+    _is_complete: bool = False
 
     @property
     def trailers(self) -> Mapping[str, str]:
         """The trailers by lower-case name; empty before the iteration has ended."""
-        return MappingProxyType(self._decoder.trailers if self._is_whole else {})
+        return MappingProxyType(self._decoder.trailers if self._is_complete else {})
 
     def skip_hash(self) -> None:
-        """Do not hash the body: the caller does, and must compare the result with `sha256` before it commits."""
-        assert self._packets is None, "the body is not being read yet"
+        """Turn off SHA-256 verification of this body. The caller must hash it, and compare the result with `sha256`
+        before it commits."""
+        assert self._packets is None, "hashing can only be turned off before the body is read"
         if self.sha256 is not None:
             self._decoder = Unframed()
 
@@ -92,17 +94,20 @@ class Body(msgspec.Struct):
         return self
 
     async def __anext__(self) -> bytes:
-        """The next piece. Raises Refused: IncompleteBody, SignatureDoesNotMatch, MalformedTrailerError,
-        InvalidChunkSizeError, XAmzContentSHA256Mismatch, and what the body of the connection raises."""
+        """Return the next piece of the payload.
+
+        Raises Refused (IncompleteBody, SignatureDoesNotMatch, MalformedTrailerError, InvalidChunkSizeError,
+        XAmzContentSHA256Mismatch) for an invalid body. Errors of the underlying connection propagate.
+        """
         while not self._pieces:
-            if self._is_whole:
+            if self._is_complete:
                 raise StopAsyncIteration
             packets = self._packets = self._packets or aiter(self._source)
             try:
                 packet = await anext(packets)
             except StopAsyncIteration:
                 self._decoder.end()
-                self._is_whole = True
+                self._is_complete = True
             else:
                 self._pieces = self._decoder.feed(packet)
                 self._pieces.reverse()
@@ -110,10 +115,10 @@ class Body(msgspec.Struct):
 
 
 def open_body(request: Request, payload: Payload, chunk_key: ChunkKey | None) -> Body:
-    """The body of a request.
+    """Return a stream that decodes and verifies the body of a request.
 
-    Raises Refused: MissingContentLength, InvalidArgument, InvalidRequest, MalformedTrailerError, and AccessDenied for
-    signed chunks in an unsigned request.
+    Raises Refused: MissingContentLength, InvalidArgument, InvalidRequest or MalformedTrailerError for invalid framing
+    headers, and AccessDenied for signed chunks in an unsigned request.
     """
     announced = _announced(request.headers, payload) if "x-amz-trailer" in request.headers else ()
     if not isinstance(payload, Chunked):
@@ -136,7 +141,8 @@ def _decoded_length(headers: Mapping[str, str]) -> int:
 
 
 def _announced(headers: Mapping[str, str], payload: Payload) -> tuple[str, ...]:
-    """The names in x-amz-trailer, which is only allowed if the payload has a trailer."""
+    """Return the trailer names in the x-amz-trailer header. The header is allowed only if the payload format has a
+    trailer."""
     text = headers.get("x-amz-trailer", "").rstrip(", ")
     if not text:
         return ()

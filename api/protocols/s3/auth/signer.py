@@ -1,6 +1,6 @@
-"""Signs requests with Signature Version 4, for the command line, the import and the console. Pure.
+"""Signs requests with Signature Version 4, for the command line, imports and the console. Does no I/O.
 
-A path is signed as it is given, so the caller encodes it. Source: S3 API Reference, 'Signature Calculations for the
+A path is signed as it is given, so the caller must encode it. Source: S3 API Reference, 'Signature Calculations for the
 Authorization Header' and 'Authenticating Requests: Using Query Parameters'.
 """
 
@@ -20,7 +20,7 @@ from api.protocols.s3.auth.signing_key import (
 )
 
 DEFAULT_REGION = "us-east-1"
-"""Trilith accepts a signature for any region."""
+"""The region to sign for by default. Trilith accepts a signature for any region."""
 
 _keys = SigningKeys(8)
 
@@ -44,10 +44,10 @@ def sign_headers(
     service: str,
     region: str = DEFAULT_REGION,
 ) -> dict[str, str]:
-    """The headers `x-amz-date` and `authorization` for a request, signed at the Unix time `now`.
+    """Sign a request at the Unix time `now`, and return its `x-amz-date` and `authorization` headers.
 
-    `target` is the path with the query. The signature covers all `headers`. Their names are in lower case, and include
-    `host` and `x-amz-content-sha256`.
+    `target` is the path with the query. The signature covers all `headers`. Their names must be in lower case, and must
+    include `host` and `x-amz-content-sha256`.
     """
     timestamp = format_timestamp(now)
     scope = Scope(timestamp[:8], region, service)
@@ -60,7 +60,8 @@ def sign_headers(
 def presign(
     key: Key, method: str, host: str, path: str, parameters: Mapping[str, str], now: float, expires_s: int
 ) -> str:
-    """The query of a presigned S3 request: `parameters`, and a signature that is valid from the Unix time `now`."""
+    """Return the query string of a presigned S3 URL: `parameters`, and a signature that is valid from the Unix time
+    `now`."""
     timestamp = format_timestamp(now)
     scope = Scope(timestamp[:8], DEFAULT_REGION)
     claim = {

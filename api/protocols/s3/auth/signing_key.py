@@ -1,8 +1,8 @@
-"""Signature Version 4: credential scope, signing keys, signatures and times (S3 API Reference, 'Authenticating Requests
-(AWS Signature Version 4)'). Pure, except for a bounded cache of keys.
+"""The building blocks of Signature Version 4: credential scope, signing keys, signatures and timestamps (S3 API
+Reference, 'Authenticating Requests (AWS Signature Version 4)'). Does no I/O; the only state is a bounded cache of keys.
 
-The errors that all mechanisms share are here too. Any region is accepted: there is one store, and the signature covers
-the name of the region.
+This module also has the errors that all signature mechanisms share. Any region is accepted, because there is only one
+store and the signature covers the region's name.
 """
 
 import hashlib
@@ -24,10 +24,11 @@ SKEW_S_MAX = 900
 """Largest difference between the clocks of client and server (S3: 15 minutes)."""
 
 EXPIRES_S_MAX = 604_800
-"""Seven days, the lifetime of a signing key (S3)."""
+"""The longest lifetime of a presigned URL. As in S3 it is seven days, the lifetime of a signing key."""
 
 new_sha256 = hashlib.sha256().copy
-"""Takes half as long as the constructor, which looks the algorithm up."""
+"""Create a SHA-256 hasher by copying an empty one. This takes half as long as the constructor, which looks up the
+algorithm."""
 
 EMPTY_SHA256 = new_sha256().hexdigest()
 
@@ -56,8 +57,8 @@ _scope_text = lru_cache(maxsize=32)(Scope.__str__)
 
 @record
 class ChunkKey:
-    """What signs the chunks of a body: the signing key, and in `seed` the signature of the request's headers, which the
-    signature of the first chunk covers."""
+    """The signing key and context for verifying the chunk signatures of a body. `seed` is the signature of the
+    request's headers, which the signature of the first chunk covers."""
 
     access_key: str
     key: bytes
@@ -80,7 +81,7 @@ class SigningKeys:
         return len(self._keys)
 
     def cached(self, secret: str, scope: Scope) -> bytes | None:
-        """The key for a scope, if it is stored."""
+        """Return the cached signing key for a secret and scope, or None."""
         return self._keys.get(_cache_key(secret, scope))
 
     def keep(self, secret: str, scope: Scope, key: bytes) -> None:
@@ -91,7 +92,8 @@ class SigningKeys:
 
 
 def _cache_key(secret: str, scope: Scope) -> tuple[bytes, Scope]:
-    return hashlib.blake2s(secret.encode()).digest(), scope  # no secret outlives its access key here
+    # Hashed, so that the cache does not retain the secret of a deleted key.
+    return hashlib.blake2s(secret.encode()).digest(), scope
 
 
 def signing_key(secret: str, scope: Scope) -> bytes:
@@ -103,7 +105,7 @@ def signing_key(secret: str, scope: Scope) -> bytes:
 
 
 def signature(key: bytes, string_to_sign: str) -> str:
-    """The signature of a text, in hex."""
+    """Return the HMAC-SHA256 of `string_to_sign`, in hex."""
     inner, outer = _keyed(key)
     inner, outer = inner.copy(), outer.copy()
     inner.update(string_to_sign.encode())
@@ -113,14 +115,17 @@ def signature(key: bytes, string_to_sign: str) -> str:
 
 @lru_cache(maxsize=64)
 def _keyed(key: bytes) -> "list[hashlib._Hash]":
-    """The inner and outer hash of HMAC after the key (RFC 2104, section 4). `hmac.HMAC` copies more state for each
-    signature, and `hmac.digest` looks the algorithm up and releases the interpreter's lock."""
-    assert len(key) <= _BLOCK_BYTES, "a signing key is a digest"
+    """Return HMAC's inner and outer SHA-256 states after they have processed the key (RFC 2104, section 4).
+
+    Copying these is faster than the standard library: `hmac.HMAC` copies more state for each signature, and
+    `hmac.digest` looks up the algorithm and releases the GIL.
+    """
+    assert len(key) <= _BLOCK_BYTES, "the signing key is longer than one SHA-256 block"
     return [hashlib.sha256(bytes(byte ^ pad for byte in key.ljust(_BLOCK_BYTES, b"\0"))) for pad in (0x36, 0x5C)]
 
 
 def string_to_sign(timestamp: str, scope: Scope, canonical_request: str) -> str:
-    """The text whose signature authenticates a canonical request."""
+    """Return the Signature Version 4 string to sign for a canonical request."""
     digest = new_sha256()
     digest.update(canonical_request.encode())
     return f"{ALGORITHM}\n{timestamp}\n{_scope_text(scope)}\n{digest.hexdigest()}"
@@ -131,7 +136,7 @@ def same(provided: str, computed: str) -> bool:
     return hmac.compare_digest(provided.encode(), computed.encode())
 
 
-# ---- parts of a claim
+# ---- parsing the fields of a signature
 
 
 S3_ALONE = ("s3",)
@@ -147,9 +152,11 @@ def parse_credential(
     *,
     like_minio: bool = False,
 ) -> tuple[str, Scope]:
-    """Access key and scope of `KEY/yyyymmdd/region/SERVICE/aws4_request`; the key itself may contain slashes.
+    """Parse `KEY/yyyymmdd/region/SERVICE/aws4_request`, and return the access key and the scope. The key may contain
+    slashes.
 
-    With `like_minio` the region may be empty. Raises Refused (`code`) with S3's messages, each after `prefix`.
+    With `like_minio`, the region may be empty. Raises Refused (`code`) if the text is malformed; the message is
+    `prefix` followed by S3's text.
     """
 
     def malformed(why: str) -> Refused:
@@ -175,7 +182,8 @@ def parse_credential(
 
 
 def check_scope_date(scope: Scope, timestamp: str, code: str, prefix: str) -> None:
-    """Raises Refused (`code`) if a request was signed on another day than that of its credential."""
+    """Check that the request's timestamp has the same date as its credential scope. Raises Refused (`code`)
+    otherwise."""
     if scope.date != timestamp[:8]:
         raise Refused(
             code,
@@ -186,18 +194,22 @@ def check_scope_date(scope: Scope, timestamp: str, code: str, prefix: str) -> No
 
 @lru_cache(maxsize=8)
 def parse_signed_headers(text: str, code: str, prefix: str) -> tuple[str, ...]:
-    """The names in a list of signed headers. Raises Refused (`code`) if one cannot be the name of a header."""
+    """Return the header names in a SignedHeaders list. Raises Refused (`code`) if a name is not a valid lower-case
+    header name."""
     if not _SIGNED_HEADERS.fullmatch(text):
-        raise Refused(code, f"{prefix}the SignedHeaders are mal-formed; expecting lower-case names between semicolons.")
+        raise Refused(
+            code, f"{prefix}the SignedHeaders are mal-formed; expecting lower-case names separated by semicolons."
+        )
     return tuple(text.split(";"))
 
 
 def session_token(signed: Mapping[str, str], others: Collection[str] = ()) -> str:
-    """The session token among headers, parameters or fields that the signature covers, '' if there is none.
+    """Return the session token in `signed` (the headers, parameters or form fields that the signature covers), or '' if
+    there is none.
 
-    An empty token is none: clients send it if AWS_SESSION_TOKEN is set and empty.
+    An empty token counts as no token: clients send one if AWS_SESSION_TOKEN is set but empty.
 
-    Raises Refused (InvalidToken) if it is given twice, or if one of the `others` has that name.
+    Raises Refused (InvalidToken) if the token is given twice, or if its name is among the unsigned names `others`.
     """
     if TOKEN not in map(str.lower, (*signed, *others)):
         return ""
@@ -212,7 +224,8 @@ def session_token(signed: Mapping[str, str], others: Collection[str] = ()) -> st
 
 @lru_cache(maxsize=64)
 def parse_timestamp(text: str) -> float | None:
-    """Unix seconds of a `yyyymmddThhmmssZ`, None if it is invalid. Cached, because concurrent requests share theirs."""
+    """Convert `yyyymmddThhmmssZ` to Unix seconds, or return None if it is invalid. Cached, because concurrent requests
+    have the same timestamp."""
     if not _TIMESTAMP.fullmatch(text):
         return None
     try:
@@ -222,12 +235,13 @@ def parse_timestamp(text: str) -> float | None:
 
 
 def format_timestamp(seconds: float) -> str:
-    """A time in the format that is signed."""
+    """Format a Unix time as `yyyymmddThhmmssZ`, the timestamp format of Signature Version 4."""
     return datetime.fromtimestamp(seconds, UTC).strftime("%Y%m%dT%H%M%SZ")
 
 
 def parse_time(text: str) -> float | None:
-    """Unix seconds of a Date header or a timestamp, None if it is neither. `+0000` is GMT too (RFC 5322)."""
+    """Convert a Date header or a `yyyymmddThhmmssZ` timestamp to Unix seconds, or return None if it is neither. `+0000`
+    is accepted for GMT (RFC 5322)."""
     signed_at = parse_timestamp(text)
     if signed_at is not None:
         return signed_at
@@ -236,12 +250,16 @@ def parse_time(text: str) -> float | None:
 
 
 def iso(seconds: float) -> str:
-    """A time as S3's errors show it, limited to the years that a datetime can have."""
+    """Format a Unix time in ISO 8601, as in S3's error responses. The time is clamped to the years 1970 to 9999."""
     return datetime.fromtimestamp(min(max(seconds, 0), 253402300799), UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
 
 
 def check_skew(signed_at: float, sent: str, now: float) -> None:
-    """Raises Refused (RequestTimeTooSkewed). `sent` is the time as the client wrote it."""
+    """Check that the request time is within SKEW_S_MAX seconds of `now`. Raises Refused (RequestTimeTooSkewed)
+    otherwise.
+
+    `sent` is the time as the client wrote it, for the error's details.
+    """
     if abs(now - signed_at) > SKEW_S_MAX:
         raise Refused(
             "RequestTimeTooSkewed",
@@ -260,8 +278,8 @@ def check_skew(signed_at: float, sent: str, now: float) -> None:
 def does_not_match(
     access_key: str, provided: str, to_sign: str, canonical_request: str = "", hint: str = ""
 ) -> Refused:
-    """SignatureDoesNotMatch with S3's details: the text that was signed here, but never the right signature, nor
-    a client's key."""
+    """Return the SignatureDoesNotMatch error with S3's details. They include the string that the server signed, but
+    never the correct signature or a customer-provided encryption key."""
     detail = {"AWSAccessKeyId": access_key, "StringToSign": without_keys(to_sign), "SignatureProvided": provided}
     if canonical_request:
         detail["CanonicalRequest"] = without_keys(canonical_request)
@@ -274,12 +292,12 @@ def does_not_match(
 
 
 def missing_date() -> Refused:
-    """The error for a request without the time at which it was signed."""
+    """Return the error for a signed request that has no valid Date or x-amz-date header."""
     return Refused("AccessDenied", "AWS authentication requires a valid Date or x-amz-date header")
 
 
 def unsupported_mechanism() -> Refused:
-    """The error for a mechanism that is unknown or switched off."""
+    """Return the error for a signature mechanism that is unknown or disabled."""
     return Refused(
         "InvalidRequest",
         f"The authorization mechanism you have provided is not supported. Please use {ALGORITHM}.",

@@ -1,7 +1,8 @@
-"""Handlers that list, create and delete buckets, and for their region and versioning.
+"""Handlers that list, create and delete buckets, and that serve a bucket's region and versioning state.
 
-An owner can create an existing bucket again in `us-east-1`; in other regions that is a conflict, as in S3. In MinIO it
-is a conflict unless the request forces it. Source: S3 API reference, the page of each operation.
+As in S3, an owner who creates an existing bucket again gets a success in `us-east-1`, and a conflict in other regions.
+In MinIO mode it is always a conflict, unless the request forces the creation. Source: S3 API reference, the page of
+each operation.
 """
 
 from collections.abc import Iterable
@@ -36,7 +37,7 @@ from metaraft.protocol.model import Bucket
 from metaraft.protocol.queries.buckets import BucketsFound
 
 BUCKETS_LISTED_MAX = 10_000
-"""The most buckets in one response (S3: ListBuckets, max-buckets)."""
+"""The maximum number of buckets in one response (S3: ListBuckets, max-buckets)."""
 
 _LIST = "s3:ListAllMyBuckets"
 _USES = (("s3:ListBucket", ""), ("s3:GetBucketLocation", ""))
@@ -64,8 +65,10 @@ class BucketHandlers:
         }
 
     async def list(self, request: S3Request) -> Response:
-        """The buckets of the caller; for root, all buckets. With `like_minio`, a caller without the right to list
-        them gets those that it may use."""
+        """Handle ListBuckets: return the caller's buckets, or all buckets for root.
+
+        With `like_minio`, a caller who lacks the permission to list buckets gets the buckets that they may access.
+        """
         query, call = request.query, request.call
         prefix = parse_text(query, "prefix")
         limit = parse_integer(query, "max-buckets", BUCKETS_LISTED_MAX, 1, BUCKETS_LISTED_MAX)
@@ -105,7 +108,8 @@ class BucketHandlers:
         return xml_response(xml.document("ListAllMyBucketsResult", inner))
 
     async def create(self, request: S3Request) -> Response:
-        """Create a bucket. Authorized here, because policies may depend on the region and the tags in the body.
+        """Handle CreateBucket. The handler authorizes the request itself, because policies may depend on the region and
+        the tags in the body.
 
         Raises Refused (AccessDenied, BucketAlreadyExists, BucketAlreadyOwnedByYou, ...).
         """
@@ -127,8 +131,10 @@ class BucketHandlers:
         return empty_response(("location", f"/{request.bucket}"))
 
     async def _check_existing(self, request: S3Request, region: str, *, configured: bool) -> None:
-        """Raises Refused unless the caller may create this existing bucket again. `configured`: the request has
-        tags or object lock, which only a new bucket can get."""
+        """Check that CreateBucket may succeed although the bucket already exists. Raises Refused otherwise.
+
+        `configured` means that the request has tags or enables object lock, which is allowed only for a new bucket.
+        """
         name, call = request.bucket, request.call
         try:
             existing = (await self.buckets.find(name, call)).bucket
@@ -147,7 +153,7 @@ class BucketHandlers:
             raise Refused("BucketAlreadyOwnedByYou", message, detail=detail)
 
     async def head(self, request: S3Request) -> Response:
-        """Whether the bucket exists, and its region."""
+        """Handle HeadBucket: confirm that the bucket exists, and return its region in a header."""
         bucket = await self._find(request)
         headers = [
             ("content-type", "application/xml"),
@@ -161,12 +167,12 @@ class BucketHandlers:
         return empty_response(self.regions.header(bucket), *headers)
 
     async def delete(self, request: S3Request) -> Response:
-        """Delete a bucket without objects. Aborts its multipart uploads."""
+        """Handle DeleteBucket: delete a bucket that has no objects, and abort its multipart uploads."""
         await self.buckets.delete(request.bucket, request.call, with_uploads=True)
         return no_content()
 
     async def location(self, request: S3Request) -> Response:
-        """The region, which is empty for `us-east-1`."""
+        """Handle GetBucketLocation: return the bucket's region, which is empty for `us-east-1`."""
         constraint = self.regions.constraint(await self._find(request))
         return xml_response(xml.document("LocationConstraint", [xml.escape(constraint)]))
 
@@ -176,7 +182,8 @@ class BucketHandlers:
     # ---- versioning
 
     async def versioning(self, request: S3Request) -> Response:
-        """Enabled, Suspended, or no status if it was never enabled."""
+        """Handle GetBucketVersioning. The status is Enabled or Suspended, or is omitted if versioning was never
+        enabled."""
         state = (await self._find(request)).versioning
         status = None if state == "off" else state.capitalize()
         return xml_response(xml.document("VersioningConfiguration", [xml.optional("Status", status)]))
@@ -188,18 +195,18 @@ class BucketHandlers:
         """
         document = await read_document(request, "VersioningConfiguration")
         if document.find("ExcludedPrefixes") is not None or document.value("ExcludeFolders") not in (None, "false"):
-            raise not_implemented("MinIO's exclusion of keys from versioning")
+            raise not_implemented("excluding prefixes or folders from versioning (a MinIO extension)")
         xml.check_children(document, "ExcludeFolders", "Status", "MfaDelete")
         mfa, status = xml.optional_child(document, "MfaDelete"), xml.optional_child(document, "Status")
         if mfa is not None and mfa.text != "Disabled":
             if mfa.text != "Enabled":
-                raise xml.malformed(f"MfaDelete is Enabled or Disabled, not {mfa.text[:40]!r}")
+                raise xml.malformed(f"MfaDelete must be Enabled or Disabled, not {mfa.text[:40]!r}")
             raise Refused("InvalidRequest", "MFA delete is not supported; MfaDelete can only be Disabled")
         if status is None:
-            message = "The Versioning element must be specified: Status is Enabled or Suspended"
+            message = "The Versioning element must be specified: set Status to Enabled or Suspended"
             raise Refused("IllegalVersioningConfigurationException", message)
         if status.text not in ("Enabled", "Suspended"):
-            raise xml.malformed(f"Status is Enabled or Suspended, not {status.text[:40]!r}")
+            raise xml.malformed(f"Status must be Enabled or Suspended, not {status.text[:40]!r}")
         await self.buckets.set_versioning(
             request.bucket, "enabled" if status.text == "Enabled" else "suspended", request.call
         )
@@ -207,7 +214,7 @@ class BucketHandlers:
 
 
 def _configuration(configuration: xml.Node) -> tuple[str, dict[str, str]]:
-    """The LocationConstraint of a new bucket ('' if it has none), and its tags."""
+    """Parse a CreateBucketConfiguration, and return its LocationConstraint ('' if absent) and its tags."""
     xml.check_children(configuration, "LocationConstraint", "Location", "Bucket", "Tags")
     if xml.optional_child(configuration, "Location") or xml.optional_child(configuration, "Bucket"):
         raise not_implemented("a directory bucket")

@@ -1,7 +1,7 @@
 """Serves GET, PUT and DELETE for every bucket setting in `api.protocols.s3.settings`.
 
-A configuration of S3 that has no file there cannot be set. Requests for it get the response that S3 gives for a bucket
-without that configuration.
+An S3 bucket configuration that has no module in that package cannot be set. Requests for it get the response that S3
+returns for a bucket without that configuration.
 """
 
 from dataclasses import dataclass
@@ -23,12 +23,13 @@ from cluster.errors import Refused
 
 @dataclass(frozen=True, slots=True)
 class ConfigurationHandlers:
-    """Handlers for bucket settings, and for the operations whose support is `none configured`."""
+    """Handlers for the supported bucket settings, and for the S3 configurations that are always reported as unset."""
 
     buckets: Buckets
 
     def table(self) -> dict[str, Handler]:
-        """The handlers by operation. A setting serves the bucket operations that have its query parameter."""
+        """Return the handlers by operation name. Each setting handles the bucket operations that have its query
+        parameter."""
         table: dict[str, Handler] = {row.name: self.absent for row in OPERATIONS if row.support == "none configured"}
         for module in iter_modules(settings.__path__, f"{settings.__name__}."):
             setting = import_module(module.name).SETTING
@@ -52,7 +53,7 @@ class ConfigurationHandlers:
         return xml_response(setting.write(value))
 
     async def absent(self, request: S3Request) -> Response:
-        """Respond for a configuration that cannot be set. Deleting it succeeds.
+        """Handle a request for an unsupported bucket configuration by reporting it as unset. Deleting it succeeds.
 
         Raises Refused (NoSuchBucket, or S3's error for the missing configuration).
         """

@@ -1,4 +1,4 @@
-"""A bucket's default encryption in XML. Source: S3 API reference, PutBucketEncryption."""
+"""Handlers and XML format for a bucket's default encryption. Source: S3 API reference, PutBucketEncryption."""
 
 from dataclasses import dataclass
 
@@ -27,7 +27,7 @@ class EncryptionHandlers:
     rewrites: Rewrites
 
     def table(self) -> dict[str, Handler]:
-        """The handlers by operation."""
+        """Return the handlers by operation name."""
         return {"GetBucketEncryption": self.get, "PutBucketEncryption": self.put, "DeleteBucketEncryption": self.delete}
 
     async def get(self, request: S3Request) -> Response:
@@ -51,10 +51,10 @@ def _parse(document: xml.Node) -> BucketEncryption:
     rule = xml.required_child(document, "Rule")
     xml.check_children(rule, _DEFAULT, "BucketKeyEnabled", _BLOCKED)
     if all(rule.find(name) is None for name in (_DEFAULT, "BucketKeyEnabled", _BLOCKED)):
-        raise xml.malformed("its Rule is empty")
+        raise xml.malformed("the Rule element is empty")
     flag = xml.optional_child(rule, "BucketKeyEnabled")
     if flag is not None and flag.text not in ("true", "false"):
-        raise xml.malformed(f"BucketKeyEnabled is true or false, not {flag.text[:40]!r}")
+        raise xml.malformed(f"BucketKeyEnabled must be true or false, not {flag.text[:40]!r}")
     bucket_key, blocks = flag is not None and flag.text == "true", _blocks(xml.optional_child(rule, _BLOCKED))
     default = xml.optional_child(rule, _DEFAULT)
     if default is None:
@@ -62,7 +62,7 @@ def _parse(document: xml.Node) -> BucketEncryption:
     xml.check_children(default, "SSEAlgorithm", "KMSMasterKeyID")
     algorithm, key_id = xml.required_child(default, "SSEAlgorithm").text, default.value("KMSMasterKeyID") or ""
     if not algorithm.startswith("aws:kms") and algorithm != "AES256":
-        raise xml.malformed(f"SSEAlgorithm is AES256 or aws:kms, not {algorithm[:40]!r}")
+        raise xml.malformed(f"SSEAlgorithm must be AES256 or aws:kms, not {algorithm[:40]!r}")
     if parse_algorithm(algorithm) == "kms":
         return BucketEncryption("kms", key_id, bucket_key, blocks)
     if key_id:
@@ -77,7 +77,7 @@ def _blocks(blocked: xml.Node | None) -> bool | None:
     xml.check_children(blocked, "EncryptionType")
     types = {node.text for node in blocked.all("EncryptionType")}
     if types not in (set(), {"NONE"}, {"SSE-C"}):
-        raise xml.malformed("EncryptionType is either SSE-C or NONE")
+        raise xml.malformed("EncryptionType must be either SSE-C or NONE")
     return "SSE-C" in types if types else None
 
 

@@ -1,4 +1,4 @@
-"""The four operations on the inventory configurations of a bucket."""
+"""Handlers that get, put, delete and list the inventory configurations of a bucket."""
 
 from dataclasses import dataclass
 
@@ -22,7 +22,7 @@ class InventoryHandlers:
     inventories: Inventories
 
     def table(self) -> dict[str, Handler]:
-        """The handlers by operation."""
+        """Return the handlers by operation name."""
         return {
             "GetBucketInventoryConfiguration": self._get,
             "PutBucketInventoryConfiguration": self._put,
@@ -35,7 +35,9 @@ class InventoryHandlers:
             found = await self.inventories.find(request.bucket, request.query["id"], request.call)
             return xml_response(xml.document(ROOT, _elements(found)))
         raise Refused(
-            "NoSuchConfiguration", "The bucket has no inventory of this id", detail={"bucket": request.bucket}
+            "NoSuchConfiguration",
+            "The bucket has no inventory configuration with this id",
+            detail={"bucket": request.bucket},
         )
 
     async def _put(self, request: S3Request) -> Response:
@@ -48,7 +50,8 @@ class InventoryHandlers:
         return no_content()
 
     async def _list(self, request: S3Request) -> Response:
-        """All inventories of a bucket fit on one page."""
+        """Handle ListBucketInventoryConfigurations. The response is never truncated, because all inventories fit on one
+        page."""
         found = [xml.group(ROOT, *_elements(one)) for one in await self.inventories.all(request.bucket, request.call)]
         return xml_response(xml.document(LIST_ROOT, [*found, xml.flag("IsTruncated", value=False)]))
 

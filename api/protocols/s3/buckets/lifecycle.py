@@ -1,4 +1,4 @@
-"""GetBucketLifecycleConfiguration, PutBucketLifecycleConfiguration and DeleteBucketLifecycle."""
+"""Handlers for GetBucketLifecycleConfiguration, PutBucketLifecycleConfiguration and DeleteBucketLifecycle."""
 
 from dataclasses import dataclass
 
@@ -14,12 +14,13 @@ from cluster.errors import Refused
 
 @dataclass(frozen=True, slots=True)
 class LifecycleHandlers:
-    """Handlers for the lifecycle rules of a bucket. Terraform waits until it reads the header `MINIMUM_SIZE` back."""
+    """Handlers for the lifecycle rules of a bucket. Responses include the `MINIMUM_SIZE` header, because Terraform
+    polls until it reads back the value that it has set."""
 
     lifecycles: Lifecycles
 
     def table(self) -> dict[str, Handler]:
-        """The handlers by operation."""
+        """Return the handlers by operation name."""
         return {
             "GetBucketLifecycleConfiguration": self._get,
             "PutBucketLifecycleConfiguration": self._put,

@@ -1,9 +1,9 @@
 """MinIO's ListenBucketNotification, which `mc watch`, `mc mirror --watch` and MinIO's SDKs call.
 
-It is a GET of a bucket with one or more `events`. The response never ends, and has one JSON document a line: S3's event
-records, or no records as a sign of life. As these clients expect, event names begin with `s3:`, and keys are not
-encoded. The response begins at the present. A client that connects again cannot name a cursor, so the response outlasts
-outages of the metadata.
+The request is a GET of a bucket with one or more `events` parameters. The response is an endless stream with one JSON
+document per line. A document has S3 event records, or no records if it is a keep-alive. As these clients expect, event
+names begin with `s3:`, and keys are not encoded. The stream starts with the changes after the request. A client that
+reconnects cannot specify a cursor, so the stream stays open while the metadata is unavailable.
 """
 
 import time
@@ -38,7 +38,8 @@ from metaraft.protocol.queries.feeds import ReadChanges
 OPERATION = "ListenBucketNotification"
 
 PING_S = 10.0
-"""The longest silence, as in MinIO. A write to a closed connection also ends the request."""
+"""The interval between keep-alive lines on an idle stream, as in MinIO. The write also detects a closed connection,
+which stops the request."""
 
 _RETRY_S = 1.0
 _PING = b'{"Records":null}\n'
@@ -46,12 +47,12 @@ _HEADERS = (("content-type", "text/event-stream"), ("cache-control", "no-cache")
 
 
 def is_listening(request: Request) -> bool:
-    """Whether a request to a bucket is this call."""
+    """Return whether a request to a bucket is a ListenBucketNotification call."""
     return request.method == "GET" and b"&events=" in b"&" + request.query
 
 
 class Listening:
-    """The handler of the call. It is authorized as a listing with its prefix."""
+    """The handler for ListenBucketNotification. The caller needs the permission to list the requested prefix."""
 
     def __init__(
         self,
@@ -72,9 +73,14 @@ class Listening:
         self._now = now
 
     async def handle(self, request: Request, name: str) -> Response:
-        """The endless response. Switches the feed on if the caller may. Raises Refused, Unavailable."""
+        """Return the endless stream of events. If the bucket's change feed is off, enable it if the caller is allowed
+        to.
+
+        Raises Refused for an invalid or unauthorized request, and Unavailable if the metadata cannot be reached.
+        """
         request.notes.operation = OPERATION
-        sender = await self._authentication.authenticate_control(request)  # the query repeats `events`
+        # This method allows the repeated `events` parameter.
+        sender = await self._authentication.authenticate_control(request)
         pairs = parse_qsl(request.query.decode("latin-1"))
         events = [value for key, value in pairs if key == "events"]
         kinds = kinds_of(events)
@@ -88,7 +94,9 @@ class Listening:
             if event != "s3:*" and not is_known(event):
                 raise invalid("A specified event is not supported for notifications.", "events", event)
         if not kinds or len(start.encode()) > KEY_BYTES_MAX:
-            message = f"`events` must select changes of objects, and a prefix has at most {KEY_BYTES_MAX} bytes"
+            message = (
+                f"`events` must include at least one object event, and the prefix must not exceed {KEY_BYTES_MAX} bytes"
+            )
             raise Refused("InvalidArgument", message)
         bucket, cursor = await self._begin(name, call, context)
         with_origin = await self._authorizer.allows(ORIGIN_ACTION, ObjectName(name, ""), call, context)
@@ -107,7 +115,10 @@ class Listening:
         return Response(200, _HEADERS, stream=lambda: aclosing(self._lines(bucket, query, line, call)))
 
     async def _readable(self, name: str, change: Change, endless: Call, context: Context) -> Version | None:
-        """The changed version, if the caller may read it. It takes a new call, because a call keeps its decisions."""
+        """Return the version that a change refers to, or None if it is gone or the caller may not read it.
+
+        This uses a new `Call`, because a `Call` caches its authorization decisions.
+        """
         call = self._operations.objects.renewed(Call(endless.principal, endless.deadline, endless.trace_id))
         which = Which.of(change.version_id) if change.versioned else None
         action = "s3:GetObjectVersion" if change.versioned else "s3:GetObject"
@@ -117,14 +128,14 @@ class Listening:
         return None
 
     async def _begin(self, name: str, call: Call, context: Context) -> tuple[Bucket, int]:
-        """The bucket with its feed on, and the cursor of this moment."""
+        """Enable the bucket's change feed if necessary, and return the bucket and the feed's current cursor."""
         bucket = await self._feeds.bucket(name, call)
         if bucket.feed:
             return bucket, (await self._feeds.changes(bucket, ReadChanges(bucket.bucket_id), 0, call)).cursor
         if not await self._authorizer.allows(SWITCH_ACTION, ObjectName(name, ""), call, context):
             message = (
-                f"The change feed of this bucket is off, and switching it on needs the right {SWITCH_ACTION}. "
-                f"Its owner can run `trilith bucket set {name} --feed`."
+                f"The change feed of this bucket is off, and switching it on requires the permission {SWITCH_ACTION}. "
+                f"The bucket's owner can run `trilith bucket set {name} --feed`."
             )
             raise Refused("AccessDenied", message)
         cursor = await self._feeds.switch(name, call, on=True)
@@ -133,7 +144,11 @@ class Listening:
     async def _lines(
         self, bucket: Bucket, query: ReadChanges, line: Callable[[Change], Awaitable[bytes]], call: Call
     ) -> AsyncGenerator[bytes]:
-        """Raises Refused, which breaks the connection, if the caller has lost the right or the feed has ended."""
+        """Yield a JSON line for each matching change, and a keep-alive line when there is none.
+
+        Raises Refused, which aborts the connection, if the caller loses the permission or the change feed is switched
+        off.
+        """
         yield _PING
         while not self._feeds.is_stopping:
             try:

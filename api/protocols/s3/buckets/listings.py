@@ -1,8 +1,8 @@
-"""Listings of a bucket: objects (ListObjects and ListObjectsV2), versions, and multipart uploads.
+"""Handlers that list a bucket's objects (ListObjects and ListObjectsV2), versions and multipart uploads.
 
-A page is truncated if and only if entries follow, or if it ended early because it had to scan too many rows. In the
-second case the page always has a next marker, even where S3 omits one, because the page may be empty and so have no
-last key to continue from.
+A page is marked as truncated in exactly two cases: more entries follow, or the page stopped early because it had to
+scan too many rows. In the second case the page always has a next marker, even where S3 omits one, because the page may
+be empty and so have no last key to continue from.
 """
 
 import re
@@ -61,7 +61,7 @@ class ListingHandlers:
         }
 
     async def objects_v1(self, request: S3Request) -> Response:
-        """ListObjects: objects after `marker`."""
+        """Handle ListObjects: list the objects after `marker`."""
         parameters = parse_parameters(request.query, "max-keys")
         after = parse_marker(request.query, "marker")
         page = await self._page(request.bucket, parameters, after, request.call)
@@ -70,7 +70,8 @@ class ListingHandlers:
         return xml_response(document, self.regions.header(page.bucket))
 
     async def objects_v2(self, request: S3Request) -> Response:
-        """ListObjectsV2: objects after `continuation-token`, or else after `start-after`."""
+        """Handle ListObjectsV2: list the objects after `continuation-token`, or after `start-after` if there is no
+        token."""
         query = request.query
         parameters = parse_parameters(query, "max-keys")
         token, after = query.get("continuation-token", ""), parse_text(query, "start-after")
@@ -97,15 +98,18 @@ class ListingHandlers:
         page = await listed(after, parameters.limit)
         if page.next_after is None or not _is_full(parameters, page) or page.next_after == _last(page):
             return page
-        # After its last entry the page scanned only rows that are not entries. Check whether any entry follows at all.
+        # The page is full, and the rows that were scanned after its last entry are not listed. Check whether any entry
+        # follows, so that the last page is not marked as truncated.
         if _size(ahead := await listed(page.next_after, 1)) or ahead.next_after is not None:
             return page
-        # A key may have moved into the page between these two reads. So only one page can show that the listing ends.
+        # A key may have been moved into the page's range between the two reads above. So only a single read that covers
+        # the entire range can prove that the listing is complete.
         whole = await listed(after, parameters.limit + 1)
         return whole if whole.next_after is None and _size(whole) <= parameters.limit else page
 
     async def versions(self, request: S3Request) -> Response:
-        """ListObjectVersions: versions and delete markers after one version of a key, or after all versions of it."""
+        """Handle ListObjectVersions: list the versions and delete markers that follow `key-marker` and
+        `version-id-marker`."""
         query, call = request.query, request.call
         parameters = parse_parameters(query, "max-keys")
         key_marker, version_marker = parse_marker(query, "key-marker"), query.get("version-id-marker", "")
@@ -134,32 +138,37 @@ class ListingHandlers:
         )
 
     async def _next_version_marker(self, found: VersionsFound, call: Call) -> str:
-        """The id of the version at which a page ends, or its position. A client may delete that version before it asks
-        for the next page, and a given id would then not tell where to continue."""
+        """Return the NextVersionIdMarker of a page: the id of its last version, or that version's revision as `@HEX`.
+
+        The revision is used if the id does not encode it, as with an id that an import preserved. The client may delete
+        that version before it requests the next page, and such an id could then not be resolved to a position.
+        """
         if found.next_after is None or (revision := found.next_after[1]) is None:
             return ""
         if found.versions and (last := found.versions[-1]).revision == revision:
             if last.stored_id in ("", new_id(found.bucket, revision)):
                 return id_of(last)
-        elif await self.buckets.level(call) < ORIGINALS_LEVEL:  # an alias does not show that version
+        # The page omits that version, as a listing of an alias can.
+        elif await self.buckets.level(call) < ORIGINALS_LEVEL:
             return f"{revision:016x}"
         return f"@{revision:016x}"
 
     async def _metadata(
         self, request: S3Request, entries: Sequence[ListedObject] | Sequence[ListedVersion]
     ) -> list[str]:
-        """The elements that `metadata=true` adds to each entry."""
+        """Return, for each entry, the XML elements that MinIO's `metadata=true` parameter adds."""
         rights = await readable(self.authorizer, request.bucket, entries, request.call, request.context)
         versions = [entry.attributes for entry in entries]
         return [metadata_elements(one, right) if one else "" for one, right in zip(versions, rights, strict=True)]
 
     async def uploads(self, request: S3Request) -> Response:
-        """ListMultipartUploads: uploads after one upload of a key, or after all uploads of it."""
+        """Handle ListMultipartUploads: list the uploads that follow `key-marker` and `upload-id-marker`."""
         query, call = request.query, request.call
         parameters = parse_parameters(query, "max-uploads").readable()
         key_marker = parse_marker(query, "key-marker")
-        id_marker = query.get("upload-id-marker", "") if key_marker else ""  # S3 ignores it without a key
-        named_id, _, exact_key = id_marker.partition(".")  # see `listing_xml.uploads`
+        # S3 ignores upload-id-marker without key-marker.
+        id_marker = query.get("upload-id-marker", "") if key_marker else ""
+        named_id, _, exact_key = id_marker.partition(".")  # `listing_xml.uploads` may append the encoded key to the id
         after_id = _upload_marker(named_id) if named_id else b""
         after = decode_token(exact_key) if exact_key else key_marker
         if parameters.limit == 0:
@@ -180,12 +189,16 @@ def _is_full(parameters: ListParameters, page: ObjectsFound) -> bool:
 
 
 def _last(page: ObjectsFound) -> str:
-    """The last entry of a page. Strings have the same order as their UTF-8."""
+    """Return the last key or common prefix of a page. Python orders strings in the same way as their UTF-8 bytes."""
     return max(page.objects[-1].key if page.objects else "", page.prefixes[-1] if page.prefixes else "")
 
 
 def _next_marker(parameters: ListParameters, page: ObjectsFound) -> str | None:
-    """S3 sends a marker only with a delimiter. Without one, clients use the last key."""
+    """Return the NextMarker of a ListObjects page, or None to omit it.
+
+    For a full page, S3 sends the marker only if the request has a delimiter. Otherwise clients continue from the last
+    key.
+    """
     if page.next_after is None:
         return None
     if not _is_full(parameters, page):
@@ -194,11 +207,11 @@ def _next_marker(parameters: ListParameters, page: ObjectsFound) -> str | None:
 
 
 def _without_last_null(found: VersionsFound) -> VersionsFound:
-    """The page, without its last version if that is a null version with newer versions of the same key before it.
+    """Drop the last version from a truncated page if it is a null version and its key has newer versions.
 
-    The marker of a null version is just `null`. By the next request, that marker may name another version or none, and
-    the newer versions would then be listed again. This does no harm if the null version is the latest. A page keeps at
-    least one entry.
+    The marker of a null version is just `null`. By the next request, that marker may refer to another version or to
+    none, and the newer versions would then be listed again. This does no harm if the null version is the latest. A page
+    keeps at least one entry.
     """
     if found.next_after is None or len(found.versions) < 2:
         return found
@@ -230,8 +243,11 @@ def _upload_marker(text: str) -> bytes:
 
 
 def metadata_elements(version: Version, readable: Readable) -> str:
-    """What MinIO's `metadata=true` adds to an entry: the headers and tags that the caller may read. Each header is an
-    element of its own name, so one whose name XML does not allow is left out."""
+    """Return the XML elements that MinIO's `metadata=true` adds to an entry: the headers and tags that the caller may
+    read.
+
+    Each header becomes an element with the header's name, so a header is left out if its name is not valid in XML.
+    """
     elements = ""
     if readable.headers:
         headers = {"content-type": version.content_type, **version.headers}

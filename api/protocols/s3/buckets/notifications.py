@@ -1,4 +1,4 @@
-"""GetBucketNotificationConfiguration and PutBucketNotificationConfiguration, with their XML."""
+"""Handlers and XML format for GetBucketNotificationConfiguration and PutBucketNotificationConfiguration."""
 
 import uuid
 from base64 import b64encode
@@ -32,7 +32,7 @@ class NotificationHandlers:
     notifications: Notifications
 
     def table(self) -> dict[str, Handler]:
-        """The handlers by operation."""
+        """Return the handlers by operation name."""
         return {"GetBucketNotificationConfiguration": self._get, "PutBucketNotificationConfiguration": self._put}
 
     async def _get(self, request: S3Request) -> Response:
@@ -50,7 +50,10 @@ class NotificationHandlers:
 
 def _rules(document: xml.Node) -> Iterator[Rule]:
     if document.find("EventBridgeConfiguration") is not None:
-        raise Refused("NotImplemented", "There is no EventBridge here; name a target in a QueueConfiguration")
+        raise Refused(
+            "NotImplemented",
+            "EventBridge is not supported; specify a notification target in a QueueConfiguration instead",
+        )
     xml.check_children(document, *_SERVICES)
     for node in document.children:
         service = _SERVICES[node.name]
@@ -58,12 +61,17 @@ def _rules(document: xml.Node) -> Iterator[Rule]:
         arn = xml.required_child(node, service).text.strip()
         target = name_in(arn) if len(arn) <= _ARN_CHARACTERS_MAX else None
         if target is None:
-            raise invalid("The ARN is not well formed; `trilith target list` shows those of targets", service, arn)
+            raise invalid(
+                "The ARN is not well formed; `trilith target list` shows the ARNs of the notification targets",
+                service,
+                arn,
+            )
         events = tuple(event.text.strip() for event in node.all("Event"))
         if not events:
             raise xml.malformed(f"{node.name} must have an Event")
         given = xml.optional_child(node, "Id")
-        rule_id = given.text if given and given.text else b64encode(str(uuid.uuid4()).encode()).decode()  # as in S3
+        # A generated id has the same format as in S3.
+        rule_id = given.text if given and given.text else b64encode(str(uuid.uuid4()).encode()).decode()
         yield Rule(rule_id, target, arn, events, tuple(_filters(xml.optional_child(node, "Filter"))), service)
 
 

@@ -1,4 +1,4 @@
-"""GetBucketReplication, PutBucketReplication and DeleteBucketReplication."""
+"""Handlers for GetBucketReplication, PutBucketReplication and DeleteBucketReplication."""
 
 from dataclasses import dataclass
 
@@ -19,7 +19,7 @@ class ReplicationHandlers:
     replications: Replications
 
     def table(self) -> dict[str, Handler]:
-        """The handlers by operation."""
+        """Return the handlers by operation name."""
         return {
             "GetBucketReplication": self._get,
             "PutBucketReplication": self._put,

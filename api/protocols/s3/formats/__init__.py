@@ -1,1 +1,1 @@
-"""Formats of single S3 features: XML documents, headers and form bodies."""
+"""Parsers and writers for the XML documents, headers and form bodies of individual S3 features."""

@@ -1,8 +1,8 @@
-"""Access control lists in requests and responses: `x-amz-acl`, `x-amz-grant-*`, and `AccessControlPolicy` documents.
-Pure.
+"""Parses and writes access control lists: `x-amz-acl`, `x-amz-grant-*`, and `AccessControlPolicy` documents. Does no
+I/O.
 
-A grantee is a canonical id, an email address or the URI of a group; `api.protocols.s3.permissions.acls` finds whom it
-means. Source: S3, 'Access control list (ACL) overview', and the API reference of PutBucketAcl.
+A grantee is a canonical id, an email address or the URI of a group. `api.protocols.s3.permissions.acls` resolves it to
+a user or group. Source: S3, 'Access control list (ACL) overview', and the API reference of PutBucketAcl.
 """
 
 import re
@@ -28,16 +28,16 @@ _HEADERS: dict[str, Permission] = {f"{GRANT}{each.lower().replace('_', '-')}": e
 type GranteeKind = Literal["AmazonCustomerByEmail", "CanonicalUser", "Group"]
 
 _ELEMENTS: dict[str, str] = {"AmazonCustomerByEmail": "EmailAddress", "CanonicalUser": "ID", "Group": "URI"}
-"""The element that names a grantee, by the grantee's type."""
+"""The XML element that identifies a grantee, for each type of grantee."""
 
 _WORDS: dict[str, GranteeKind] = {"emailaddress": "AmazonCustomerByEmail", "id": "CanonicalUser", "uri": "Group"}
-"""The types of grantees in headers."""
+"""The grantee type for each keyword of an `x-amz-grant-*` header."""
 
 _GRANTEE = re.compile(r'\s*(\w+)\s*=\s*(?:"([^"]*)"|([^",\s]+))\s*(?:,|$)')
 
 
 class NamedGrant(NamedTuple):
-    """A grant as a request has it."""
+    """A grant as the request specifies it, before the grantee is resolved."""
 
     kind: GranteeKind
     name: str
@@ -46,14 +46,18 @@ class NamedGrant(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class RequestedAcl:
-    """The list that a request asks for: one of CANNED_ACLS, or (empty) grants."""
+    """The ACL that a request specifies: either `canned` (one of CANNED_ACLS) or a list of grants, which may be
+    empty."""
 
     canned: str = ""
     grants: tuple[NamedGrant, ...] = ()
 
 
 def acl_in_headers(headers: Mapping[str, str]) -> RequestedAcl | None:
-    """The list in the headers of a request, None if there is none. Raises Refused (InvalidRequest, InvalidArgument)."""
+    """Parse the ACL headers of a request, or return None if there are none.
+
+    Raises Refused: InvalidRequest if a canned ACL is combined with grants, InvalidArgument for an invalid value.
+    """
     canned = headers.get(CANNED)
     given = [name for name in _HEADERS if name in headers]
     if canned is None:
@@ -61,7 +65,7 @@ def acl_in_headers(headers: Mapping[str, str]) -> RequestedAcl | None:
     if given:
         raise Refused("InvalidRequest", "Specifying both Canned ACLs and Header Grants is not allowed")
     if canned not in CANNED_ACLS:
-        raise invalid_argument(CANNED, canned, f"{CANNED} is one of {', '.join(sorted(CANNED_ACLS))}")
+        raise invalid_argument(CANNED, canned, f"{CANNED} must be one of {', '.join(sorted(CANNED_ACLS))}")
     return RequestedAcl(canned)
 
 
@@ -71,7 +75,7 @@ def _in_header(name: str, value: str) -> list[NamedGrant]:
         found = _GRANTEE.match(value, end)
         kind = None if found is None else _WORDS.get(found[1].lower())
         if found is None or kind is None:
-            raise invalid_argument(name, value, 'Argument format not recognized; it is like id="...", uri="..."')
+            raise invalid_argument(name, value, 'Argument format not recognized; use the form id="...", uri="..."')
         grants.append(NamedGrant(kind, found[2] or found[3] or "", _HEADERS[name]))
         end = found.end()
     return grants
@@ -80,12 +84,13 @@ def _in_header(name: str, value: str) -> list[NamedGrant]:
 def _limited(lists: Iterable[list[NamedGrant]]) -> tuple[NamedGrant, ...]:
     grants = tuple(grant for each in lists for grant in each)
     if len(grants) > GRANTS_MAX:
-        raise _malformed(f"it has {len(grants)} grants; at most {GRANTS_MAX} are allowed")
+        raise _malformed(f"the ACL has {len(grants)} grants; at most {GRANTS_MAX} are allowed")
     return grants
 
 
 def parse_acl(body: bytes) -> tuple[str, RequestedAcl]:
-    """The owner that an `AccessControlPolicy` document names, and its grants. Raises Refused (MalformedACLError)."""
+    """Parse an `AccessControlPolicy` document, and return its owner's id and its grants. Raises Refused
+    (MalformedACLError) if it is invalid."""
     try:
         policy = xml.parse(body, "AccessControlPolicy")
         xml.check_children(policy, "Owner", "AccessControlList")
@@ -104,9 +109,9 @@ def _grant(grant: xml.Node) -> NamedGrant:
     grantee, permission = xml.required_child(grant, "Grantee"), xml.required_child(grant, "Permission").text
     kind = grantee.attributes.get("type", "")
     if kind not in _ELEMENTS:
-        raise xml.malformed(f"a Grantee's type is one of {', '.join(_ELEMENTS)}, not {kind[:40]!r}")
+        raise xml.malformed(f"a Grantee's type must be one of {', '.join(_ELEMENTS)}, not {kind[:40]!r}")
     if permission not in _PERMISSIONS:
-        raise xml.malformed(f"a Permission is one of {', '.join(_PERMISSIONS)}, not {permission[:40]!r}")
+        raise xml.malformed(f"a Permission must be one of {', '.join(_PERMISSIONS)}, not {permission[:40]!r}")
     name = xml.required_child(grantee, _ELEMENTS[kind]).text
     return NamedGrant(cast(GranteeKind, kind), name, permission)
 
@@ -116,7 +121,7 @@ def _malformed(why: str) -> Refused:
 
 
 def write_acl(owner_id: str, acl: Acl, caller: Principal) -> bytes:
-    """The `AccessControlPolicy` document of a bucket or object."""
+    """Return the `AccessControlPolicy` XML document of a bucket or object."""
     grants = [
         xml.group("Grant", _grantee(grant.grantee, caller), xml.element("Permission", grant.permission))
         for grant in acl
@@ -127,7 +132,7 @@ def write_acl(owner_id: str, acl: Acl, caller: Principal) -> bytes:
 
 
 def _grantee(name: str, caller: Principal) -> str:
-    if name.startswith("http://"):  # no canonical id has a colon
+    if name.startswith("http://"):  # a group URI; canonical ids contain no colon
         kind, inner = "Group", xml.element("URI", name)
     else:
         kind, inner = "CanonicalUser", owner_element(name, caller, "").removeprefix("<>").removesuffix("</>")

@@ -1,4 +1,5 @@
-"""A batch is one request that has the PUTs of many small objects of a bucket. Imports send batches. Pure."""
+"""The format of a batch: one request that contains the PUTs of many small objects in a bucket. Imports send batches.
+Does no I/O."""
 
 import re
 from typing import Annotated
@@ -20,7 +21,7 @@ _NAME = re.compile("|".join((*_NAMES, *CONTENT_HEADERS, *(f"{one}[a-z0-9_.-]*" f
 
 
 class Put(msgspec.Struct, frozen=True, array_like=True):
-    """One PUT. Its headers only describe the object, and must include `ORIGINAL`."""
+    """One PUT in a batch. It may only have headers that describe the object, and must have the `ORIGINAL` header."""
 
     key: str
     headers: dict[str, str]
@@ -28,7 +29,8 @@ class Put(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def is_valid(self) -> bool:
-        """Whether a batch may have this PUT. No HTTP parser sees its headers, so only plain ones are allowed."""
+        """Whether this PUT is allowed in a batch. Its headers bypass the HTTP parser, so only known names and printable
+        ASCII are accepted."""
         text = "".join((*self.headers, *self.headers.values()))
         is_plain = all(_NAME.fullmatch(name) and value == value.strip() for name, value in self.headers.items())
         is_copy = bool(self.key.strip("/") and self.headers.get(ORIGINAL))
@@ -36,16 +38,21 @@ class Put(msgspec.Struct, frozen=True, array_like=True):
 
 
 type Outcome = dict[str, str] | str
-"""The headers of the response to a PUT, or the code of its error."""
+"""The result of one PUT in a batch: the response headers on success, or the error code."""
 
 
 def parse_batch(body: bytes) -> list[Put]:
-    """Raises Refused (InvalidRequest)."""
+    """Decode the MessagePack body of a batch. Raises Refused (InvalidRequest) if it is malformed or has a PUT that is
+    not allowed."""
     try:
         puts: list[Put] = msgspec.msgpack.decode(body, type=Annotated[list[Put], msgspec.Meta(max_length=PUTS_MAX)])
     except UNDECODABLE as error:
-        raise Refused("InvalidRequest", f"The batch cannot be read: {error}") from None
+        raise Refused("InvalidRequest", f"The body of the batch upload cannot be decoded: {error}") from None
     for put in puts:
         if not put.is_valid:
-            raise Refused("InvalidRequest", f"The key {put.key[:200]!r} or its headers need a request of their own.")
+            raise Refused(
+                "InvalidRequest",
+                f"The object {put.key[:200]!r} cannot be uploaded in a batch because of its key or headers; "
+                "send it in a separate request.",
+            )
     return puts

@@ -1,7 +1,8 @@
-"""Continuation tokens of listings: an opaque encoding of the marker after which the next page starts. Pure.
+"""Continuation tokens for listings. A token is an opaque encoding of the marker after which the next page starts. Does
+no I/O.
 
-A token has a format version and a short digest, so that text which is not a token is refused instead of taken for a
-marker. It is no secret: a client that may list a bucket may start anywhere.
+A token includes a format version and a short digest, so that arbitrary text is refused instead of being treated as a
+marker. The token is not a secret, because a client that may list a bucket may start at any key.
 """
 
 import base64
@@ -14,24 +15,25 @@ _VERSION = b"1"
 _CONTEXT = "trilith 2026 S3 continuation token v1"
 _DIGEST_BYTES = 4
 _CHARACTERS_MAX = 2048
-"""The token of a key of 1,024 bytes has 1,376."""
+"""The maximum length of a continuation token. The token for a key of 1,024 bytes has 1,376 characters."""
 
 
 def encode_token(marker: str) -> str:
-    """The token of a marker."""
+    """Encode a listing marker as a continuation token."""
     raw = marker.encode()
     return base64.urlsafe_b64encode(_VERSION + _digest(raw) + raw).decode().rstrip("=")
 
 
 def decode_token(token: str) -> str:
-    """The marker of a token. Raises Refused (InvalidArgument)."""
+    """Return the listing marker that a continuation token encodes. Raises Refused (InvalidArgument) if the token is
+    invalid."""
     try:
         if len(token) > _CHARACTERS_MAX:
-            raise ValueError("too long")
+            raise ValueError("the continuation token is too long")
         raw = base64.b64decode(token + "=" * (-len(token) % 4), altchars=b"-_", validate=True)
         version, digest, marker = raw[:1], raw[1 : 1 + _DIGEST_BYTES], raw[1 + _DIGEST_BYTES :]
         if version != _VERSION or digest != _digest(marker):
-            raise ValueError("wrong version or digest")
+            raise ValueError("the continuation token has a wrong version or digest")
         return marker.decode()
     except ValueError:
         message = "The continuation token provided is incorrect"

@@ -1,9 +1,10 @@
-"""The source of a copy: `x-amz-copy-source` and related headers. Pure, except for the authorization.
+"""Parses and authorizes the source of a copy, from `x-amz-copy-source` and related headers. Only the authorization does
+I/O.
 
-The value is `BUCKET/KEY` with an optional slash before it. It is percent-encoded and decoded exactly once;
-`?versionId=` after the key selects a version. Source: S3 API reference, 'CopyObject' and 'UploadPartCopy'. Details that
-they omit are as in S3: `+` is a space (s5cmd encodes spaces so), and the slash may be encoded too (JavaScript clients
-apply `encodeURIComponent` to the whole value).
+The value is `BUCKET/KEY` with an optional leading slash. It is percent-encoded, and is decoded exactly once.
+`?versionId=` after the key selects a version. Source: S3 API reference, 'CopyObject' and 'UploadPartCopy'. Undocumented
+details follow S3's behaviour: `+` is a space (s5cmd encodes spaces that way), and the slash may be encoded too
+(JavaScript clients apply `encodeURIComponent` to the entire value).
 """
 
 import re
@@ -22,7 +23,7 @@ from cluster.errors import Refused
 
 HEADER = "x-amz-copy-source"
 CONDITIONS = "x-amz-copy-source-"
-"""Prefix of the headers with conditions on the source."""
+"""The prefix of the conditional headers that apply to the source of a copy."""
 
 RANGE = "x-amz-copy-source-range"
 
@@ -31,9 +32,9 @@ _RANGE = re.compile(r"bytes=(\d{1,18})-(\d{1,18})", re.ASCII)
 
 
 async def authorized_source(request: S3Request, authorizer: Authorizer, buckets: Buckets) -> ObjectToCopy:
-    """The source of a copy, after the check that the caller may read it.
+    """Parse the source of a copy, check that the caller may read it, and return it.
 
-    Raises Refused (as `parse_source`, and AccessDenied, NoSuchBucket).
+    Raises Refused: AccessDenied, NoSuchBucket, and the errors of `parse_source`.
     """
     source = parse_source(request.headers[HEADER])
     action = "s3:GetObject" if source.version is None else "s3:GetObjectVersion"
@@ -43,13 +44,15 @@ async def authorized_source(request: S3Request, authorizer: Authorizer, buckets:
 
 
 def parse_source(value: str) -> ObjectToCopy:
-    """The source in `x-amz-copy-source`. Raises Refused (InvalidArgument, KeyTooLong, InvalidKey)."""
+    """Parse the value of `x-amz-copy-source`. Raises Refused (InvalidArgument, KeyTooLong, InvalidKey) if it is
+    invalid."""
     name, mark, version_id = value.partition(_VERSION)
     bucket, _, key = _decode(name).removeprefix(b"/").partition(b"/")
     if not bucket or not key:
         message = "Copy Source must mention the source bucket and key: sourcebucket/sourcekey"
         raise invalid_argument(HEADER, value, message)
-    which = parse_version(_text(unquote_to_bytes(version_id))) if mark else None  # boto3 does not encode a + in an id
+    # boto3 does not encode a + in a version id.
+    which = parse_version(_text(unquote_to_bytes(version_id))) if mark else None
     return ObjectToCopy(_text(bucket), decode_key(key), which)
 
 
@@ -66,10 +69,10 @@ def _text(raw: bytes) -> str:
 
 
 def parse_copy_range(header: str | None, size: int, *, most: int) -> Span:
-    """The bytes to copy of a source of `size` bytes; at most `most` are allowed.
+    """Return the byte range to copy from a source of `size` bytes. Without a header, this is the entire source.
 
-    The range must have both ends, and they must be in the source. Raises Refused (InvalidArgument, InvalidRange,
-    InvalidRequest).
+    Raises Refused: InvalidArgument unless the range has both a first and a last byte, InvalidRange if it is outside the
+    source, InvalidRequest if it is longer than `most` bytes.
     """
     span = Span(0, size) if header is None else _parse_range(header, size)
     if span.stop - span.start > most:
@@ -97,7 +100,7 @@ def _parse_range(header: str, size: int) -> Span:
 
 
 def source_too_large(most: int) -> Refused:
-    """The error for a source over `most` bytes."""
+    """Return the error for a copy source that is larger than `most` bytes."""
     return Refused(
         "InvalidRequest",
         f"The specified copy source is larger than the maximum allowable size for a copy source: {most}",

@@ -1,9 +1,10 @@
-"""The metadata of objects in headers of requests (or fields of a form) and responses, and other common headers. Pure.
+"""Parses object metadata from request headers or form fields, and writes it to response headers. Also handles other
+common headers. Does no I/O.
 
-Stored are the content headers, `x-amz-meta-*` and the redirect location. `aws-chunked` is removed from
-Content-Encoding, because it describes the transfer, not the object. User metadata can be any UTF-8 text. Responses show
-text that is not ASCII as one encoded word (RFC 2047), which every client can parse; text that the client has encoded
-itself is unchanged. Source: S3, 'Working with object metadata'.
+The stored metadata consists of the content headers, `x-amz-meta-*` and the redirect location. `aws-chunked` is removed
+from Content-Encoding, because it describes the transfer, not the object. User metadata can be any UTF-8 text. Responses
+return non-ASCII text as a single encoded word (RFC 2047), which every client can parse. Text that the client has
+encoded itself is returned unchanged. Source: S3, 'Working with object metadata'.
 """
 
 import base64
@@ -24,22 +25,25 @@ METADATA = "x-amz-meta-"
 REDIRECT = "x-amz-website-redirect-location"
 
 CONTENT_HEADERS = ("cache-control", "content-disposition", "content-encoding", "content-language", "expires")
-"""Stored unchanged (S3: system-defined metadata)."""
+"""The standard HTTP headers that are stored with an object (S3: system-defined metadata)."""
 
 OVERRIDES = {f"response-{name}": name for name in ("content-type", *CONTENT_HEADERS)}
 """Query parameters of a GET that override a header of the response."""
 
 REDIRECT_BYTES_MAX = 2048
-"""S3: 'Configuring a webpage redirect' has 2 KB."""
+"""The maximum length of a website redirect location. S3 allows 2 KB ('Configuring a webpage redirect')."""
 
 NEW_BUCKETS = "x-trilith-new-buckets"
-"""Comes with the ownership of a bucket if new buckets accept ACLs. An import must tell a default from a choice."""
+"""A header of the GetBucketOwnershipControls response that is present if new buckets accept ACLs by default. An import
+uses it to distinguish the cluster's default from an explicit setting."""
 
 KEEPS_PAST = "x-trilith-keeps-past"
-"""Comes with HeadBucket if the bucket has snapshots or a history, which an import must name as not copied."""
+"""A header of the HeadBucket response that is present if the bucket has snapshots or a history. An import uses it to
+report that these were not copied."""
 
 _COUNT_IF_EMPTY = frozenset({"content-md5", "x-amz-copy-source"})
-"""Without these headers a request would store an unverified or an empty body, so their handlers refuse them empty."""
+"""The headers that are kept even if they are empty, so that the handler refuses them. If they were dropped, the request
+would store an unverified or an empty body."""
 
 _GUARDS = ("if-match", "x-amz-if-match-", "x-amz-rename-source-if-match")
 
@@ -50,18 +54,19 @@ _REDIRECTS = ("/", "http://", "https://")
 
 
 def without_empty(headers: Mapping[str, str], method: str) -> dict[str, str]:
-    """The headers without those whose value is empty. SDKs send them for options that are not set, and S3 ignores them.
+    """Return the headers without the empty ones. SDKs send empty headers for unset options, and S3 ignores them.
 
-    User metadata may be empty. An empty If-Match of a write stays too, because the write must not become unconditional.
+    Empty user metadata is kept. An empty If-Match of a write is kept too, because the write must not become
+    unconditional.
     """
     kept = (METADATA,) if method in ("GET", "HEAD") else (METADATA, *_GUARDS)
     return {name: value for name, value in headers.items() if value or name in _COUNT_IF_EMPTY or name.startswith(kept)}
 
 
 def parse_description(headers: Mapping[str, str], limits: Limits) -> Description:
-    """The metadata in the headers of a request, without its tags.
+    """Parse the object metadata in the headers of a request, except for the tags.
 
-    Raises Refused (MetadataTooLarge, InvalidArgument, InvalidRedirectLocation).
+    Raises Refused (MetadataTooLarge, InvalidArgument, InvalidRedirectLocation) if the metadata is too large or invalid.
     """
     kept = {name: _clean(name, headers[name]) for name in CONTENT_HEADERS if headers.get(name)}
     if "content-encoding" in kept:
@@ -99,7 +104,8 @@ def _user_metadata(headers: Mapping[str, str], limits: Limits) -> dict[str, str]
 
 
 def redirect_location(headers: Mapping[str, str]) -> str | None:
-    """The website redirect, None if there is none. Raises Refused (InvalidRedirectLocation, InvalidArgument)."""
+    """Return the website redirect location in the headers, or None. Raises Refused (InvalidRedirectLocation,
+    InvalidArgument) if it is invalid."""
     location = headers.get(REDIRECT)
     if location is None:
         return None
@@ -114,14 +120,15 @@ def redirect_location(headers: Mapping[str, str]) -> str | None:
 
 
 def _clean(name: str, value: str) -> str:
-    """Check a value that becomes a header: form fields and query parameters can contain line breaks."""
+    """Return `value` after checking that it is safe as a header value. Form fields and query parameters can contain
+    line breaks."""
     if _CONTROL.search(value) is not None:
         raise Refused("InvalidArgument", f"the value of {name[:80]!r} has a control character")
     return value
 
 
 def object_headers(version: Version) -> list[tuple[str, str]]:
-    """The response headers with the metadata of a version."""
+    """Return the response headers for the metadata of an object version."""
     headers = [("content-type", version.content_type), *version.headers.items()]
     if version.user_metadata:
         headers += [(METADATA + name, _encode_word(value)) for name, value in version.user_metadata.items()]
@@ -137,46 +144,53 @@ def _encode_word(value: str) -> str:
 def override_headers(
     headers: list[tuple[str, str]], query: Mapping[str, str], caller: Principal, *, like_minio: bool = False
 ) -> list[tuple[str, str]]:
-    """Apply the `response-*` parameters of a query. Raises Refused (InvalidRequest, InvalidArgument)."""
+    """Return the response headers with the query's `response-*` overrides applied.
+
+    Raises Refused: InvalidRequest for an anonymous caller (except with `like_minio`), InvalidArgument for an invalid
+    value.
+    """
     overrides = {OVERRIDES[name]: _clean(name, value) for name, value in query.items() if name in OVERRIDES and value}
     if not overrides:
         return headers
     if caller.kind == "anonymous" and not like_minio:
         raise Refused("InvalidRequest", "Request specific response headers cannot be used for anonymous GET requests.")
     found = [(name, value) for name, value in headers if name not in overrides] + list(overrides.items())
-    return [*found, *sandbox_for(found)] if caller.kind == "anonymous" else found  # a link can make any upload a page
+    # A crafted link could otherwise serve any uploaded file as HTML.
+    return [*found, *sandbox_for(found)] if caller.kind == "anonymous" else found
 
 
 def refuse_version_id(query: Mapping[str, str]) -> None:
-    """Raises Refused (InvalidArgument) if a request that creates a version has a `versionId`."""
+    """Check that a request that creates a version has no `versionId`. Raises Refused (InvalidArgument) otherwise."""
     if "versionId" in query:
         raise invalid_argument("versionId", query["versionId"], "This operation does not accept a version-id.")
 
 
 def version_headers(version_id: str | None, name: str = "x-amz-version-id") -> list[tuple[str, str]]:
-    """The header with the id of a version, none for None."""
+    """Return a list with the version id header, or an empty list if `version_id` is None."""
     return [] if version_id is None else [(name, version_id)]
 
 
 def new_version_headers(written: Written) -> list[tuple[str, str]]:
-    """The header with the id of a version that was written. S3 omits it while versioning is suspended."""
+    """Return the version id header for a newly written version. As in S3, it is omitted while versioning is
+    suspended."""
     return [] if written.version_id == "null" else version_headers(written.version_id)
 
 
 def parse_time_ms(name: str, text: str | None) -> int | None:
-    """A time in any format of our responses, in milliseconds. Raises Refused (InvalidArgument)."""
+    """Parse an HTTP date or an ISO 8601 time into Unix milliseconds. None stays None. Raises Refused (InvalidArgument)
+    for other text."""
     if text is None:
         return None
     time_ms = parse_shown_ms(text)
     if time_ms is None:
-        raise invalid_argument(name, text, f"{name} is neither an HTTP date nor a time in ISO 8601")
+        raise invalid_argument(name, text, f"{name} must be an HTTP date or a time in ISO 8601 format")
     return time_ms
 
 
 def parse_byte_count(name: str, text: str | None) -> int | None:
-    """A number of bytes. Raises Refused (InvalidArgument)."""
+    """Parse a non-negative number of bytes. None stays None. Raises Refused (InvalidArgument) for other text."""
     if text is None:
         return None
     if not (text.isascii() and text.isdigit() and len(text) <= _SIZE_DIGITS_MAX):
-        raise invalid_argument(name, text, f"{name} is not a number of bytes")
+        raise invalid_argument(name, text, f"{name} must be a number of bytes")
     return int(text)

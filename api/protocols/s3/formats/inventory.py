@@ -1,4 +1,4 @@
-"""The XML of an inventory's configuration. Pure."""
+"""Parses and writes the XML of an inventory configuration. Does no I/O."""
 
 from collections.abc import Mapping
 from typing import Any
@@ -18,18 +18,18 @@ _IN_XML = {json: name for name, json in _IN_JSON.items()}
 
 
 def parse_configuration(document: xml.Node) -> InventoryConfiguration:
-    """The configuration in an element. Raises Refused (MalformedXML)."""
+    """Parse an `InventoryConfiguration` element. Raises Refused (MalformedXML) if it is invalid."""
     fields = _renamed(_SHAPE.fields(document), _IN_JSON)
     if (optional := fields.get("OptionalFields", {})).keys() <= {"Fields"}:
         fields["OptionalFields"] = optional.get("Fields", [])
     try:
         return msgspec.convert(fields, InventoryConfiguration, strict=False)
     except msgspec.ValidationError as error:
-        raise xml.malformed(f"this is no valid inventory configuration: {str(error)[:300]}") from None
+        raise xml.malformed(f"the inventory configuration is invalid: {str(error)[:300]}") from None
 
 
 def elements_of(configuration: InventoryConfiguration) -> list[str]:
-    """The children of a configuration's element."""
+    """Return the child elements of the `InventoryConfiguration` element for a configuration."""
     fields = _renamed(msgspec.to_builtins(configuration), _IN_XML)
     if "OptionalFields" in fields:
         fields["OptionalFields"] = {"Fields": fields["OptionalFields"]}

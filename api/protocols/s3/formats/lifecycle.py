@@ -1,6 +1,7 @@
-"""Lifecycle in S3's formats: the XML of a configuration, and headers with the dates of expiries and restores. Pure.
+"""The S3 formats for lifecycle rules: the XML configuration, and the response headers with expiration and restore
+dates. Does no I/O.
 
-The elements have the names of the fields in `api.core.operations.lifecycle.configuration`, except those that repeat.
+Elements are named like the fields in `api.core.operations.lifecycle.configuration`, except for repeated elements.
 """
 
 from urllib.parse import quote
@@ -28,34 +29,37 @@ _YEAR_10000_MS = 253_402_300_800_000
 
 
 def parse_configuration(document: xml.Node, minimum_size: str | None = None) -> Configuration:
-    """The configuration in a document, with the value of the header `MINIMUM_SIZE`. Raises Refused (MalformedXML, and
-    as `configuration.parse`)."""
+    """Parse a `LifecycleConfiguration` document. `minimum_size` is the value of the `MINIMUM_SIZE` header.
+
+    Raises Refused: MalformedXML, and the errors of `configuration.parse`.
+    """
     fields = {"Rules": []} | _SHAPE.fields(document)
-    fields.pop("ExpiryUpdatedAt", None)  # MinIO adds it to its responses, which clients then send back
+    fields.pop("ExpiryUpdatedAt", None)  # MinIO adds this element to its responses, and clients send it back
     if minimum_size is not None:
         fields["TransitionDefaultMinimumObjectSize"] = minimum_size
     return parse(fields)
 
 
 def write_configuration(configuration: Configuration) -> bytes:
-    """The document of a configuration."""
+    """Return the `LifecycleConfiguration` XML document for a configuration."""
     return xml.document(ROOT, [_SHAPE.element("Rules", msgspec.to_builtins(configuration.rules))])
 
 
 def expiration_headers(ending: Ending | None) -> list[tuple[str, str]]:
-    """The header that says when an object expires."""
+    """Return the x-amz-expiration header with the object's expiry date and rule, or no header if the object does not
+    expire."""
     if ending is None or ending.due_ms >= _YEAR_10000_MS:
         return []
     return [("x-amz-expiration", f'expiry-date="{http_date(ending.due_ms)}", rule-id="{_quoted(ending.rule_id)}"')]
 
 
 def restore_headers(until_ms: int) -> list[tuple[str, str]]:
-    """The header that says how long an object in an archive is readable."""
+    """Return the x-amz-restore header, which states until when an archived object is readable."""
     return [("x-amz-restore", f'ongoing-request="false", expiry-date="{http_date(until_ms)}"')]
 
 
 def abort_headers(ending: Ending | None) -> list[tuple[str, str]]:
-    """The headers that say when an upload is aborted."""
+    """Return the headers that state when a lifecycle rule will abort a multipart upload, and which rule."""
     if ending is None or ending.due_ms >= _YEAR_10000_MS:
         return []
     return [("x-amz-abort-date", http_date(ending.due_ms)), ("x-amz-abort-rule-id", _quoted(ending.rule_id).strip())]

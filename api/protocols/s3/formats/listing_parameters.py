@@ -1,4 +1,4 @@
-"""Query parameters of listings: limit, prefix, delimiter, encoding and markers. Pure.
+"""Parses the query parameters of listings: limit, prefix, delimiter, encoding and markers. Does no I/O.
 
 Source: S3 API reference, ListObjectsV2, ListObjectVersions, ListMultipartUploads.
 """
@@ -19,8 +19,11 @@ _SAFE = re.compile(r"[A-Za-z0-9_.~/-]*")
 
 _PADDED = re.compile(r"(.*)~([0-9]{0,20})\.+", re.DOTALL)
 _PADDED_BYTES = KEY_BYTES_MAX + 32
-"""XML parsers refuse a NUL. So without an encoding, a marker has `~` in its place, and dots up to this length, which no
-key has."""
+"""The length of a padded marker, which is longer than any key.
+
+XML parsers refuse NUL characters. So in a response without URL encoding, the NUL in a marker is replaced with `~`, and
+the marker is padded with dots to this length, which distinguishes it from a key.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,22 +37,26 @@ class ListParameters:
     text: Callable[[str], str]
 
     def element(self, name: str, text: str | None) -> str:
-        """An XML element with encoded text, '' for None."""
+        """Return an XML element with the text encoded as the client requested, or '' if `text` is None."""
         return "" if text is None else f"<{name}>{self.text(text)}</{name}>"
 
     def marker(self, name: str, text: str | None) -> str:
-        """As `element`, for a marker that `parse_marker` reads. It may have a NUL."""
+        """Return an XML element for a listing marker, which may contain a NUL. `parse_marker` reads the marker back."""
         if text is not None and "\0" in text and self.encoding is None:
             text = text.replace("\0", "~") + "." * (_PADDED_BYTES - len(text.encode()))
         return self.element(name, text)
 
     def readable(self) -> "ListParameters":
-        """The parameters for a listing of uploads or parts, which SDKs request without an encoding (`xml.readable`)."""
+        """Return a copy that replaces the characters that XML cannot contain (`xml.readable`), unless URL encoding is
+        requested.
+
+        This is for listings of uploads and parts, which SDKs request without an encoding.
+        """
         return self if self.encoding else replace(self, text=lambda text: xml.escape(xml.readable(text)))
 
 
 def parse_parameters(query: Mapping[str, str], limit_name: str) -> ListParameters:
-    """Parse the query of a listing. Raises Refused (InvalidArgument)."""
+    """Parse the query parameters that all listings share. Raises Refused (InvalidArgument) for an invalid value."""
     prefix = parse_text(query, "prefix")
     if len(prefix.encode()) > KEY_BYTES_MAX:
         raise _too_long("prefix", prefix)
@@ -71,12 +78,16 @@ def url_encode(text: str) -> str:
 
 
 def parse_limit(query: Mapping[str, str], name: str) -> int:
-    """The number of entries on a page, at most LIST_LIMIT_MAX. Raises Refused (InvalidArgument)."""
+    """Parse the page size in the parameter `name`, capped at LIST_LIMIT_MAX. Raises Refused (InvalidArgument) if it is
+    invalid."""
     return min(parse_integer(query, name, LIST_LIMIT_MAX), LIST_LIMIT_MAX)
 
 
 def parse_integer(fields: Mapping[str, str], name: str, default: int, least: int = 0, most: int = _INTEGER_MAX) -> int:
-    """An integer in a query or in headers. Raises Refused (InvalidArgument)."""
+    """Parse the query parameter or header `name` as an integer, or return `default` if it is absent.
+
+    Raises Refused (InvalidArgument) if it is not an integer between `least` and `most`.
+    """
     text = fields.get(name)
     if text is None:
         return default
@@ -86,9 +97,10 @@ def parse_integer(fields: Mapping[str, str], name: str, default: int, least: int
 
 
 def parse_marker(query: Mapping[str, str], name: str) -> str:
-    """The key after which a listing starts. It may end in a NUL and a revision, like some markers in our responses.
+    """Parse the marker after which a listing starts. It is a key, optionally followed by a NUL and a revision as in
+    some markers that Trilith returns.
 
-    Raises Refused (InvalidArgument).
+    Raises Refused (InvalidArgument) if it is too long or has a NUL elsewhere.
     """
     text = query.get(name, "")
     if len(text.encode()) == _PADDED_BYTES and (padded := _PADDED.fullmatch(text)):
@@ -102,7 +114,8 @@ def parse_marker(query: Mapping[str, str], name: str) -> str:
 
 
 def parse_text(query: Mapping[str, str], name: str) -> str:
-    """Text that can be part of a key, '' if the parameter is missing. Raises Refused (InvalidArgument)."""
+    """Return a query parameter that holds part of a key, such as a prefix, or '' if it is absent. Raises Refused
+    (InvalidArgument) if it contains a NUL."""
     text = query.get(name, "")
     if "\0" in text:
         raise _nul(name, text)

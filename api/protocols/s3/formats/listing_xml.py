@@ -1,7 +1,7 @@
-"""Writes pages of listings as XML. Pure, and fast: each of up to 1,000 keys takes only a few string formats.
+"""Writes listing pages as XML. Does no I/O. A page has up to 1,000 keys, so each key costs only a few string formats.
 
-The elements are in S3's order. Markers and prefixes that the client did not send are empty elements; without a
-delimiter there is no element. Source: S3 API reference, ListObjects, ListObjectsV2, ListObjectVersions,
+The elements are in the same order as in S3. Markers and prefixes that the client did not send are empty elements, but a
+missing delimiter is omitted. Source: S3 API reference, ListObjects, ListObjectsV2, ListObjectVersions,
 ListMultipartUploads.
 """
 
@@ -31,7 +31,7 @@ _CLASSES = {name: f"<StorageClass>{name}</StorageClass>" for name in CLASS_NAMES
 def objects_v1(
     request: S3Request, parameters: ListParameters, marker: str, page: ObjectsFound, next_marker: str | None
 ) -> bytes:
-    """`ListBucketResult` of ListObjects."""
+    """Return the `ListBucketResult` document of ListObjects."""
     owner = _owner_cache(request.call.principal)
     inner = [
         xml.element("Name", request.bucket),
@@ -48,7 +48,8 @@ def objects_v1(
 def objects_v2(
     request: S3Request, parameters: ListParameters, page: ObjectsFound, next_token: str | None, added: Sequence[str]
 ) -> bytes:
-    """`ListBucketResult` of ListObjectsV2. `added` is empty, or has additional elements for each entry."""
+    """Return the `ListBucketResult` document of ListObjectsV2. `added` is either empty or has additional XML for each
+    entry."""
     query = request.query
     owner = _owner_cache(request.call.principal) if query.get("fetch-owner") == "true" else lambda _: ""
     inner = [
@@ -75,7 +76,8 @@ def versions(
     unreadable: set[int],
     added: Sequence[str],
 ) -> bytes:
-    """`ListVersionsResult`. The versions with the `unreadable` revisions get an element that S3 lacks."""
+    """Return the `ListVersionsResult` document. Versions whose revision is in `unreadable` get an `Unreadable` element,
+    which is a Trilith extension."""
     owner = _owner_cache(request.call.principal)
     restore = _restores(request)
     next_markers = ""
@@ -101,12 +103,14 @@ def versions(
 def uploads(
     request: S3Request, parameters: ListParameters, key_marker: str, id_marker: str, found: UploadsFound
 ) -> bytes:
-    """`ListMultipartUploadsResult`."""
-    next_markers = xml.element("NextKeyMarker", "") + xml.element("NextUploadIdMarker", "")  # S3 always has both
+    """Return the `ListMultipartUploadsResult` document."""
+    # S3 always sends both elements.
+    next_markers = xml.element("NextKeyMarker", "") + xml.element("NextUploadIdMarker", "")
     if found.next_after is not None:
         key, raw_id = found.next_after
         next_id = upload_id(raw_id)
-        if not parameters.encoding and xml.readable(key) != key:  # the client cannot send the exact key back
+        # XML cannot hold the exact key, so it is encoded in the id marker.
+        if not parameters.encoding and xml.readable(key) != key:
             next_id += f".{encode_token(key)}"
         next_markers = parameters.element("NextKeyMarker", key) + xml.element("NextUploadIdMarker", next_id)
     inner = [
@@ -123,7 +127,8 @@ def uploads(
 
 
 def part_elements(heads: Sequence[PartHead], after: int, limit: int, *, with_etag: bool, more: bool) -> list[str]:
-    """A page of parts and its markers, in ListParts (`with_etag`) and in GetObjectAttributes."""
+    """Return the XML elements for a page of parts and its markers, for ListParts (`with_etag`) and
+    GetObjectAttributes."""
     return [
         xml.element("PartNumberMarker", after),
         xml.element("NextPartNumberMarker", heads[-1].number if heads else after),
@@ -145,7 +150,8 @@ def _part(head: PartHead, *, with_etag: bool) -> str:
 
 
 def _owner_cache(caller: Principal) -> Callable[[str], str]:
-    """A function from the id of an owner to its element. It writes each element of a page only once."""
+    """Return a function that converts an owner id to its `Owner` element. Results are cached, because a page has few
+    owners."""
     return cache(partial(owner_element, caller=caller))
 
 
@@ -161,7 +167,8 @@ def _common_prefixes(parameters: ListParameters, prefixes: Iterable[str]) -> str
 
 
 def _restores(request: S3Request) -> Callable[[int], str]:
-    """A function from the end of a restore to its element, which is empty unless the request asks for it."""
+    """Return a function that converts the expiry time of a restore to a `RestoreStatus` element. That function returns
+    '' unless the request asks for this attribute."""
     wanted = request.headers.get("x-amz-optional-object-attributes", "")
     if wanted not in ("", "RestoreStatus"):
         raise invalid_argument("x-amz-optional-object-attributes", wanted, "Invalid attribute name specified.")
@@ -182,7 +189,8 @@ def _objects(
     restore: Callable[[int], str],
     added: Sequence[str] = (),
 ) -> str:
-    """What most objects have in common is done once for the page."""
+    """Return the `Contents` elements of a page. For speed, values that objects share (times, owners) are formatted once
+    per page."""
     keys = [listed.key for listed in objects]
     if parameters.text(joined := "".join(keys)) != joined:
         keys = [parameters.text(key) for key in keys]
@@ -206,7 +214,11 @@ def _version(
     unreadable: set[int],
     added: str,
 ) -> str:
-    """Its time has milliseconds: rclone names versions by it, and confuses those with the same."""
+    """Return the `Version` or `DeleteMarker` element for a listed version.
+
+    Its time includes milliseconds, because rclone identifies versions by their time, and confuses versions with equal
+    times.
+    """
     common = (
         f"<Key>{parameters.text(listed.key)}</Key><VersionId>{id_of(listed)}</VersionId>"
         f"{xml.flag('IsLatest', listed.latest)}<LastModified>{iso_time(listed.created_ms)}</LastModified>"
@@ -232,8 +244,11 @@ def _upload(parameters: ListParameters, upload: Upload, caller: Principal) -> st
 
 
 def _checksum(checksums: Mapping[ChecksumAlgorithm, Checksum]) -> str:
-    """Algorithm and type of `api.protocols.s3.protocol.checksums.primary_checksum`, faster because it runs for each
-    key."""
+    """Return the `ChecksumAlgorithm` and `ChecksumType` elements for an object's primary checksum.
+
+    This is a faster inline version of `api.protocols.s3.protocol.checksums.primary_checksum`, because it runs for every
+    key.
+    """
     for algorithm, checksum in checksums.items():
         if algorithm in HEADERS:
             return _checksum_elements(algorithm, checksum.type)

@@ -1,7 +1,7 @@
-"""Object lock in S3's formats: headers and XML documents. Pure.
+"""Parses and writes the headers and XML documents of S3 Object Lock. Does no I/O.
 
 Source: S3 API reference, 'PutObjectLockConfiguration', 'PutObjectRetention' and 'PutObjectLegalHold'. Event holds are
-refused.
+not supported, and are refused.
 """
 
 from collections.abc import Mapping
@@ -27,7 +27,8 @@ _STATUS = {"ON": True, "OFF": False}
 
 
 def parse_flag(headers: Mapping[str, str], name: str) -> bool:
-    """Whether a header such as `BYPASS` is true. Raises Refused (InvalidArgument)."""
+    """Parse a boolean header such as `BYPASS`. A missing header is false. Raises Refused (InvalidArgument) for other
+    values."""
     text = headers.get(name, "false")
     if text.lower() not in ("true", "false"):
         raise invalid_argument(name, text, f"{name} must be true or false")
@@ -35,7 +36,10 @@ def parse_flag(headers: Mapping[str, str], name: str) -> bool:
 
 
 def parse_lock_headers(headers: Mapping[str, str], now: float) -> Lock | None:
-    """The lock that a write asks for, if any. `now` is in Unix seconds. Raises Refused (InvalidArgument)."""
+    """Return the object lock that the headers of a write request, or None. `now` is in Unix seconds.
+
+    Raises Refused (InvalidArgument) if the headers are invalid or incomplete.
+    """
     mode, until, hold = headers.get(MODE), headers.get(UNTIL), headers.get(HOLD)
     if hold is not None and hold.upper() not in _STATUS:
         raise invalid_argument(HOLD, hold, "Legal Hold must be either of 'ON' or 'OFF'")
@@ -53,14 +57,15 @@ def parse_lock_headers(headers: Mapping[str, str], now: float) -> Lock | None:
 
 
 def future_retention(mode: Mode, until_ms: int, now: float, name: str) -> Retention:
-    """Raises Refused (InvalidArgument) for the argument `name` if the date has passed."""
+    """Return a Retention after checking that its date is in the future. Raises Refused (InvalidArgument) for the
+    argument `name` otherwise."""
     if until_ms <= now * 1000:
         raise invalid_argument(name, iso_time(until_ms), "The retain until date must be in the future!")
     return Retention(mode, until_ms)
 
 
 def lock_headers(lock: Lock | None) -> list[tuple[str, str]]:
-    """The headers that show a lock."""
+    """Return the response headers for a version's retention and legal hold."""
     headers = []
     if lock is not None and lock.retention is not None:
         headers += [(MODE, lock.retention.mode), (UNTIL, iso_time(lock.retention.until_ms))]
@@ -73,7 +78,10 @@ def lock_headers(lock: Lock | None) -> list[tuple[str, str]]:
 
 
 def parse_configuration(document: xml.Node) -> BucketLock:
-    """Raises Refused (MalformedXML, InvalidRetentionPeriod, NotImplemented)."""
+    """Parse an `ObjectLockConfiguration` document.
+
+    Raises Refused: MalformedXML or InvalidRetentionPeriod if it is invalid, NotImplemented for an event hold.
+    """
     xml.check_children(document, "ObjectLockEnabled", "Rule")
     if xml.required_child(document, "ObjectLockEnabled").text.strip() != "Enabled":
         raise xml.malformed("ObjectLockEnabled must be Enabled; object lock cannot be turned off")
@@ -83,7 +91,7 @@ def parse_configuration(document: xml.Node) -> BucketLock:
     xml.check_children(rule, "DefaultRetention")
     node = xml.required_child(rule, "DefaultRetention")
     if node.find("DefaultEventHold") is not None:
-        raise not_implemented("an event hold")
+        raise not_implemented("an Object Lock event hold")
     xml.check_children(node, "Mode", "Days", "Years")
     periods = [child for child in node.children if child.name != "Mode"]
     if len(periods) != 1:
@@ -98,7 +106,7 @@ def parse_configuration(document: xml.Node) -> BucketLock:
 
 
 def write_configuration(lock: BucketLock) -> bytes:
-    """The document of a bucket's configuration."""
+    """Return the `ObjectLockConfiguration` XML document of a bucket."""
     elements = [xml.element("ObjectLockEnabled", "Enabled")]
     if (default := lock.default) is not None:
         period = xml.element("Years", default.years) if default.years else xml.element("Days", default.days)
@@ -107,10 +115,13 @@ def write_configuration(lock: BucketLock) -> bytes:
 
 
 def parse_retention(document: xml.Node, now: float) -> Retention | None:
-    """None for an empty document, which removes a retention. Raises Refused (MalformedXML, InvalidArgument,
-    NotImplemented)."""
+    """Parse a `Retention` document. Return None for an empty document, which removes the retention.
+
+    Raises Refused: MalformedXML if it is invalid, InvalidArgument if the date has passed, NotImplemented for an event
+    hold.
+    """
     if document.find("EventHoldDuration") is not None or any(on.text != "OFF" for on in document.all("EventHold")):
-        raise not_implemented("an event hold")
+        raise not_implemented("an Object Lock event hold")
     xml.check_children(document, "Mode", "RetainUntilDate", "EventHold")
     if document.find("Mode") is None and document.find("RetainUntilDate") is None:
         return None
@@ -122,27 +133,28 @@ def parse_retention(document: xml.Node, now: float) -> Retention | None:
 
 
 def write_retention(retention: Retention) -> bytes:
-    """The document of a retention."""
+    """Return the `Retention` XML document."""
     until = xml.element("RetainUntilDate", iso_time(retention.until_ms))
     return xml.document("Retention", [xml.element("Mode", retention.mode), until])
 
 
 def parse_hold(document: xml.Node) -> bool:
-    """Raises Refused (MalformedXML)."""
+    """Parse a `LegalHold` document, and return whether the hold is on. Raises Refused (MalformedXML) if it is
+    invalid."""
     xml.check_children(document, "Status")
     status = xml.required_child(document, "Status").text.strip()
     if status not in _STATUS:
-        raise xml.malformed(f"Status is ON or OFF, not {status[:40]!r}")
+        raise xml.malformed(f"Status must be ON or OFF, not {status[:40]!r}")
     return _STATUS[status]
 
 
 def write_hold(hold: bool) -> bytes:
-    """The document of a legal hold."""
+    """Return the `LegalHold` XML document."""
     return xml.document("LegalHold", [xml.element("Status", "ON" if hold else "OFF")])
 
 
 def _mode(parent: xml.Node) -> Mode:
     mode = xml.required_child(parent, "Mode").text.strip()
     if mode not in _MODES:
-        raise xml.malformed(f"Mode is GOVERNANCE or COMPLIANCE, not {mode[:40]!r}")
+        raise xml.malformed(f"Mode must be GOVERNANCE or COMPLIANCE, not {mode[:40]!r}")
     return cast(Mode, mode)

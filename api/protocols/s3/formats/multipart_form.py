@@ -19,13 +19,14 @@ FILE = "file"
 """Name of the part with the data of the object."""
 
 HEAD_BYTES_MAX = 8 * KIB
-"""The boundary line and the headers of one part."""
+"""The maximum size of the boundary line and the headers of one part."""
 
 BEFORE_FILE_BYTES_MAX = 20 * KIB
-"""Everything before the first byte of the file (S3: 20 KB of form data and boundaries)."""
+"""The maximum size of the form before the first byte of the file. S3 allows 20 KB of form data and boundaries."""
 
 AFTER_FILE_BYTES_MAX = MIB
-"""Everything after the file, which is ignored (enough for other fields of a web page)."""
+"""The maximum size of the form after the file. These bytes are ignored; the limit is enough for the other fields of a
+web page."""
 
 FIELDS_MAX = 100
 
@@ -38,7 +39,7 @@ _PLAIN_ENCODINGS = frozenset({"7bit", "8bit", "binary"})
 
 @dataclass(frozen=True, slots=True)
 class FieldRead:
-    """A field before the file, with its name in lower case."""
+    """Parser event: a form field before the file has been read. `name` is in lower case."""
 
     name: str
     value: str
@@ -46,42 +47,46 @@ class FieldRead:
 
 @dataclass(frozen=True, slots=True)
 class FileBegan:
-    """The data of the file starts. `filename` is the part after the last slash or backslash, '' if there is none."""
+    """Parser event: the file's data starts. `filename` is the name after the last slash or backslash, or '' if the part
+    has none."""
 
     filename: str
 
 
 @dataclass(frozen=True, slots=True)
 class FileData:
-    """Data of the file, never empty."""
+    """Parser event: a non-empty piece of the file's data."""
 
     data: bytes
 
 
 @dataclass(frozen=True, slots=True)
 class FileEnded:
-    """The file is complete."""
+    """Parser event: the file's data is complete."""
 
 
 type Event = FieldRead | FileBegan | FileData | FileEnded
 
 
 def is_form(content_type: str) -> bool:
-    """Whether a Content-Type is that of a form."""
+    """Return whether a Content-Type is `multipart/form-data`."""
     return content_type.partition(";")[0].strip().lower() == "multipart/form-data"
 
 
 def boundary_of(content_type: str) -> bytes:
-    """The boundary in a Content-Type. Raises Refused (MalformedPOSTRequest)."""
+    """Return the multipart boundary in a Content-Type. Raises Refused (MalformedPOSTRequest) if it is missing or
+    invalid."""
     _, parameters = _parse_value(content_type)
     boundary = parameters.get("boundary", "")
     if not _BOUNDARY.fullmatch(boundary):
-        raise _malformed(f"its boundary is {boundary[:80]!r}; 1 to 70 of the characters in RFC 2046 are allowed")
+        raise _malformed(
+            f"the boundary {boundary[:80]!r} is invalid; it must have 1 to 70 of the characters that RFC 2046 allows"
+        )
     return boundary.encode()
 
 
 class Form:
-    """The parser of one form."""
+    """An incremental parser for the `multipart/form-data` body of one request."""
 
     def __init__(self, boundary: bytes) -> None:
         self._delimiter = b"\r\n--" + boundary
@@ -119,7 +124,7 @@ class Form:
         if self._state == "ended":
             return
         if self._part == "preamble" and self._state == "content":
-            raise _malformed("the boundary in its Content-Type is missing")
+            raise _malformed("the body does not contain the boundary that the Content-Type specifies")
         raise Refused("IncompleteBody", "the form's closing boundary is missing")
 
     def _read_content(self, data: bytes, at: int, events: list[Event]) -> int:
@@ -132,7 +137,8 @@ class Form:
                 if len(got) == len(missing):
                     self._end_content(events)
                 return at + len(got)
-            # Not a delimiter after all. None can start within these bytes, because its only CR is its first byte.
+            # The partial match was not a delimiter. No delimiter can start inside the matched bytes, because a
+            # delimiter has a CR only as its first byte.
             self._take(delimiter[: self._matched], events)
             self._matched = 0
         found = data.find(delimiter, at)
@@ -147,7 +153,8 @@ class Form:
         return len(data)
 
     def _take(self, data: bytes, events: list[Event]) -> None:
-        """Handle data of the current part."""
+        """Process content of the current part: emit it if it belongs to the file, otherwise count it and collect it for
+        a field."""
         if self._part != "file":
             self._consume(len(data))
         elif data:
@@ -178,19 +185,19 @@ class Form:
             return at + 2 - had
         after = self._head.lstrip(b" \t")[:2]
         if self._head != b"-" and not b"\r\n".startswith(after):
-            raise _malformed("a line that starts with the boundary has more text")
+            raise _malformed("a boundary line has unexpected text after the boundary")
         end = self._head.find(b"\r\n\r\n", max(0, had - 3))
         if end < 0:
             if len(self._head) >= most:
-                self._consume(most + 1)  # raises if that limit is lower
-                raise _malformed(f"the head of a part is over {HEAD_BYTES_MAX} bytes")
+                self._consume(most + 1)  # raises if the limit for the entire form is the lower one
+                raise _malformed(f"the headers of a part are larger than {HEAD_BYTES_MAX} bytes")
             return at + len(self._head) - had
         self._consume(end + 4)
         self._open(bytes(self._head[:end]), events)
         return at + end + 4 - had
 
     def _open(self, head: bytes, events: list[Event]) -> None:
-        """Start a part."""
+        """Parse the headers of a new part, and prepare to read its content."""
         name, filename = _disposition(head.partition(b"\r\n")[2])
         self._state = "content"
         if name == FILE:
@@ -204,7 +211,7 @@ class Form:
         else:
             self._fields += 1
             if self._fields > FIELDS_MAX:
-                raise _malformed(f"it has over {FIELDS_MAX} fields")
+                raise _malformed(f"the form has more than {FIELDS_MAX} fields")
             self._part, self._name = "field", name
             self._value.clear()
 
@@ -216,7 +223,7 @@ class Form:
         if self._file_seen:
             raise Refused(
                 "MaxMessageLengthExceeded",
-                f"over {AFTER_FILE_BYTES_MAX} bytes follow the file in the form",
+                f"the form has more than {AFTER_FILE_BYTES_MAX} bytes after the file",
                 limit={"after_file_bytes_max": AFTER_FILE_BYTES_MAX},
             )
         raise Refused(
@@ -227,16 +234,16 @@ class Form:
 
 
 def _disposition(lines: bytes) -> tuple[str, str]:
-    """The name, in lower case, and the filename in the headers of a part."""
+    """Parse the headers of a part, and return its field name in lower case and its filename."""
     headers: dict[str, str] = {}
     for line in lines.split(b"\r\n"):
         name, colon, value = line.partition(b":")
         if not colon or not _NAME.fullmatch(name) or _CONTROL.search(value):
-            raise _malformed(f"the header line {line[:80]!r} of a part is not NAME: VALUE")
+            raise _malformed(f"the header line {line[:80]!r} of a part is not in the format NAME: VALUE")
         lower = name.decode().lower()
         if lower in headers:
             raise _malformed(f"the header {lower[:80]!r} of a part is given more than once")
-        headers[lower] = _text(value, f"header {lower[:80]!r} of a part").strip()
+        headers[lower] = _text(value, f"header {lower[:80]!r} of a form part").strip()
     if headers.get("content-transfer-encoding", "binary").lower() not in _PLAIN_ENCODINGS:
         raise _malformed("a part has a Content-Transfer-Encoding, which is not supported")
     kind, parameters = _parse_value(headers.get("content-disposition", ""))
@@ -246,7 +253,8 @@ def _disposition(lines: bytes) -> tuple[str, str]:
 
 
 def _parse_value(value: str) -> tuple[str, dict[str, str]]:
-    """The value of a header and its parameters. The value and the names are in lower case.
+    """Split a header value into its main value and its parameters. The main value and the parameter names are returned
+    in lower case.
 
     In quoted parameters only `\\"` is an escape sequence, because browsers do not escape backslashes in filenames.
     """
@@ -259,7 +267,9 @@ def _parse_value(value: str) -> tuple[str, dict[str, str]]:
             break
         name = "" if match is None else match[1].lower()
         if match is None or name in parameters:
-            raise _malformed(f"{value[:120]!r} is not KIND; NAME=VALUE, each name once")
+            raise _malformed(
+                f"the header value {value[:120]!r} must have the format TYPE; NAME=VALUE, without repeated names"
+            )
         parameters[name] = match[3] if match[2] is None else match[2].replace('\\"', '"')
         at = match.end()
     return kind.strip().lower(), parameters

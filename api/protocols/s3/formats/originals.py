@@ -1,4 +1,4 @@
-"""The headers by which imports and replication keep the ids, dates and ETags of versions. Pure."""
+"""The Trilith headers that let imports and replication preserve the ids, dates and ETags of versions. Does no I/O."""
 
 import re
 from urllib.parse import quote, unquote_plus
@@ -7,43 +7,53 @@ from api.protocols.s3.protocol.errors import invalid_argument
 from metaraft.protocol.originals import ORIGINALS_LEVEL, Original
 
 ORIGINAL = "x-trilith-original"
-"""Has the `Original` of the version that a request creates, in the form of a query."""
+"""The request header with the original version id, date and ETag (`Original`) for the new version, encoded like a query
+string."""
 
 QUIET = "x-trilith-quiet"
-"""With `true`, the changes of a request send no notifications."""
+"""The request header that suppresses event notifications for the request's changes if it is `true`."""
 
 BATCH = "x-trilith-batch"
-"""Marks a PutObject whose body is a batch of copies; see `api.protocols.s3.formats.batches`."""
+"""The request header that marks a PutObject whose body is a batch of objects; see
+`api.protocols.s3.formats.batches`."""
 
 KEEPS_ORIGINALS = "x-trilith-keeps-originals"
-"""Asks in a HeadBucket whether the caller may send both headers. The response has `yes`, `level` or `right`."""
+"""The HeadBucket header that queries whether the caller may send `ORIGINAL` and `QUIET`.
+
+The response has the same header with `yes`, `level` (the feature level is too low) or `right` (a permission is
+missing).
+"""
 
 REVISION = "x-trilith-revision"
-"""A response has the revision of a version with an original, because a given id does not tell that revision. With this
-header, the `versionId` of a HeadObject is a revision in 16 hex digits. Two sites name versions to each other so."""
+"""The header by which two sites refer to a version by its revision, because a preserved version id does not encode the
+revision.
+
+A response has this header with the revision of a version whose original properties were preserved. In a HeadObject
+request, the header means that `versionId` is a revision in 16 hex digits.
+"""
 
 _LACKS = {
     "yes": "",
-    "level": f"the cluster is below feature level {ORIGINALS_LEVEL}; `trilith level --raise` raises it",
-    "right": "the key lacks the right `import` (trilith:ImportVersions) on the bucket",
+    "level": f"the cluster is below feature level {ORIGINALS_LEVEL}; raise the level with `trilith level --raise`",
+    "right": "the access key lacks the `import` permission (trilith:ImportVersions) on the bucket",
 }
 
 _DATE = re.compile(r"[0-9]{1,15}")
 
 
 def original_header(original: Original) -> dict[str, str]:
-    """The header that gives a new version these properties."""
+    """Return the `ORIGINAL` header that makes a new version keep this id, date and ETag."""
     text = f"id={quote(original.version_id, '')}&date={original.created_ms}&etag={quote(original.etag, '')}"
     return {ORIGINAL: text + "&anew=true" * original.is_sent_anew}
 
 
 def parse_original(text: str) -> Original:
-    """The value of `ORIGINAL`. Raises Refused (InvalidArgument)."""
-    pairs = [field.partition("=") for field in text.split("&")]  # a third of the time of `parse_qsl`
+    """Parse the value of the `ORIGINAL` header. Raises Refused (InvalidArgument) if it is invalid."""
+    pairs = [field.partition("=") for field in text.split("&")]  # three times as fast as `parse_qsl`
     fields = {name: unquote_plus(value) for name, _, value in pairs}
     is_known = len(fields) == len(pairs) and fields.keys() <= {"id", "date", "etag", "anew"}
     if not is_known or not _DATE.fullmatch(fields.get("date", "")):
-        raise invalid_argument(ORIGINAL, text, f"{ORIGINAL} has the form id=ID&date=UNIX_MILLISECONDS&etag=ETAG")
+        raise invalid_argument(ORIGINAL, text, f"{ORIGINAL} must have the form id=ID&date=UNIX_MILLISECONDS&etag=ETAG")
     original = Original(fields.get("id", ""), int(fields["date"]), fields.get("etag", ""), fields.get("anew") == "true")
     if (reason := original.invalid()) is not None:
         raise invalid_argument(ORIGINAL, text, f"{ORIGINAL} is invalid: {reason}")
@@ -51,5 +61,6 @@ def parse_original(text: str) -> Original:
 
 
 def lack_in(answer: str | None) -> str:
-    """Why a Trilith with this answer to `KEEPS_ORIGINALS` does not keep originals; empty if it does."""
-    return _LACKS.get(answer or "", f"the cluster runs a release without feature level {ORIGINALS_LEVEL}")
+    """Return why a cluster cannot preserve version ids, dates and ETags, given its `KEEPS_ORIGINALS` response header.
+    Return '' if it can."""
+    return _LACKS.get(answer or "", f"the cluster runs a release that does not support feature level {ORIGINALS_LEVEL}")

@@ -1,7 +1,7 @@
-"""Bucket owners: the owner that a request expects, and owners as XML elements.
+"""Checks the expected bucket owner of a request, and writes owners as XML elements.
 
-Source: S3, 'Verifying bucket ownership with bucket owner condition'. The bucket of a copy's source has a condition of
-its own.
+Source: S3, 'Verifying bucket ownership with bucket owner condition'. A separate header specifies the expected owner of
+the source bucket of a copy.
 """
 
 from api.core.access.call import Call
@@ -15,20 +15,27 @@ EXPECTED_SOURCE_OWNER = "x-amz-source-expected-bucket-owner"
 
 
 async def require_owner(buckets: Buckets, bucket: str, expected: str | None, call: Call) -> None:
-    """Raises Refused: AccessDenied if the owner of the bucket is not `expected` (12 digits or a canonical id);
-    NoSuchBucket.
-    None skips the check."""
+    """Check that the bucket belongs to `expected`, a 12-digit account id or a canonical id. None skips the check.
+
+    Raises Refused: AccessDenied if the bucket has another owner, NoSuchBucket if it does not exist.
+    """
     if expected is None:
         return
     found = await buckets.find(bucket, call)
     if expected not in (found.bucket.owner, account_id(found.bucket.owner)):
         call.notes.refuse(f"the bucket {bucket} does not belong to the expected owner")
-        raise Refused("AccessDenied", f"The bucket {bucket[:80]!r} does not belong to the owner that the request names")
+        raise Refused(
+            "AccessDenied",
+            f"The bucket {bucket[:80]!r} does not belong to the expected owner that the request specifies",
+        )
 
 
 def owner_element(owner_id: str, caller: Principal, element: str = "Owner") -> str:
-    """An owner as XML. Only the account itself sees its display name: others' names are not disclosed, and a user or
-    role in an account is not the owner."""
+    """Return the XML element for an owner.
+
+    The display name is included only if the caller is that account itself. The names of other accounts are not
+    disclosed, and a user or role within an account does not count as the owner.
+    """
     is_owner = owner_id == caller.name and caller.caller.kind == "root"
     name = caller.display_name if is_owner and caller.display_name else None
     return xml.group(element, xml.element("ID", owner_id), xml.optional("DisplayName", name))

@@ -17,49 +17,51 @@ US_EAST_1 = "us-east-1"
 REGION_HEADER = "x-amz-bucket-region"
 
 _OLD_NAMES = {"EU": "eu-west-1"}
-"""Regions by their old location constraints. GetBucketLocation returns the constraint as it was given."""
+"""The regions for legacy location constraints. GetBucketLocation still returns the constraint as it was given."""
 
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
-"""All that clients can sign for and send in a header; more than the regions of Amazon."""
+"""Matches any region name that clients can sign for and send in a header, not only Amazon's regions."""
 
 
 @dataclass(frozen=True, slots=True)
 class Regions:
-    """Regions of buckets. `configured` is the region of all buckets, None if their owners choose."""
+    """Determines the regions of buckets. `configured` is the region of all buckets, or None if each bucket's owner
+    chooses."""
 
     configured: str | None = None
 
     def of(self, bucket: Bucket | None) -> str:
-        """The region to sign for. None stands for a bucket without a region of its own."""
+        """Return the region of a bucket, which clients use in signatures. For None, return the default region."""
         if self.configured is not None:
             return self.configured
         named = bucket.region if bucket is not None else ""
         return _OLD_NAMES.get(named, named) or US_EAST_1
 
     def header(self, bucket: Bucket | None) -> tuple[str, str]:
-        """The header with the region."""
+        """Return the x-amz-bucket-region header for a bucket."""
         return REGION_HEADER, self.of(bucket)
 
     def constraint(self, bucket: Bucket) -> str:
-        """The location constraint as GetBucketLocation returns it: empty for `us-east-1`."""
+        """Return the location constraint for GetBucketLocation, which is empty for `us-east-1`."""
         region = self.configured or bucket.region
         return "" if region == US_EAST_1 else region
 
     def parse_constraint(self, constraint: str) -> str:
-        """The region to store for a new bucket with this LocationConstraint; empty if it is the default anyway.
+        """Return the region to store for a new bucket with this LocationConstraint, or '' if it is the default region.
 
-        Raises Refused (InvalidLocationConstraint, IllegalLocationConstraintException).
+        Raises Refused (InvalidLocationConstraint, IllegalLocationConstraintException) if the name is invalid or differs
+        from the cluster's region.
         """
         if constraint in ("", self.of(None)):
             return ""
         if self.configured is None:
             if _NAME.fullmatch(constraint):
                 return constraint
-            raise _invalid(constraint, "a region has up to 63 letters, digits, dots, hyphens and underscores")
+            raise _invalid(constraint, "a region name may have up to 63 letters, digits, dots, hyphens and underscores")
         if _OLD_NAMES.get(constraint) == self.configured:
             return ""
         if self.configured == US_EAST_1:
-            raise _invalid(constraint, f"all buckets are in {self.configured}")
+            raise _invalid(constraint, f"all buckets of this cluster are in the region {self.configured}")
         raise Refused(
             "IllegalLocationConstraintException",
             f"The {constraint[:80]} location constraint is incompatible for the region specific endpoint this request "

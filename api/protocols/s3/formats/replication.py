@@ -1,7 +1,8 @@
-"""Replication in S3's formats: the XML of a configuration, and the headers of a replica. Pure.
+"""The S3 formats for replication: the XML configuration, and the headers of a replicated version. Does no I/O.
 
-Trilith adds two headers to S3's. `REPLICA` carries the origin of a replica, in the request that writes it and in the
-responses that show it. `ACCEPTS_REPLICAS` in the response to HeadBucket tells a sender that this store knows the first.
+Trilith adds two headers. `REPLICA` carries the origin of a replicated version, both in the request that writes it and
+in responses that return it. `ACCEPTS_REPLICAS` in the HeadBucket response signals to the sender that this store
+supports the `REPLICA` header.
 """
 
 import re
@@ -31,13 +32,14 @@ _SHAPE = Shape(
 
 
 def parse_configuration(document: xml.Node) -> Configuration:
-    """The configuration in a document. Raises Refused (MalformedXML, and as `configuration.parse`)."""
+    """Parse a `ReplicationConfiguration` document. Raises Refused: MalformedXML, and the errors of
+    `configuration.parse`."""
     fields = {"Rules": []} | _SHAPE.fields(document)
     return parse(fields | {"Rules": [_without_unset(rule) for rule in fields["Rules"]]})
 
 
 def _without_unset(rule: dict[str, Any]) -> dict[str, Any]:
-    """`mc` sends every element of a rule, and leaves empty those that are not set."""
+    """Return a rule without its empty elements. `mc` sends every element of a rule, including the unset ones."""
     conditions = rule.get("Filter")
     if isinstance(conditions, dict) and len(conditions) > 1:
         rule = rule | {"Filter": {name: value for name, value in conditions.items() if value}}
@@ -45,23 +47,23 @@ def _without_unset(rule: dict[str, Any]) -> dict[str, Any]:
 
 
 def write_configuration(configuration: Configuration) -> bytes:
-    """The document of a configuration."""
+    """Return the `ReplicationConfiguration` XML document for a configuration."""
     return xml.document(ROOT, [_SHAPE.element(*field) for field in msgspec.to_builtins(configuration).items()])
 
 
 def origin_text(origin: VersionOrigin) -> str:
-    """An origin as the value of `REPLICA`."""
+    """Format the origin of a replicated version as the value of the `REPLICA` header."""
     return f"{origin.source}.{origin.revision}.{origin.order_ms}"
 
 
 def maybe_origin(text: str) -> VersionOrigin | None:
-    """The inverse of `origin_text`, or None for any other text."""
+    """Parse the value of the `REPLICA` header, or return None if it is invalid."""
     found = _ORIGIN.fullmatch(text)
     return found and VersionOrigin(found[1], int(found[2]), int(found[3]))
 
 
 def replication_headers(bucket: Bucket, version: Version) -> list[tuple[str, str]]:
-    """The headers that show how far a version is replicated, or that it is a replica."""
+    """Return the response headers with a version's replication status and, for a replica, its origin."""
     status = replication_status(bucket, version)
     headers = [] if status is None else [("x-amz-replication-status", status)]
     if status is not None and version.arrived_ms:

@@ -1,4 +1,4 @@
-"""Converts between an XML document and the values of the JSON document that has the same names. Pure."""
+"""Converts between an XML document and JSON-style values (dicts and lists) with the same field names. Does no I/O."""
 
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
@@ -11,17 +11,18 @@ _VERBATIM = frozenset({"ID", "Prefix", "Key", "Value"})
 
 @dataclass(frozen=True, slots=True)
 class Shape:
-    """What the XML of a configuration does not show by itself.
+    """The structure of a configuration document, as far as it cannot be inferred from the XML alone.
 
-    `lists` has the field for each element that may repeat, by the names of its parent and itself. `groups` are the
-    elements that contain elements.
+    `lists` maps (parent name, element name) of each repeatable element to the name of its list field. `groups` names
+    the elements that contain other elements.
     """
 
     lists: Mapping[tuple[str, str], str]
     groups: Collection[str]
 
     def fields(self, node: xml.Node) -> dict[str, Any]:
-        """The values in an element. Raises Refused (MalformedXML)."""
+        """Convert the children of an XML element to a dict. Raises Refused (MalformedXML) if they do not fit this
+        structure."""
         if node.text.strip():
             raise xml.malformed(f"{node.name[:80]} must contain elements, not the text {node.text.strip()[:80]!r}")
         fields: dict[str, Any] = {}
@@ -30,7 +31,7 @@ class Shape:
             if child.children or child.name in self.groups:
                 value = self.fields(child)
             if child.name in self.lists.values():
-                raise xml.malformed(f"there is no element {child.name}")
+                raise xml.malformed(f"the element {child.name} is not allowed")
             if (node.name, child.name) in self.lists:
                 fields.setdefault(self.lists[node.name, child.name], []).append(value)
             elif child.name in fields:
@@ -40,7 +41,7 @@ class Shape:
         return fields
 
     def element(self, name: str, value: Any) -> str:
-        """The XML of a field."""
+        """Convert a field and its value to XML."""
         match value:
             case list() | tuple():
                 item = next(item for (_, item), field in self.lists.items() if field == name)

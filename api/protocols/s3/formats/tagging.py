@@ -1,4 +1,5 @@
-"""Tags of buckets and objects: parses and writes the `Tagging` document, parses the `x-amz-tagging` header. Pure."""
+"""Parses and writes the tags of buckets and objects: the `Tagging` document and the `x-amz-tagging` header. Does no
+I/O."""
 
 from collections.abc import Mapping
 
@@ -10,13 +11,15 @@ from cluster.errors import Refused
 
 
 def parse_tagging(document: xml.Node, *, most: int) -> dict[str, str]:
-    """The tags of a `Tagging` document, at most `most`. Raises Refused (MalformedXML, InvalidTag)."""
+    """Parse a `Tagging` document with at most `most` tags. Raises Refused (MalformedXML, InvalidTag) if it is
+    invalid."""
     xml.check_children(document, "TagSet")
     return parse_tags(xml.required_child(document, "TagSet"), most=most)
 
 
 def parse_tags(tag_set: xml.Node, *, most: int) -> dict[str, str]:
-    """The tags in an element with `Tag` children, at most `most`. Raises Refused (MalformedXML, InvalidTag)."""
+    """Parse an element with at most `most` `Tag` children. Raises Refused (MalformedXML, InvalidTag) if it is
+    invalid."""
     xml.check_children(tag_set, "Tag")
     tags: dict[str, str] = {}
     for tag in tag_set.children:
@@ -29,7 +32,8 @@ def parse_tags(tag_set: xml.Node, *, most: int) -> dict[str, str]:
 
 
 def parse_tagging_header(value: str) -> dict[str, str]:
-    """The tags of `x-amz-tagging`, which is a query string. Raises Refused (InvalidArgument, InvalidTag)."""
+    """Parse the `x-amz-tagging` header, which has the format of a query string. Raises Refused (InvalidArgument,
+    InvalidTag) if it is invalid."""
     try:
         tags = parse_query(value.encode())
     except Refused:
@@ -42,10 +46,10 @@ def parse_tagging_header(value: str) -> dict[str, str]:
 
 
 def write_tagging(tags: Mapping[str, str]) -> bytes:
-    """The `Tagging` document of these tags."""
+    """Return the `Tagging` XML document for these tags."""
     return xml.document("Tagging", [xml.group("TagSet", *tag_elements(tags))])
 
 
 def tag_elements(tags: Mapping[str, str]) -> list[str]:
-    """A `Tag` element for each tag."""
+    """Return a `Tag` XML element for each tag."""
     return [xml.group("Tag", xml.element("Key", key), xml.element("Value", value)) for key, value in tags.items()]

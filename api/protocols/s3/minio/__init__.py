@@ -1,1 +1,1 @@
-"""What MinIO adds to the S3 API, and the requests that it reads differently (`s3.like_minio`)."""
+"""MinIO's extensions to the S3 API, and the requests that MinIO interprets differently from S3 (`s3.like_minio`)."""

@@ -1,7 +1,7 @@
-"""Reads a client's tar archive from memory, in small steps and within limits. Pure.
+"""Reads a client's tar archive from memory, in small steps and with size limits. Does no I/O.
 
-Only single headers go through `tarfile`. Its reader of whole archives has no limit for extended headers and sparse
-files, and takes a damaged header for the end. Source: POSIX, 'pax Interchange Format'.
+`tarfile` is used only to parse individual headers. Its archive reader has no limits for extended headers and sparse
+files, and treats a corrupt header as the end of the archive. Source: POSIX, 'pax Interchange Format'.
 """
 
 import tarfile
@@ -15,21 +15,24 @@ from cluster.limits import KIB, MIB
 from cluster.memory import memory_budget
 
 ARCHIVE_BYTES_MAX = 128 * MIB
-"""The size of an archive, both as it is sent and after decompression."""
+"""The maximum size of an archive, both as it is sent and after decompression."""
 
 MEMBERS_MAX = 10_000
-"""Files and folders in one archive (they must be stored in the minute that SDKs wait)."""
+"""The maximum number of files and directories in one archive. All of them must be stored within the SDKs' timeout of
+one minute."""
 
 _EXTENDED_BYTES_MAX = 16 * KIB
 _RECORDS_MAX = 100
 _GZIP = b"\x1f\x8b"
 
 _GZIP_STEP_BYTES = 4 * KIB
-"""Deflate expands at most 1,032 times, so a step gives about 4 MiB at most."""
+"""The number of compressed bytes to process in one step. Deflate expands data at most 1,032 times, so a step produces
+at most about 4 MiB."""
 
 
 class Member(NamedTuple):
-    """A file or a folder. Its content is the `size` bytes at `start`; `records` are its extended header."""
+    """A file or directory in a tar archive. Its content is the `size` bytes at the offset `start`, and `records` has
+    its pax extended header."""
 
     name: str
     is_folder: bool
@@ -39,12 +42,15 @@ class Member(NamedTuple):
 
 
 def is_compressed(data: bytearray) -> bool:
-    """Whether an archive needs `decompressed`."""
+    """Return whether an archive is compressed with gzip, S2 or Snappy."""
     return data.startswith((_GZIP, *s2.MAGIC))
 
 
 def decompressed(data: bytearray) -> Iterator[bytes]:
-    """The tar file in pieces, which may be empty. Raises Refused (InvalidRequest, EntityTooLarge)."""
+    """Decompress an archive, and yield the tar data in pieces, which may be empty.
+
+    Raises Refused: InvalidRequest if the data is corrupt, EntityTooLarge if it exceeds the size limit.
+    """
     size = 0
     try:
         for piece in _gunzip(data) if data.startswith(_GZIP) else s2.decompress(memoryview(data)):
@@ -56,38 +62,47 @@ def decompressed(data: bytearray) -> Iterator[bytes]:
 
 
 def check_size(size: int) -> None:
-    """Raises Refused (EntityTooLarge)."""
-    # Both forms of one archive must fit into the memory for archives, and into one caller's share of that memory.
+    """Check that an archive of `size` bytes is within the limit. Raises Refused (EntityTooLarge) otherwise."""
+    # The compressed and the decompressed archive must fit together into the memory budget for archives, and into one
+    # caller's share of that budget.
     if size > (most := memory_budget.size(1 / 9, ARCHIVE_BYTES_MAX, min(ARCHIVE_BYTES_MAX, 4 * MIB))):
-        message = f"An archive may have {most} bytes, also after decompression; send several."
+        message = (
+            f"An archive must not exceed {most} bytes, before or after decompression; split it into several archives."
+        )
         raise Refused("EntityTooLarge", message, limit={"archive_bytes_max": most})
 
 
 def _gunzip(data: bytearray) -> Iterator[bytes]:
     stream, at = zlib.decompressobj(wbits=31), 0
     while step := data[at : at + _GZIP_STEP_BYTES]:
-        if stream.eof:  # several streams may follow each other
+        if stream.eof:  # a gzip file may consist of several concatenated streams
             stream = zlib.decompressobj(wbits=31)
         yield stream.decompress(step)
         at += len(step) - len(stream.unused_data)
     if not stream.eof:
-        raise ValueError("it is cut off")
+        raise ValueError("the gzip stream is truncated")
 
 
 def members(tar: bytearray) -> Iterator[Member]:
-    """The members in their order. MinIO's SDK for Go leaves out the empty blocks at the end. Raises Refused
-    (InvalidRequest)."""
+    """Yield the members of a tar archive in order. The empty blocks at the end are optional, because MinIO's SDK for Go
+    omits them.
+
+    Raises Refused (InvalidRequest) if the archive is corrupt or has too many members.
+    """
     at = count = 0
     try:
         while any(tar[at : at + tarfile.BLOCKSIZE]):
             if (count := count + 1) > MEMBERS_MAX:
-                message = f"An archive may have {MEMBERS_MAX} files and folders; send several."
+                message = (
+                    f"An archive must not contain more than {MEMBERS_MAX} files and directories; "
+                    "split it into several archives."
+                )
                 raise Refused("InvalidRequest", message, limit={"archive_members_max": MEMBERS_MAX})
             member = _member(tar, at)
             at = _next_block(member.start + member.size)
             yield member
         if tar.count(0, at) < len(tar) - at:
-            raise ValueError("data follows its end")
+            raise ValueError("there is data after the end of the archive")
     except (ValueError, tarfile.HeaderError) as error:
         raise _unreadable(error) from None
 
@@ -104,21 +119,22 @@ def _member(tar: bytearray, at: int) -> Member:
     name = records.get("path", header.name).encode().decode()  # raises for a name that is not UTF-8
     is_sparse = header.type == tarfile.GNUTYPE_SPARSE or any(key.startswith("GNU.sparse.") for key in records)
     if not (header.isfile() or header.isdir()) or is_sparse or int(records.get("size", header.size)) != header.size:
-        raise ValueError(f"{name[:200]!r} is neither a plain file nor a folder")
+        raise ValueError(f"{name[:200]!r} is neither a regular file nor a directory")
     return Member(name, header.isdir(), start, 0 if header.isdir() else header.size, records)
 
 
 def _header(tar: bytearray, at: int) -> tuple[tarfile.TarInfo, int]:
-    """A header, and the start of its content."""
+    """Parse the tar header at the offset `at`, and return it with the offset of the member's content."""
     start = at + tarfile.BLOCKSIZE
     header = tarfile.TarInfo.frombuf(bytes(tar[at:start]), "utf-8", "surrogateescape")
     if not 0 <= header.size <= len(tar) - start:
-        raise ValueError("it is cut off")
+        raise ValueError("the archive is truncated")
     return header, start
 
 
 def _records(data: bytearray) -> dict[str, str]:
-    """Each record is `LENGTH NAME=VALUE` and a line feed. Extended attributes of files may be binary."""
+    """Parse the records of a pax extended header, each of which is `LENGTH NAME=VALUE` and a line feed. Extended file
+    attributes are skipped, because they may be binary."""
     records: dict[str, str] = {}
     for _ in range(_RECORDS_MAX + 1):
         if not data:
@@ -126,7 +142,7 @@ def _records(data: bytearray) -> dict[str, str]:
         length = int(data[: data.index(b" ", 0, 8)])
         name, equals, value = data[:length].partition(b" ")[2].partition(b"=")
         if not (0 < length <= len(data) and equals and value.endswith(b"\n")):
-            raise ValueError("an extended header is damaged")
+            raise ValueError("an extended header of the archive is corrupt")
         if b".xattr." not in name:
             records[name.decode()] = value[:-1].decode()
         data = data[length:]
@@ -138,4 +154,6 @@ def _next_block(at: int) -> int:
 
 
 def _unreadable(error: Exception) -> Refused:
-    return Refused("InvalidRequest", f"The archive cannot be read as tar, plain or in gzip or S2: {str(error)[:300]}")
+    return Refused(
+        "InvalidRequest", f"The request body is not a valid tar archive (uncompressed, gzip or S2): {str(error)[:300]}"
+    )

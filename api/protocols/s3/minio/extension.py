@@ -1,4 +1,4 @@
-"""An extension is a header by which a request for one key writes or deletes many."""
+"""Common code for MinIO's extensions: headers that make a request for one key write or delete many objects."""
 
 from collections.abc import Awaitable, Callable
 
@@ -10,14 +10,22 @@ from api.runtime.http.messages import Response
 from cluster.errors import Refused
 
 type Extension = Callable[[S3Request, Handler], Awaitable[Response]]
-"""Handles a request that has such a header. Its second argument is the ordinary handler of the operation."""
+"""A handler for a request that has a MinIO extension header. Its second argument is the operation's regular handler."""
 
 
 def admit_extension(request: S3Request, header: str) -> None:
-    """Raises Refused (NotImplemented, AccessDenied) unless the cluster and the signer have both chosen the extension.
-    Whoever holds a presigned URL was given one key, and must not reach others."""
+    """Check that MinIO extensions are enabled, that the extension's `header` is signed, and that the request has no
+    conditions.
+
+    A presigned URL grants access to one key, so its user must not be able to reach other keys by adding the header.
+    Raises Refused (NotImplemented, AccessDenied).
+    """
     if not request.like_minio:
-        raise Refused("NotImplemented", f"The header {header} needs `trilith settings set s3.like_minio=true`.")
+        raise Refused(
+            "NotImplemented",
+            f"The header {header} requires MinIO compatibility; enable it with `trilith settings set "
+            "s3.like_minio=true`.",
+        )
     require_signed(request, header)
     if any(name in CONDITION_HEADERS or name.startswith("x-amz-if-") for name in request.headers):
-        raise not_implemented(f"a condition together with {header}")
+        raise not_implemented(f"a conditional header together with {header}")

@@ -1,7 +1,9 @@
-"""MinIO's forced delete: of a bucket with its contents, or of a key with all its versions and all keys in its folder.
+"""MinIO's forced delete. It deletes a bucket with its contents, or a key with all its versions and all keys below
+`KEY/`.
 
-Each version is authorized and deleted as an entry of DeleteObjects. So the header gives no right, and breaks no lock.
-A request that runs out of time or reaches `VERSIONS_MAX` fails with 503, and its retry deletes more.
+Each version is authorized and deleted like an entry of DeleteObjects. So the header grants no additional permission,
+and overrides no object lock. A request that runs out of time or reaches `VERSIONS_MAX` fails with 503, and a retry
+continues the deletion.
 """
 
 from dataclasses import dataclass
@@ -20,25 +22,30 @@ from cluster.errors import Refused, Unavailable
 from metaraft.protocol.model import Which
 
 VERSIONS_MAX = 20_000
-"""How many versions a forced delete may remove. The request's line in the audit log names each version,
-and that line must fit into the queue of the audit log."""
+"""The maximum number of versions that one forced delete removes. The request's audit log entry lists every version, and
+must fit into the audit log's queue."""
 
 
 @dataclass(frozen=True, slots=True)
 class ForcedDeletes:
-    """The extensions of DeleteBucket and DeleteObject."""
+    """The handlers for DeleteBucket and DeleteObject requests that have MinIO's force-delete header."""
 
     operations: Operations
     authorizer: Authorizer
 
     async def of_bucket(self, request: S3Request, ordinary: Handler) -> Response:
-        """Without `like_minio`, a bucket with objects is refused as always."""
+        """Delete the bucket's contents, then the bucket. Without `like_minio` the header is ignored, so a non-empty
+        bucket is refused."""
         if parse_flag(request.headers, FORCE_DELETE) and request.like_minio:
             await self._purge(request, "")
         return await ordinary(request)
 
     async def of_object(self, request: S3Request, ordinary: Handler) -> Response:
-        """Programs also send the header where an ordinary delete does the same. That works in every cluster."""
+        """Delete all versions of the key, and all keys below `KEY/`.
+
+        Applications also send the header where a regular delete has the same effect. That case works without
+        `like_minio` too.
+        """
         if not parse_flag(request.headers, FORCE_DELETE) or "versionId" in request.query:
             return await ordinary(request)
         folder = request.key.removesuffix("/") + "/"
@@ -52,7 +59,7 @@ class ForcedDeletes:
     async def _purge(self, request: S3Request, folder: str) -> None:
         admit_extension(request, FORCE_DELETE)
         if await self.operations.buckets.has_lock(request.bucket, request.call):
-            raise Refused("InvalidRequest", "A bucket with object lock allows no forced delete.")
+            raise Refused("InvalidRequest", "A forced delete is not allowed in a bucket with object lock.")
         deletions = Deletions(self.operations.objects, self.authorizer, request)
         try:
             if request.key != folder:
@@ -63,7 +70,8 @@ class ForcedDeletes:
         request.call.deadline = self.operations.objects.renewed(request.call).deadline
 
     async def _delete_listed(self, request: S3Request, deletions: Deletions, prefix: str, *, is_key: bool) -> None:
-        """Delete the versions of all keys with a prefix, or of that key alone."""
+        """Delete all versions of the keys that start with `prefix`. With `is_key`, delete only the versions of that
+        exact key."""
         key, which = "", None
         while True:
             call = self.operations.objects.renewed(request.call)
@@ -75,11 +83,16 @@ class ForcedDeletes:
             ]
             await deletions.run(entries)
             for entry in entries:
-                if isinstance(refusal := deletions.outcomes[entry], Refused):  # the caller may have no right to list
+                # The error omits the key, because the caller may not be allowed to list it.
+                if isinstance(refusal := deletions.outcomes[entry], Refused):
                     raise Refused(refusal.code, "The forced delete has stopped at an object that you may not delete.")
             if page.next_after is None or (is_key and page.next_after[0] != prefix):
                 return
             if len(deletions.outcomes) >= VERSIONS_MAX:
-                raise Unavailable("SlowDown", f"{VERSIONS_MAX} versions were deleted; send the request again")
+                raise Unavailable(
+                    "SlowDown",
+                    f"The forced delete stopped at its limit of {VERSIONS_MAX} versions; "
+                    "send the request again to continue",
+                )
             key, revision = page.next_after
             which = None if revision is None else Which(revision)

@@ -1,4 +1,5 @@
-"""Decompresses a stream of S2, in which MinIO's SDK for Go sends archives, or of Snappy, which S2 extends. Pure.
+"""Decompresses S2 streams, which MinIO's SDK for Go uses for archives, and Snappy streams, which S2 extends. Does no
+I/O.
 
 Sources: Snappy's framing_format.txt and format_description.txt; 'Format Extensions' in the README of S2.
 """
@@ -16,15 +17,20 @@ _COMPRESSED, _STORED, _FIRST_SKIPPABLE = 0x00, 0x01, 0x80
 _STEP_BYTES = 2048
 
 _LONG_REPEATS = {9: (1, 8), 10: (2, 260), 11: (3, 65540)}
-"""By the length in the tag of a repeat: how many bytes follow, and what is added to their value."""
+"""Maps the length field in the tag of an S2 repeat to the number of extra length bytes and the base value to add to
+them."""
 
 
 def decompress(data: memoryview) -> Iterator[bytes]:
-    """The content in pieces, which may be empty. Each takes little work. Raises ValueError, IndexError."""
+    """Yield the decompressed data in pieces, which may be empty. Each piece needs little CPU time, so the caller can
+    yield to other tasks in between.
+
+    Raises ValueError or IndexError if the stream is corrupt.
+    """
     while data:
         kind, size = data[0], _number(data, 1, 3)
         if 4 + size > len(data) or _STORED < kind < _FIRST_SKIPPABLE:
-            raise ValueError("a frame is cut off, or of an unknown kind")
+            raise ValueError("an S2 frame is truncated or has an unknown type")
         frame, data, block = data[4 : 4 + size], data[4 + size :], bytearray()
         if kind == _COMPRESSED:
             yield from _decode(frame[4:], block)
@@ -32,16 +38,16 @@ def decompress(data: memoryview) -> Iterator[bytes]:
             block += frame[4:]
         crc = crc32c(block)
         if kind <= _STORED and _number(frame, 0, 4) != ((crc >> 15 | crc << 17) + 0xA282EAD8) & 0xFFFFFFFF:
-            raise ValueError("a block does not match its checksum")
+            raise ValueError("an S2 block does not match its checksum")
         yield bytes(block)
 
 
 def _decode(data: memoryview, block: bytearray) -> Iterator[bytes]:
-    """Fill an empty block. Yields an empty piece after each step."""
+    """Decompress one block into the empty buffer `block`. Yields b"" after each step, so that the caller can pause."""
     at = next((count for count in range(1, 5) if data[count - 1] < 0x80), 0)
     size = sum((byte & 0x7F) << 7 * place for place, byte in enumerate(data[:at]))
     if not at or size > _BLOCK_BYTES_MAX:
-        raise ValueError("a block is too large")
+        raise ValueError("an S2 block is too large")
     offset, pause_at = 0, _STEP_BYTES
     while at < len(data):
         kind, upper = data[at] & 3, data[at] >> 2
@@ -53,18 +59,19 @@ def _decode(data: memoryview, block: bytearray) -> Iterator[bytes]:
         else:
             at, offset, length = _copy(data, at, offset)
             if not 0 < offset <= len(block) <= size - length:
-                raise ValueError("a copy reaches outside its block")
+                raise ValueError("an S2 back-reference points outside its block")
             start = len(block) - offset
             block += (block[start : start + length] * -(-length // offset))[:length]
         if at >= pause_at:
             pause_at = at + _STEP_BYTES
             yield b""
     if at != len(data) or len(block) != size:
-        raise ValueError("a block does not have its stated size")
+        raise ValueError("an S2 block does not have its declared size")
 
 
 def _copy(data: memoryview, at: int, last_offset: int) -> tuple[int, int, int]:
-    """The end of the copy that begins at `at`, its offset and its length."""
+    """Parse the copy element (back-reference) at the position `at`. Return the position after it, its offset and its
+    length."""
     kind, upper = data[at] & 3, data[at] >> 2
     if kind > 1:
         count = 2 if kind == 2 else 4

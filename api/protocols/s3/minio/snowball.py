@@ -1,8 +1,8 @@
-"""MinIO's snowball upload: a PutObject of a tar archive, whose files become objects.
+"""MinIO's snowball upload: a PutObject of a tar archive whose files become objects.
 
-Nothing is stored until the whole body has matched its signature and digests, and each file has been checked and
-authorized as a PutObject of its own. So the archive is held in memory. An error while storing, such as a full quota,
-fails the request and leaves the objects that were stored before.
+Nothing is stored until the entire body has matched its signature and digests, and each file has been validated and
+authorized like a separate PutObject. The archive is therefore held in memory. An error while storing, such as an
+exceeded quota, fails the request but leaves the objects that were already stored.
 """
 
 import mimetypes
@@ -41,10 +41,12 @@ from cluster.errors import Refused, TrilithError
 from cluster.limits import KIB
 
 CONCURRENT_PUTS = 64
-"""Files of one archive that are stored at once (small files then share the syncs of disks and metadata)."""
+"""The number of files of one archive that are stored concurrently, so that small files share disk and metadata
+syncs."""
 
 CONCURRENT_LARGE_PUTS = 16
-"""How many of these files may need the buffer of a whole chunk (too few to delay other requests)."""
+"""The number of concurrently stored files that may need the buffer of a full chunk. It is low enough not to delay other
+requests."""
 
 _OPTION = "x-amz-meta-minio-snowball-"
 _RECORD = "minio.metadata."
@@ -57,7 +59,8 @@ _memory = DocumentMemory(2 * archives.ARCHIVE_BYTES_MAX)
 
 
 async def put_archive(handlers: ObjectHandlers, request: S3Request, ordinary: Handler) -> Response:
-    """The extension of PutObject. The ETag in the response is the MD5 of the archive."""
+    """Handle a PutObject with the snowball header by storing each file of the archive as an object. The response's ETag
+    is the MD5 of the archive."""
     if request.call.replica or request.call.original or not parse_flag(request.headers, SNOWBALL):
         return await ordinary(request)
     admit_extension(request, SNOWBALL)
@@ -77,7 +80,8 @@ async def put_archive(handlers: ObjectHandlers, request: S3Request, ordinary: Ha
 
 @dataclass(frozen=True, slots=True)
 class _Extraction:
-    """Reads the archive twice, to check and to store, so that it keeps only the keys in between."""
+    """Extracts one archive into objects in two passes: the first validates and authorizes, the second stores. Only the
+    keys are kept between the passes."""
 
     handlers: ObjectHandlers
     request: S3Request
@@ -85,7 +89,7 @@ class _Extraction:
 
     async def run(self) -> None:
         notes = self.request.call.notes.objects = []
-        last: dict[str, int] = {}  # of several files with one name, the last counts
+        last: dict[str, int] = {}  # if several files have the same name, the last one wins
         for member in archives.members(self.tar):
             await trio.lowlevel.checkpoint()
             if key := _key(member, self.request.headers):
@@ -112,7 +116,7 @@ class _Extraction:
             raise errors[0]
 
     async def _put(self, key: str, member: archives.Member, notes: list[ObjectNote], *, is_trial: bool) -> None:
-        """Authorize one file, and store it unless `is_trial`. Notes a write or a failure for the audit log."""
+        """Authorize one file, and store it unless `is_trial`. Records the write or the failure for the audit log."""
         objects = self.handlers.objects
         call = objects.renewed(replace(self.request.call, authority=Authority(), notes=Notes()))
         try:
@@ -132,7 +136,7 @@ class _Extraction:
         except TrilithError as error:
             notes.append(ObjectNote(key, "", logged_code(error), str(call.notes.decision or "")))
             if error.code == "AccessDenied":
-                self.request.call.notes.refuse("a file of the archive")
+                self.request.call.notes.refuse("the caller may not write one of the files in the archive")
                 raise Refused(error.code, error.message, detail={"key": key}) from None
             raise
         notes.append(ObjectNote(key, written.version_id or "", "", str(call.notes.decision or "")))
@@ -140,7 +144,7 @@ class _Extraction:
     async def _authorize(self, key: str, member: archives.Member, call: Call) -> NewObject[Description]:
         request, handlers = self.request, self.handlers
         description = describe(_headers(key, member, request.headers), handlers.limits)
-        # The request's tags are among the facts that policies see, so each object must get them.
+        # Policies were evaluated with the request's tags, so every object must get those tags.
         tags = check_tags(parse_tagging_header(request.headers.get(_TAGGING, "")) | description.tags, OBJECT_TAGS_MAX)
         context, target = request.context.with_facts(tag_facts(tags)), (request.bucket, key)
         await handlers.authorizer.require("s3:PutObject", *target, call, context)
@@ -151,7 +155,7 @@ class _Extraction:
 
 @dataclass(slots=True)
 class _Content:
-    """The bytes of one file as the body of a write."""
+    """An async iterator over the bytes of one archived file, for use as the body of a write."""
 
     tar: bytearray
     at: int
@@ -168,7 +172,10 @@ class _Content:
 
 
 def _key(member: archives.Member, headers: Mapping[str, str]) -> str:
-    """The key of a member, or '' if it is left out. Raises Refused (InvalidRequest, and as `decode_key`)."""
+    """Return the object key for an archive member, or '' if the member is skipped.
+
+    Raises Refused: InvalidRequest for an empty name or `..`, and the errors of `decode_key`.
+    """
     prefix, parts = (
         [part for part in name.split("/") if part not in ("", ".")]
         for name in (headers.get(f"{_OPTION}prefix", ""), member.name)
@@ -176,12 +183,17 @@ def _key(member: archives.Member, headers: Mapping[str, str]) -> str:
     if member.is_folder and (not parts or parse_flag(headers, f"{_OPTION}ignore-dirs")):
         return ""
     if not parts or ".." in prefix + parts:
-        raise Refused("InvalidRequest", f"The name {member.name[:200]!r} in the archive is empty, or has `..`.")
+        raise Refused(
+            "InvalidRequest", f"The file name {member.name[:200]!r} in the archive is empty or contains `..`."
+        )
     return decode_key(("/".join(prefix + parts) + "/" * member.is_folder).encode())
 
 
 def _headers(key: str, member: archives.Member, of_request: Mapping[str, str]) -> dict[str, str]:
-    """The headers that describe a member: its own come before the request's. Raises Refused (NotImplemented)."""
+    """Return the metadata headers for an archive member. The member's own metadata overrides the request's headers.
+
+    Raises Refused (NotImplemented) for MinIO metadata that is not supported on individual files.
+    """
     headers = {name: value for name, value in of_request.items() if not name.startswith(_OF_ARCHIVE)}
     kind, encoding = mimetypes.guess_file_type(key)
     headers["content-type"] = kind if kind and not encoding else "application/octet-stream"
@@ -189,6 +201,6 @@ def _headers(key: str, member: archives.Member, of_request: Mapping[str, str]) -
         if record.startswith("minio."):
             name = record.removeprefix(_RECORD).lower()
             if not name.startswith(_OF_FILE):
-                raise not_implemented(f"{record[:80]!r} for a single file of an archive")
+                raise not_implemented(f"the option {record[:80]!r} on an individual file in an archive")
             headers[name] = value
     return headers

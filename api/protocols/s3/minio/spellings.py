@@ -1,4 +1,5 @@
-"""Rewrites an authenticated request to what MinIO takes it to mean, before it is authorized. Pure."""
+"""Normalizes the non-standard request forms that MinIO accepts. This runs after authentication and before
+authorization. Does no I/O."""
 
 from collections.abc import Callable
 from copy import replace
@@ -27,9 +28,10 @@ _CHECKSUMS = frozenset({"x-amz-trailer", *HEADERS.values()})
 def as_in_minio(
     request: Request, key: bytes | None, query: dict[str, str]
 ) -> tuple[Request, bytes | None, dict[str, str]]:
-    """The request, its key and its parameters as a client of Amazon S3 would write them. Raises as `parse_source`.
+    """Return the request, its key and its query parameters in the form that an Amazon S3 client would send.
 
-    A key loses its leading slashes. A replica keeps its key, because it would otherwise replace another object.
+    Leading slashes are removed from the key, except for a replicated object, which could otherwise overwrite another
+    object. Raises the errors of `parse_source` for an invalid copy source.
     """
     if names := request.headers.keys() & _HEADERS.keys():
         request = replace(request, headers=_headers(request, names))
@@ -58,12 +60,12 @@ def _headers(request: Request, names: set[str]) -> dict[str, str]:
     if headers.get("x-amz-metadata-directive") == "REPLACE" and "x-amz-tagging" in headers:
         headers.setdefault("x-amz-tagging-directive", "REPLACE")
     if request.length and headers.get("content-range") == f"bytes 0-{request.length - 1}/{request.length}":
-        del headers["content-range"]  # uploaders in browsers send it with a file of one piece
+        del headers["content-range"]  # browser uploaders send this header even for a file in one piece
     return headers
 
 
 def _source(value: str) -> str:
-    """A plus is a plus, and an empty version counts as missing."""
+    """Normalize `x-amz-copy-source` as MinIO reads it: `+` is not a space, and an empty `versionId` is ignored."""
     source = copy_source.parse_source(value.removesuffix("?versionId=").replace("+", "%2B"))
     version = "" if source.version is None else f"?versionId={which_id(source.version)}"
     return quote(f"{source.bucket}/{source.key.lstrip('/')}") + version
@@ -77,4 +79,5 @@ _HEADERS: dict[str, Callable[[str], str]] = {
     **{start + end: plain_tag for start in ("", copy_source.CONDITIONS) for end in ("if-match", "if-none-match")},
     **dict.fromkeys(("x-amz-metadata-directive", "content-range"), str),
 }
-"""How each header is rewritten. The last ones depend on other headers."""
+"""The function that normalizes each header. The last two headers map to `str`, because their rewriting depends on other
+headers."""

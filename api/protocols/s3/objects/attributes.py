@@ -1,7 +1,6 @@
-"""GetObjectAttributes: the attributes of a version that `x-amz-object-attributes` selects, in one XML document.
+"""Handles GetObjectAttributes, which returns the attributes that `x-amz-object-attributes` selects in one XML document.
 
-`ObjectParts` lists the parts of an object that was uploaded in parts, in pages. Source: S3 API reference,
-'GetObjectAttributes'.
+`ObjectParts` is a paginated list of the parts of a multipart object. Source: S3 API reference, 'GetObjectAttributes'.
 """
 
 from collections.abc import Mapping
@@ -29,7 +28,7 @@ from cluster.errors import Refused
 from metaraft.protocol.classes import class_name
 
 ATTRIBUTES = ("ETag", "Checksum", "ObjectParts", "StorageClass", "ObjectSize")
-"""The attributes, in the order in which the response has them."""
+"""The attributes that GetObjectAttributes supports, in the order of the response."""
 
 _HEADER = "x-amz-object-attributes"
 
@@ -54,7 +53,8 @@ class AttributesHandler:
         elements: list[str] = []
         if "ETag" in selected:
             elements.append(xml.element("ETag", version.etag))
-        if "Checksum" in selected and (checksum := elements_of(version.checksums)):  # only here S3 omits "-N"
+        # S3 omits the "-N" suffix of a checksum only in this response.
+        if "Checksum" in selected and (checksum := elements_of(version.checksums)):
             elements.append(xml.group("Checksum", checksum))
         if "ObjectParts" in selected and count is not None:
             heads, more = await self.objects.part_heads(found, after, limit, request.call, unlocked.key)

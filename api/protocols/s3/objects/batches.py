@@ -1,6 +1,6 @@
-"""Runs the PUTs of a batch side by side. Each is authorized, verified and committed as a request of its own.
+"""Runs the PUTs of a batch concurrently. Each PUT is authorized, verified and committed like a separate request.
 
-That saves the HTTP exchange and the signature of each object, and lets the objects share the syncs of the metadata.
+A batch saves an HTTP exchange and a signature per object, and lets the objects share metadata syncs.
 """
 
 from collections.abc import Awaitable, Callable
@@ -25,10 +25,16 @@ _INHERITED = (QUIET, "referer", "user-agent", "x-amz-content-sha256")
 async def put_batch(
     batch: S3Request, sender: Authenticated, dispatch: Callable[[Authenticated], Awaitable[Response]]
 ) -> Response:
-    """The `Outcome` of each PUT. Raises Refused (InvalidRequest, AccessDenied), and as `read_body`."""
+    """Run the PUTs of a batch, and return a JSON response with the `Outcome` of each.
+
+    Raises Refused (InvalidRequest, AccessDenied) if the batch itself is invalid or unsigned, and the errors of
+    `read_body`.
+    """
     require_signed(batch, BATCH)
     if batch.operation.name != "PutObject" or batch.payload.sha256 is None:
-        raise Refused("InvalidRequest", f"{BATCH} is for a PutObject whose signature covers the body.")
+        raise Refused(
+            "InvalidRequest", f"The header {BATCH} is allowed only in a PutObject whose signature covers the body."
+        )
     left_s = batch.call.deadline - trio.current_time()
     puts = parse_batch(await read_body(batch, most=BYTES_MAX))
     outer = replace(batch.request, query=b"", deadline=trio.current_time() + left_s)

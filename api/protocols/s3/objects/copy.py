@@ -1,8 +1,8 @@
-"""CopyObject: creates an object with the data of another one.
+"""Handles CopyObject, which creates an object with the data of another object.
 
-Metadata and tags are copied too, unless a directive replaces them with those of the request; the redirect location is
-never copied. A copy of an object onto itself must change something. A copy that asks for another checksum algorithm
-takes longer, because it must read the data. So does a copy with another encryption.
+Metadata and tags are copied too, unless a directive replaces them with the request's. The redirect location is never
+copied. A copy of an object onto itself must change something. A copy that changes the checksum algorithm or the
+encryption takes longer, because it must read the data.
 """
 
 from collections.abc import Mapping
@@ -51,14 +51,15 @@ from cluster.limits import Limits
 from metaraft.protocol.envelope import ObjectName
 
 SOURCE_VERSION = "x-amz-copy-source-version-id"
-"""Response header with the version that was copied."""
+"""The response header with the id of the source version of a copy."""
 
 _METADATA = "x-amz-metadata-directive"
 _TAGGING = "x-amz-tagging-directive"
 _ALGORITHM = "x-amz-checksum-algorithm"
 
 _CHANGES = (_ALGORITHM, REDIRECT, "x-amz-storage-class", SSE, f"{CUSTOMER}key", f"{SOURCE_CUSTOMER}key")
-"""Headers that make a copy of an object onto itself valid; so do directives, and a bucket that encrypts."""
+"""The headers that make it valid to copy an object onto itself. A REPLACE directive or the bucket's default encryption
+also makes such a copy valid."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -123,9 +124,11 @@ class CopyHandler:
         )
 
     async def _check_source(self, source: ObjectToCopy, request: S3Request) -> dict[str, str]:
-        """The tags of the source. Raises Refused (InvalidRequest) if the source is too large for one request.
+        """Check the size of the source, and return its tags. Raises Refused (InvalidRequest) if it is too large for one
+        request.
 
-        A missing source is no error here: this request may be a retry whose first attempt has copied it.
+        A missing source is not an error here, because this request may be a retry whose first attempt has already
+        copied it.
         """
         try:
             found = await self.objects.find(source.bucket, source.key, request.call, version=source.version)
@@ -138,7 +141,8 @@ class CopyHandler:
     async def _require_change(self, source: ObjectToCopy, request: S3Request) -> None:
         headers = request.headers
         same = (source.bucket, source.key, source.version) == (request.bucket, request.key, None)
-        replaces = [_replaces(headers, name) for name in (_METADATA, _TAGGING)]  # a list, so that both are validated
+        # A list instead of a generator, so that both directives are validated.
+        replaces = [_replaces(headers, name) for name in (_METADATA, _TAGGING)]
         if not same or any(replaces) or any(name in headers for name in _CHANGES):
             return
         if chosen(None, (await self.buckets.find(request.bucket, request.call)).bucket) is None:
@@ -150,7 +154,8 @@ class CopyHandler:
 
 
 def _replaces(headers: Mapping[str, str], directive: str) -> bool:
-    """Whether a directive is REPLACE; the default is COPY. Raises Refused (InvalidArgument)."""
+    """Return whether a directive header is REPLACE instead of the default, COPY. Raises Refused (InvalidArgument) for
+    other values."""
     text = headers.get(directive, "COPY")
     if text not in ("COPY", "REPLACE"):
         what = "metadata" if directive == _METADATA else "tagging"
@@ -159,17 +164,18 @@ def _replaces(headers: Mapping[str, str], directive: str) -> bool:
 
 
 def etag_of_minio(request: S3Request, written: Written) -> list[tuple[str, str]]:
-    """MinIO repeats the ETag of a result as a header, which scripts read."""
+    """Return an ETag header in MinIO mode, and no header otherwise. MinIO repeats the result's ETag as a header, and
+    scripts rely on it."""
     return [("etag", f'"{written.etag}"')] if request.like_minio else []
 
 
 def copy_result(name: str, created_ms: int, etag: str, checksum: str) -> bytes:
-    """The XML document for a copied object or part."""
+    """Return the XML result document for a copied object or part."""
     modified = xml.element("LastModified", iso_second(created_ms))
     return xml.document(name, [modified, xml.element("ETag", f'"{etag}"'), checksum])
 
 
 def part_count(etag: str) -> int | None:
-    """The number of parts in an ETag, None if the object was not uploaded in parts."""
+    """Return the number of parts that an ETag's `-N` suffix states, or None if the object is not a multipart object."""
     _, dash, count = etag.rpartition("-")
     return int(count) if dash and count.isdecimal() else None

@@ -1,11 +1,12 @@
-"""DeleteObjects: deletes up to 1,000 keys or versions, each with its own outcome and its own authorization.
+"""Handles DeleteObjects, which deletes up to 1,000 keys or versions. Each entry is authorized separately and has its
+own outcome.
 
 Rules:
-* Entries are committed `DELETIONS_MAX` at a time. An entry that such a command has left out gets a commit of its own,
-  and so does each entry below feature level 3.
+* Entries are committed in batches of `DELETIONS_MAX`. An entry that the batch command skips is committed separately.
+  Below feature level 3, every entry is committed separately.
 * Deletes of one key take effect in the order of the request. A repeated entry is deleted once.
-* Only a refusal is the outcome of an entry. Any other error fails the whole request, because SDKs do not retry the
-  errors in a 200. Their retry gets the first outcomes of the entries that were done.
+* Only a refusal is reported as the outcome of an entry. Any other error fails the entire request, because SDKs do not
+  retry errors inside a 200 response. The retry gets the original outcomes of the entries that were already processed.
 
 Source: S3 API reference, 'DeleteObjects'.
 """
@@ -44,16 +45,16 @@ from metaraft.protocol.envelope import ObjectName
 from metaraft.protocol.model import Which
 
 KEYS_MAX = 1000
-"""The most entries in one request (S3: DeleteObjects)."""
+"""The maximum number of entries in one DeleteObjects request, as in S3."""
 
 CONCURRENT_DELETES = 16
-"""Entries of one request that wait for a read or a commit of their own at once (too few to delay other
-requests)."""
+"""The number of entries of one request that are read or committed concurrently. It is low enough not to delay other
+requests."""
 
 
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """One `Object` of the request, with the text of its elements."""
+    """One `Object` element of a DeleteObjects request, with the unparsed text of its children."""
 
     key: str
     version_id: str | None = None
@@ -83,13 +84,14 @@ class DeleteObjectsHandler:
             request.call.notes.objects = deletions.notes()
         if all(isinstance(one, Refused) and one.code == "Unauthorized" for one in deletions.outcomes.values()):
             raise denied(request.call.principal, "")
-        request.call.authority.confirmed = True  # each entry was refused by fresh rules, or checked by its commit
+        # Each entry was refused under current rules, or rechecked by its commit.
+        request.call.authority.confirmed = True
         results = [result_element(entry, deletions.outcomes[entry], quiet=quiet) for entry in entries]
         return xml_response(xml.document("DeleteResult", results))
 
 
 class Deletions:
-    """The entries of one request on their way to an outcome."""
+    """Authorizes and deletes the entries of one request, and collects their outcomes."""
 
     def __init__(self, objects: Objects, authorizer: Authorizer, request: S3Request) -> None:
         self.outcomes: dict[Entry, Outcome] = {}
@@ -102,7 +104,10 @@ class Deletions:
         self._failure: TrilithError | None = None
 
     async def run(self, entries: Sequence[Entry]) -> None:
-        """Give each entry an outcome. Raises Refused (NoSuchBucket), and all errors but refusals."""
+        """Delete the entries, and record the result of each in `outcomes`.
+
+        A refusal becomes the outcome of its entry. NoSuchBucket and all errors other than refusals are raised.
+        """
         has_command = True
         try:
             for batch in itertools.batched(entries, DELETIONS_MAX, strict=False):
@@ -114,7 +119,8 @@ class Deletions:
             raise
 
     def notes(self) -> list[ObjectNote]:
-        """What the audit log says of each entry that was begun. One without an outcome may have been deleted."""
+        """Return an audit log record for each entry that was started. An entry without an outcome is logged as
+        OutcomeUnknown, because it may have been deleted."""
         noted = []
         for entry, notes in self._begun.items():
             outcome = self.outcomes.get(entry, self._failure if isinstance(self._failure, Refused) else None)
@@ -123,7 +129,8 @@ class Deletions:
         return noted
 
     async def _delete_together(self, batch: Sequence[Entry]) -> bool:
-        """Commit the authorized entries in one command. Returns False if the cluster cannot take that command."""
+        """Commit the authorized entries in one command. Returns False if the feature level is too low or the command is
+        too large."""
         bucket, outcomes = self._request.bucket, None
         while outcomes is None:
             authority = Authority[Call]()
@@ -147,7 +154,7 @@ class Deletions:
         return True
 
     async def _authorize_all(self, batch: Sequence[Entry], authority: Authority[Call]) -> dict[Entry, Deletion]:
-        """The deletions that the caller may do. The other entries get their refusals."""
+        """Authorize each entry, and return the allowed deletions. Refusals are recorded in `outcomes`."""
         allowed: dict[Entry, Deletion] = {}
 
         async def authorize(entry: Entry) -> None:
@@ -157,8 +164,8 @@ class Deletions:
         return allowed
 
     async def _delete_alone(self, entry: Entry) -> None:
-        # The entry has its own `Authority`. With a shared one, a change of the rules that refuses one entry would
-        # refuse all.
+        # Each entry gets its own `Authority`. If the entries shared one, a policy change that denies one entry would
+        # deny all of them.
         deletion, call = await self._authorize(entry, Authority())
         request = replace(self._request, call=call)
         self.outcomes[entry] = await delete_version(
@@ -170,7 +177,8 @@ class Deletions:
         self._begun[entry] = call.notes
         deletion = _deletion(entry)
         action = "s3:DeleteObject" if deletion.which is None else "s3:DeleteObjectVersion"
-        context = request.context.with_facts({"s3:if-match": entry.etag or ()})  # the header has no effect here
+        # Use the entry's ETag; the request's If-Match header has no effect.
+        context = request.context.with_facts({"s3:if-match": entry.etag or ()})
         await self._authorizer.require(action, request.bucket, deletion.key, call, context, deletion.which)
         name = ObjectName(request.bucket, deletion.key, deletion.which)
         if condition_needs_read(action, deletion.condition):
@@ -180,15 +188,22 @@ class Deletions:
         return deletion, call
 
     def _step(self, authority: Authority[Call]) -> Call:
-        """The call for one entry or command, with a deadline of its own. Raises Unavailable after `STEPS_S_MAX`."""
+        """Return a new `Call` with a fresh deadline for one entry or command. Raises Unavailable once the request has
+        run for `STEPS_S_MAX`."""
         if trio.current_time() >= self._until:
-            message = f"only {len(self.outcomes)} entries were done in {STEPS_S_MAX:g} s; send the request again"
+            message = (
+                f"only {len(self.outcomes)} objects were processed within {STEPS_S_MAX:g} s; "
+                "send the delete request again"
+            )
             raise Unavailable("Overloaded", message)
         return self._objects.renewed(replace(self._request.call, authority=authority, notes=Notes()))
 
     async def _each(self, groups: Sequence[Sequence[Entry]], work: Callable[[Entry], Awaitable[None]]) -> None:
-        """Work on the entries of each group in order, and on several groups at once. A refusal is the entry's outcome.
-        An error of the whole request is raised when the work in progress has ended."""
+        """Run `work` for every entry: sequentially within a group, and concurrently across groups.
+
+        A refusal becomes the outcome of its entry. An error that fails the entire request is raised after the running
+        tasks have finished.
+        """
         waiting, errors = iter(groups), list[TrilithError]()
 
         async def worker() -> None:
@@ -211,7 +226,8 @@ class Deletions:
 
 
 def _in_order(entries: Iterable[Entry]) -> list[list[Entry]]:
-    """Groups of entries whose order matters: those of one key, unless each names another version."""
+    """Split the entries into groups that must each be processed in order. The entries of one key form a group, unless
+    they all specify different versions."""
     by_key: dict[str, list[Entry]] = {}
     for entry in entries:
         by_key.setdefault(entry.key, []).append(entry)
@@ -223,7 +239,7 @@ def _in_order(entries: Iterable[Entry]) -> list[list[Entry]]:
 
 
 def _deletion(entry: Entry) -> Deletion:
-    """What an entry asks for. Raises Refused."""
+    """Parse an entry into a `Deletion`. Raises Refused if its key, version id or condition is invalid."""
     if not entry.key:
         raise Refused("UserKeyMustBeSpecified", "A key must not be empty.")
     key = decode_key(entry.key.encode())
@@ -237,32 +253,37 @@ def _deletion(entry: Entry) -> Deletion:
 
 
 def _as_reported(outcome: Outcome, deletion: Deletion) -> Outcome:
-    """The outcome of a deletion in a command, as a single delete reports it."""
+    """Convert the outcome of a batched deletion to the result that a single DeleteObject would report."""
     if isinstance(outcome, Refused):
         return refused_delete(outcome, deletion.key, deletion.which)
     return outcome if deletion.which is None else replace(outcome, version_id=which_id(deletion.which))
 
 
 def parse_delete(document: xml.Node) -> tuple[list[Entry], bool]:
-    """The entries, and whether the response lists only errors. Raises Refused (MalformedXML)."""
+    """Parse a `Delete` document. Return its entries, and whether quiet mode (report only errors) is on.
+
+    Raises Refused (MalformedXML) if it is invalid.
+    """
     entries = [_entry(node) for node in document.all("Object")]
     if not 1 <= len(entries) <= KEYS_MAX:
-        raise xml.malformed(f"it has {len(entries)} objects; 1 to {KEYS_MAX} are allowed")
+        raise xml.malformed(f"the request lists {len(entries)} objects; 1 to {KEYS_MAX} are allowed")
     quiet = document.value("Quiet") or "false"
     if quiet.lower() not in ("true", "false"):
-        raise xml.malformed(f"Quiet is true or false, not {quiet[:40]!r}")
+        raise xml.malformed(f"Quiet must be true or false, not {quiet[:40]!r}")
     return entries, quiet.lower() == "true"
 
 
 def _entry(node: xml.Node) -> Entry:
-    """One `Object`. Unknown elements are refused: each may be a condition that is newer than this server."""
+    """Parse one `Object` element. Unknown children are refused, because they may be conditions that this release does
+    not support."""
     xml.check_children(node, "Key", "VersionId", "ETag", "LastModifiedTime", "Size")
     key = xml.required_child(node, "Key").text
     return Entry(key, node.value("VersionId"), node.value("ETag"), node.value("LastModifiedTime"), node.value("Size"))
 
 
 def _version(text: str) -> Which:
-    """The version of an entry. An invalid or empty id must not delete the current version."""
+    """Parse the version id of an entry. An invalid or empty id is refused, because it must not delete the current
+    version."""
     try:
         return parse_version(text)
     except Refused:
@@ -270,7 +291,7 @@ def _version(text: str) -> Which:
 
 
 def result_element(entry: Entry, outcome: Outcome, *, quiet: bool) -> str:
-    """The XML element for the outcome of one entry."""
+    """Return the `Deleted` or `Error` XML element for one entry. In quiet mode, a successful entry returns ''."""
     named = xml.element("Key", entry.key) + xml.optional("VersionId", entry.version_id)
     if isinstance(outcome, Refused):
         code, message = xml.element("Code", s3_code(outcome)), xml.element("Message", s3_message(outcome))

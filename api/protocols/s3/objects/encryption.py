@@ -1,4 +1,4 @@
-"""Moves an encrypted object to another named key. Source: S3 API reference, 'UpdateObjectEncryption'."""
+"""Handles UpdateObjectEncryption, which moves an encrypted object to another KMS key. Source: S3 API reference."""
 
 from dataclasses import dataclass
 
@@ -32,7 +32,10 @@ class ObjectKeyHandler:
 
 
 def _parse(document: xml.Node) -> tuple[str, bool]:
-    """The id of the key, and whether a bucket key is enabled. Raises Refused (InvalidRequest, MalformedXML)."""
+    """Parse an `ObjectEncryption` document. Return the KMS key id, and whether a bucket key is enabled.
+
+    Raises Refused (InvalidRequest, MalformedXML) if it is invalid.
+    """
     if [child.name for child in document.children] != ["SSE-KMS"]:
         raise Refused("InvalidRequest", "the new encryption type of an object must be SSE-KMS")
     (kms,) = document.children
@@ -41,5 +44,5 @@ def _parse(document: xml.Node) -> tuple[str, bool]:
     if not key_id:
         raise Refused("InvalidRequest", "SSE-KMS needs a KMSKeyArn")
     if flag not in (None, "true", "false"):
-        raise Refused("InvalidRequest", "BucketKeyEnabled is true or false")
+        raise Refused("InvalidRequest", "BucketKeyEnabled must be true or false")
     return key_id, flag == "true"

@@ -1,6 +1,7 @@
-"""Reads of one object: GetObject, HeadObject.
+"""Handles GetObject and HeadObject.
 
-A request is evaluated in the order of RFC 9110 13.2.2: the version, its conditions, then the range.
+A request is evaluated in the order of RFC 9110 13.2.2: first the version is looked up, then the conditions are checked,
+then the range is applied.
 """
 
 from dataclasses import dataclass
@@ -43,7 +44,8 @@ from metaraft.protocol.envelope import ObjectName
 from metaraft.protocol.queries.objects import ObjectFound
 
 _WITH_304 = frozenset({*WITH_304, REDIRECT})
-"""A website redirects a conditional request too."""
+"""The stored headers that a 304 response includes. The redirect location is among them, because a website must also
+redirect a conditional request."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,7 +57,7 @@ class DownloadHandlers:
     authorizer: Authorizer
 
     async def get(self, request: S3Request) -> Response:
-        """GetObject, and HeadObject without a body."""
+        """Handle GetObject, or HeadObject, which returns the same headers without a body."""
         given, head = request.request.headers, request.request.method == "HEAD"
         range_header, part = given.get("range"), _part_of(request) if request.query else None
         offset, length = (0, None) if range_header is None else range_hint(range_header)
@@ -143,7 +145,7 @@ def _part_of(request: S3Request) -> int | None:
 
 
 def part_number(text: str) -> int:
-    """The number of a part. Raises Refused (InvalidArgument)."""
+    """Parse the `partNumber` parameter. Raises Refused (InvalidArgument) if it is not a valid part number."""
     if not (text.isascii() and text.isdigit() and len(text) <= 9 and 1 <= int(text) <= UPLOAD_PARTS_MAX):
         message = f"Part number must be an integer between 1 and {UPLOAD_PARTS_MAX}, inclusive"
         raise invalid_argument("partNumber", text, message)
@@ -175,8 +177,11 @@ def _part_span(found: ObjectFound, part: int) -> Span:
 
 
 def _checksum_headers(unlocked: Unlocked, part: int | None, span: Span | None) -> list[tuple[str, str]]:
-    """The checksum of the bytes in the response. Only the whole object and single parts have one. The type is
-    always that of the object's checksum."""
+    """Return the checksum headers for the bytes in the response.
+
+    Only an entire object or a single part has a checksum. x-amz-checksum-type is always the type of the object's
+    checksum, also for a part.
+    """
     found, version = unlocked.found, unlocked.found.version
     count = parts_count(version)
     if part is not None and count is not None:

@@ -28,7 +28,7 @@ class LockHandlers:
     authorizer: Authorizer
 
     def table(self) -> dict[str, Handler]:
-        """The handlers by operation."""
+        """Return the handlers by operation name."""
         return {
             "GetObjectLockConfiguration": self._get_configuration,
             "PutObjectLockConfiguration": self._put_configuration,

@@ -1,4 +1,4 @@
-"""Parts of multipart uploads: UploadPart, UploadPartCopy. A copy can take long, as it reads and hashes the data."""
+"""Handles UploadPart and UploadPartCopy. Copying a part can take long, because it reads and hashes the data."""
 
 from dataclasses import dataclass
 
@@ -31,7 +31,7 @@ from cluster.limits import Limits
 
 @dataclass(frozen=True, slots=True)
 class PartHandlers:
-    """Handlers that write one part."""
+    """Handlers that write one part of a multipart upload."""
 
     parts: UploadParts
     buckets: Buckets
@@ -40,7 +40,7 @@ class PartHandlers:
     long_responses: LongResponses
 
     async def put(self, request: S3Request) -> Response:
-        """UploadPart."""
+        """Handle UploadPart."""
         number, upload = part_number(request.query["partNumber"]), parse_upload_id(request.query["uploadId"])
         stored = await self.parts.put(
             request.bucket,
@@ -60,7 +60,7 @@ class PartHandlers:
         )
 
     async def copy(self, request: S3Request) -> Response:
-        """UploadPartCopy."""
+        """Handle UploadPartCopy."""
         number, upload = part_number(request.query["partNumber"]), parse_upload_id(request.query["uploadId"])
         source = await authorized_source(request, self.authorizer, self.buckets)
         return await self.long_responses.handle(request, lambda: self._copy(request, source, upload, number))

@@ -1,10 +1,10 @@
-"""PostObject: uploads by HTML forms.
+"""Handles PostObject, the upload from an HTML form.
 
 The fields before the file are checked like the headers of other requests (see `api.protocols.s3.dialect`). The checks
-cover, in order, the signature of the policy, the conditions of the policy, the signer's permission to write the key,
-and unsupported features. A form without a policy is anonymous. The file is read only after these checks. The object is
-committed only after the whole form has arrived, with a size that the policy allows. Source: S3, 'Browser-based uploads
-using POST'.
+are, in order: the policy's signature, the policy's conditions, the signer's permission to write the key, and
+unsupported features. A form without a policy is anonymous. The file is read only after these checks. The object is
+committed only after the entire form has arrived, and only if the policy allows its size. Source: S3, 'Browser-based
+uploads using POST'.
 """
 
 import re
@@ -60,7 +60,7 @@ _URL = re.compile(r"[!-~]+")
 
 @dataclass(frozen=True, slots=True)
 class FormPosts:
-    """Stores the files of forms. `v2` accepts V2 signatures too."""
+    """The handler for uploads from HTML forms (PostObject). `v2` also allows Signature Version 2."""
 
     keys: Keys
     authorizer: Authorizer
@@ -75,7 +75,7 @@ class FormPosts:
     like_minio: bool = False
 
     async def handle(self, request: Request, bucket: str) -> Response:
-        """Store the file of a form. Raises TrilithError."""
+        """Authenticate and authorize a form upload, and store its file as an object. Raises TrilithError on failure."""
         form = _FormReader(request.body, boundary_of(request.headers.get("content-type", "")))
         started = trio.current_time()
         fields, filename = await form.fields()
@@ -128,15 +128,15 @@ class FormPosts:
         return signer.principal, parse_policy(fields["policy"]), _signature(claim)
 
     def _description(self, fields: Mapping[str, str]) -> Description:
-        """The metadata and tags of the object."""
+        """Parse the object's metadata and tags from the form fields."""
         if "x-amz-tagging" in fields:
-            text = "In a form, the tags of the object are XML in the field 'tagging'."
+            text = "A form upload cannot use x-amz-tagging; send the tags as XML in the field 'tagging'."
             raise invalid_argument("x-amz-tagging", fields["x-amz-tagging"], text)
         return replace(parse_description(fields, self.limits), tags=_tags(fields))
 
 
 class _FormReader:
-    """Reads a form from the body of a request: first `fields`, then the data of the file by iteration."""
+    """Reads a form from a request body. Call `fields` first, then iterate to get the file's data."""
 
     def __init__(self, body: RequestBody, boundary: bytes) -> None:
         self._pieces = aiter(body)
@@ -146,13 +146,14 @@ class _FormReader:
         self._size = 0
 
     async def fields(self) -> tuple[dict[str, str], str]:
-        """The fields before the file, and the name of the file. Raises Refused."""
+        """Read the fields before the file, and return them with the file's name. Raises Refused if the form is
+        malformed."""
         fields: dict[str, str] = {}
         while True:
             event = await self._next()
             if isinstance(event, FileBegan):
                 return fields, event.filename
-            assert isinstance(event, FieldRead), "a form without a file is refused"
+            assert isinstance(event, FieldRead), "the parser should have refused a form without a file"
             if event.name not in fields:
                 fields[event.name] = event.value
             # Join repeated metadata fields: one policy condition covers all their values (S3, 'HTML forms').
@@ -160,12 +161,13 @@ class _FormReader:
                 fields[event.name] += f",{event.value}"
             else:
                 shown = "" if "-customer-key" in event.name else event.value
-                raise invalid_argument(event.name, shown, "This field is given more than once.")
+                raise invalid_argument(event.name, shown, "This form field is given more than once.")
 
     def file(self, size_range: SizeRange | None) -> RequestBody:
-        """The data of the file, which can be read once.
+        """Return the file's data as a stream, which can be read only once.
 
-        The iteration ends after the rest of the form was read, and raises Refused.
+        The stream reads the rest of the form before it ends. It raises Refused if the form is malformed or the file's
+        size is outside `size_range`.
         """
         self._range = size_range
         return self
@@ -199,10 +201,10 @@ class _FormReader:
 
 
 def _effective(headers: Mapping[str, str], fields: Mapping[str, str]) -> dict[str, str]:
-    """The headers of a PutObject with the same effect as the form, for condition keys.
+    """Return the headers of a PutObject that is equivalent to the form upload, for evaluating policy conditions.
 
-    A policy that requires `x-amz-acl`, for example, must not be met by a header of the POST request, because the upload
-    ignores that header. Nor may a field that only copies act on meet a condition.
+    For example, a policy that requires `x-amz-acl` must not be satisfied by a header of the POST request, because the
+    upload ignores that header. Likewise, a field that only affects copies must not satisfy a condition.
     """
     general = {name: value for name, value in headers.items() if not name.startswith(_OF_OBJECTS)}
     stored = {name: value for name, value in fields.items() if _PUT.acts_on(name) and not name.startswith("if-")}
@@ -210,7 +212,7 @@ def _effective(headers: Mapping[str, str], fields: Mapping[str, str]) -> dict[st
 
 
 def _tags(fields: Mapping[str, str]) -> dict[str, str]:
-    """The tags of the object. Raises Refused (MalformedXML, InvalidTag)."""
+    """Parse the form's `tagging` field. Raises Refused (MalformedXML, InvalidTag) if it is invalid."""
     tags = fields.get("tagging")
     return {} if tags is None else parse_tagging(xml.parse(tags.encode(), "Tagging"), most=OBJECT_TAGS_MAX)
 
@@ -222,7 +224,8 @@ def _signature(claim: PostClaim) -> Signature:
 
 
 def _key(fields: Mapping[str, str]) -> str:
-    """The key in the form. Raises Refused (InvalidArgument, KeyTooLong, InvalidKey)."""
+    """Return the object key in the form. Raises Refused (InvalidArgument, KeyTooLong, InvalidKey) if it is missing or
+    invalid."""
     key = fields.get("key")
     if key is None:
         text = (
@@ -253,7 +256,8 @@ def _response(written: Written, fields: Mapping[str, str], url: str) -> Response
 
 
 def _redirect(fields: Mapping[str, str], written: Written) -> str | None:
-    """The URL to redirect the browser to. None if the form has no valid one: S3 ignores an invalid URL."""
+    """Return the URL to redirect the browser to after the upload, or None if the form has no valid redirect. S3 also
+    ignores an invalid URL."""
     target = fields.get("success_action_redirect", fields.get("redirect", ""))
     if not _URL.fullmatch(target):
         return None

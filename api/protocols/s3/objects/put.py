@@ -1,4 +1,4 @@
-"""Writes and deletes of one object: PutObject, DeleteObject."""
+"""Handles PutObject and DeleteObject."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
@@ -59,7 +59,7 @@ class ObjectHandlers:
     large_puts: LargePuts
 
     async def put(self, request: S3Request) -> Response:
-        """PutObject."""
+        """Handle PutObject."""
         headers, target = request.headers, (request.bucket, request.key)
         refuse_version_id(request.query)
         is_large = request.like_minio and (request.payload.size or 0) > self.limits.put_bytes_max
@@ -88,7 +88,7 @@ class ObjectHandlers:
         return empty_response(*written_headers(written), *expires, *revision, *headers_of(written.checksums))
 
     async def delete(self, request: S3Request) -> Response:
-        """DeleteObject: 204 even if there is no object."""
+        """Handle DeleteObject. It returns 204 even if the object does not exist."""
         headers = request.headers
         condition = msgspec.structs.replace(
             parse_conditions(headers),
@@ -104,14 +104,18 @@ class ObjectHandlers:
 
 
 def _may_lock(request: S3Request) -> bool:
-    """Whether damage to the body would be noticed before it is locked. MinIO does not ask for that."""
+    """Return whether the body may be stored with an object lock, which requires a signature or checksum that would
+    reveal corruption. MinIO mode has no such requirement."""
     payload = payload_of(request.headers)
     is_signed = request.payload.sha256 is not None or (isinstance(payload, Chunked) and payload.signed)
     return is_signed or is_checked(request.headers, request.payload) or request.like_minio
 
 
 def body_size(payload: Payload, most: int) -> int:
-    """The size of the body. Raises Refused (MissingContentLength, EntityTooLarge) before any of it is read."""
+    """Return the declared size of the body, without reading it.
+
+    Raises Refused: MissingContentLength if the size is unknown, EntityTooLarge if it exceeds `most`.
+    """
     size = payload.size
     if size is None:
         raise Refused("MissingContentLength", "You must provide the Content-Length HTTP header.")
@@ -126,13 +130,14 @@ def body_size(payload: Payload, most: int) -> int:
 
 
 def describe(headers: Mapping[str, str], limits: Limits) -> Description:
-    """The metadata and the tags in the headers. Raises as `parse_description`, and Refused (InvalidTag)."""
+    """Parse an object's metadata and tags from the request headers. Raises Refused: InvalidTag, and the errors of
+    `parse_description`."""
     description, tags = parse_description(headers, limits), headers.get("x-amz-tagging")
     return description if tags is None else replace(description, tags=parse_tagging_header(tags))
 
 
 def written_headers(written: Written) -> list[tuple[str, str]]:
-    """ETag, id and encryption of a new version."""
+    """Return the response headers for a newly written version: its ETag, version id and encryption."""
     return [
         ("etag", f'"{written.etag}"'),
         *new_version_headers(written),

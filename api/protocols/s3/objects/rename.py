@@ -1,6 +1,7 @@
-"""RenameObject: gives an object another key in its bucket, atomically. S3 has it only for directory buckets.
+"""Handles RenameObject, which atomically changes an object's key within its bucket. S3 supports it only for directory
+buckets.
 
-Source: S3 API reference, 'RenameObject'. Its examples name the source both as `BUCKET/KEY` and as `KEY`.
+Source: S3 API reference, 'RenameObject'. The examples there specify the source both as `BUCKET/KEY` and as `KEY`.
 """
 
 import re
@@ -39,12 +40,12 @@ class RenameHandler:
         headers, call, source = request.headers, request.call, _source(request)
         if (token := headers.get(_TOKEN)) is not None:
             if not _VALID_TOKEN.fullmatch(token):
-                raise invalid_argument(_TOKEN, token, "A client token has 1 to 64 visible ASCII characters")
+                raise invalid_argument(_TOKEN, token, "A client token must have 1 to 64 visible ASCII characters")
             call.idempotency = token
         name = ObjectName(request.bucket, request.key)
         step = Rename(name, parse_conditions(headers), source, parse_conditions(headers, f"{_SOURCE}-"))
         rights = Rights(self.authorizer, request.context)
-        code = "OutcomeUnknown"  # for the audit log, if the request is cancelled
+        code = "OutcomeUnknown"  # the audit log gets this code if the request is cancelled
         try:
             done = await self.transactions.run([step], rights, call, [call.notes], is_token=token is not None)
             code = ""
@@ -52,8 +53,9 @@ class RenameHandler:
             code = error.code
             raise (s3_refusal(error, source.key) if isinstance(error, Refused) else error) from None
         finally:
-            call.notes.objects = [ObjectNote(name.key, "", code, "")]  # the line's resource is the old key
-        call.authority.confirmed = True  # also for the result of an earlier attempt, which was authorized then
+            # Log the new key; the audit entry's resource is the old key.
+            call.notes.objects = [ObjectNote(name.key, "", code, "")]
+        call.authority.confirmed = True  # also true for a replayed result, whose first attempt was authorized
         written = Written.of((name.bucket, name.key), done.results[0])
         return Response(200, (("etag", f'"{written.etag}"'), *new_version_headers(written)), length=0)
 

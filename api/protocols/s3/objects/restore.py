@@ -1,6 +1,6 @@
-"""Makes an object in an archive readable. Source: S3 API reference, 'RestoreObject'.
+"""Handles RestoreObject, which makes an archived object readable. Source: S3 API reference, 'RestoreObject'.
 
-A restore is complete when it is answered, in every tier. So none is ever refused as RestoreAlreadyInProgress.
+In every tier, the restore is complete when the response is sent. So RestoreAlreadyInProgress never occurs.
 """
 
 from dataclasses import dataclass
@@ -25,7 +25,8 @@ class RestoreHandler:
     lifecycles: Lifecycles
 
     async def post(self, request: S3Request) -> Response:
-        """202, or 200 if the object was readable already and only the end has changed."""
+        """Handle RestoreObject. Return 202, or 200 if the object was already restored and only its expiry has
+        changed."""
         name = ObjectName(request.bucket, request.key, requested_version(request.query))
         days = _days(await read_document(request, "RestoreRequest"))
         with s3_refusals(name.key):
@@ -34,13 +35,16 @@ class RestoreHandler:
 
 
 def _days(document: xml.Node) -> int:
-    """Raises Refused (MalformedXML, NotImplemented)."""
+    """Parse a `RestoreRequest` document, and return its number of days.
+
+    Raises Refused: MalformedXML if it is invalid, NotImplemented for a SELECT query or an output location.
+    """
     xml.check_children(document, "Days", "GlacierJobParameters", "Tier", "Description", *_OF_SELECT)
     if any(node.children or node.text.strip() for name in _OF_SELECT for node in document.all(name)):
         raise Refused("NotImplemented", "A restore with a SELECT query or an output location is not implemented")
     for node in (document, *document.all("GlacierJobParameters")):
         if (tier := node.value("Tier")) and tier not in _TIERS:
-            raise xml.malformed(f"Tier is one of {', '.join(_TIERS)}, not {tier[:40]!r}")
+            raise xml.malformed(f"Tier must be one of {', '.join(_TIERS)}, not {tier[:40]!r}")
     days = document.value("Days") or ""
     digits = days.removeprefix("-")
     if not (digits.isascii() and digits.isdigit() and len(digits) <= 10):

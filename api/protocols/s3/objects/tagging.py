@@ -17,15 +17,15 @@ from api.runtime.http.tags import OBJECT_TAGS_MAX
 from cluster.limits import KIB
 
 TAGGING_BYTES_MAX = 64 * KIB
-"""The largest body.
+"""The maximum size of a PutObjectTagging body.
 
-Ten tags with keys of 128 and values of 256 characters take 40 KiB as character references.
+Ten tags with keys of 128 characters and values of 256 take 40 KiB if they are written as XML character references.
 """
 
 
 @dataclass(frozen=True, slots=True)
 class TaggingHandlers:
-    """Handlers for the tags of a version."""
+    """Handlers for the tags of an object version."""
 
     objects: Objects
     authorizer: Authorizer
@@ -36,7 +36,8 @@ class TaggingHandlers:
         return xml_response(write_tagging(found.version.tags), *version_headers(version_id))
 
     async def put(self, request: S3Request) -> Response:
-        """PutObjectTagging. Authorized here, because policies may depend on the tags."""
+        """Handle PutObjectTagging. The handler authorizes the request itself, because policies may depend on the
+        tags."""
         document = await read_document(request, "Tagging", most=TAGGING_BYTES_MAX)
         tags = parse_tagging(document, most=OBJECT_TAGS_MAX)
         context = request.context.with_facts(tag_facts(tags))

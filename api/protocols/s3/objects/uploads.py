@@ -68,7 +68,7 @@ class UploadHandlers:
     lifecycles: Lifecycles
 
     async def create(self, request: S3Request) -> Response:
-        """CreateMultipartUpload."""
+        """Handle CreateMultipartUpload."""
         headers, target = request.headers, (request.bucket, request.key)
         description = describe(headers, self.limits)
         new = await self.new_objects.authorize(
@@ -86,11 +86,11 @@ class UploadHandlers:
         return xml_response(xml.document("InitiateMultipartUploadResult", elements), *checksum, *aborts, *encryption)
 
     async def complete(self, request: S3Request) -> Response:
-        """CompleteMultipartUpload."""
+        """Handle CompleteMultipartUpload."""
         upload = parse_upload_id(request.query["uploadId"])
         document = await read_document(request, "CompleteMultipartUpload", of_object=True, most=xml.BODY_BYTES_MAX)
         parts = parse_parts(document)
-        del document  # it can be large, and completing takes long
+        del document  # free the parsed XML, which can be large, before the slow completion
         return await self.long_responses.handle(request, lambda: self._complete(request, upload, parts))
 
     async def _complete(self, request: S3Request, upload: bytes, parts: Sequence[NamedPart]) -> Response:
@@ -112,7 +112,7 @@ class UploadHandlers:
         except Refused as error:
             raise no_such_key(error, request.key) from None
         url = object_url(request.request, self.domains, request.bucket, request.key)
-        # MinIO's SDK for Java loses the ETag of a result that has a checksum which it did not ask for.
+        # MinIO's SDK for Java fails to read the ETag if the result has a checksum that the SDK did not request.
         shows_checksum = not request.like_minio or checksum is not None or any(part.checksums for part in parts)
         elements = [
             xml.element("Location", url),
@@ -128,7 +128,7 @@ class UploadHandlers:
         return xml_response(document, *named, *expires, *revision, *encryption_headers(written.encryption))
 
     async def abort(self, request: S3Request) -> Response:
-        """AbortMultipartUpload."""
+        """Handle AbortMultipartUpload."""
         upload = parse_upload_id(request.query["uploadId"])
         created_ms = parse_time_ms(_IF_CREATED, request.headers.get(_IF_CREATED))
         if created_ms is not None:
@@ -137,21 +137,22 @@ class UploadHandlers:
         return no_content()
 
     async def _check_created(self, request: S3Request, upload: bytes, created_ms: int) -> None:
-        """Raises Refused (PreconditionFailed) unless the upload was created in the second of `created_ms`.
+        """Check that the upload was created in the same second as `created_ms`. Raises Refused (PreconditionFailed)
+        otherwise.
 
-        The time of creation never changes, so this check need not be part of the commit.
+        The creation time never changes, so this check need not be part of the commit.
         """
         try:
             found = await self.reads.upload(request.bucket, request.key, upload, request.call)
         except Refused as error:
             if error.code != "NoSuchUpload":
                 raise
-            return  # if this is a retry whose first attempt has aborted the upload, the log has its result
+            return  # the abort reports NoSuchUpload, or replays the result of an earlier attempt
         if found.upload.created_ms // 1000 != created_ms // 1000:
             raise precondition_failed(request.key, "If-Match-Initiated-Time")
 
     async def list_parts(self, request: S3Request) -> Response:
-        """ListParts."""
+        """Handle ListParts."""
         upload = parse_upload_id(request.query["uploadId"])
         page = parse_parameters(request.query, "max-parts").readable()
         after = parse_integer(request.query, "part-number-marker", 0)
@@ -167,7 +168,8 @@ class UploadHandlers:
 
 
 def parse_checksum(headers: Mapping[str, str]) -> tuple[ChecksumAlgorithm, ChecksumType] | None:
-    """Algorithm and type of the requested checksum of the object. Raises Refused (InvalidRequest)."""
+    """Return the checksum algorithm and type that a new upload requests, or None. Raises Refused (InvalidRequest) for
+    an invalid combination."""
     named, kind = headers.get(_ALGORITHM), headers.get(_TYPE)
     if named is None:
         if kind is not None:
@@ -187,10 +189,11 @@ def parse_checksum(headers: Mapping[str, str]) -> tuple[ChecksumAlgorithm, Check
 
 
 def parse_parts(document: xml.Node) -> list[NamedPart]:
-    """The parts to complete an upload with. Raises Refused (MalformedXML, InvalidRequest)."""
+    """Parse the list of parts in a `CompleteMultipartUpload` document. Raises Refused (MalformedXML, InvalidRequest) if
+    it is invalid."""
     nodes = document.all("Part")
     if not 1 <= len(nodes) <= UPLOAD_PARTS_MAX:
-        raise xml.malformed(f"it has {len(nodes)} parts; 1 to {UPLOAD_PARTS_MAX} are allowed")
+        raise xml.malformed(f"the request lists {len(nodes)} parts; 1 to {UPLOAD_PARTS_MAX} are allowed")
     return [_part(node) for node in nodes]
 
 

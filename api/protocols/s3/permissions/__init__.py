@@ -1,1 +1,2 @@
-"""Access rules of buckets and objects in S3's formats: policies, ACLs, ownership, public access block."""
+"""The S3 handlers for access control of buckets and objects: policies, ACLs, object ownership and the public access
+block."""

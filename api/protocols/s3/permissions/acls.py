@@ -13,19 +13,20 @@ from cluster.limits import KIB
 from metaraft.protocol.iam.model import LOG_DELIVERY, Acl, Grant
 
 ACL_BYTES_MAX = 128 * KIB
-"""Enough for S3's maximum of 100 grants."""
+"""The maximum size of an ACL document. It is enough for S3's maximum of 100 grants."""
 
 
 @dataclass(frozen=True, slots=True)
 class Acls:
-    """Resolves the ACLs in requests."""
+    """Resolves the grantees of requested ACLs to canonical ids."""
 
     access: BucketAccess
 
     async def resolve(self, requested: RequestedAcl, owner: str, bucket_owner: str, call: Call) -> Acl:
-        """The ACL with canonical ids as grantees. `bucket_owner` is empty for the ACL of a bucket.
+        """Return the requested ACL with its grantees resolved to canonical ids. `bucket_owner` is empty for the ACL of
+        a bucket.
 
-        Raises Refused (InvalidArgument, UnresolvableGrantByEmailAddress).
+        Raises Refused (InvalidArgument, UnresolvableGrantByEmailAddress) if a grantee does not exist.
         """
         if requested.canned:
             return canned_acl(requested.canned, owner, bucket_owner)
@@ -55,19 +56,23 @@ class Acls:
 
 
 def requested_acl(request: S3Request, body: bytes, owner: str) -> RequestedAcl:
-    """The ACL that PutBucketAcl or PutObjectAcl sets, from the headers or from a body that names the owner.
+    """Parse the ACL of a PutBucketAcl or PutObjectAcl request, which is either in the headers or in the body.
 
-    Raises Refused (UnexpectedContent, MissingSecurityHeader, MalformedACLError, AccessDenied; as `acl_in_headers`).
+    Raises Refused: UnexpectedContent if it is in both, MissingSecurityHeader if it is in neither, MalformedACLError if
+    it is invalid, AccessDenied if the body specifies another owner than `owner`, and the errors of `acl_in_headers`.
     """
     in_headers = acl_in_headers(request.headers)
     if in_headers is not None:
         if body:
-            raise Refused("UnexpectedContent", "This request does not support content: its headers have an ACL")
+            raise Refused(
+                "UnexpectedContent",
+                "This request does not support content: the ACL is already specified in the headers",
+            )
         return in_headers
     if not body:
         message = "Your request was missing a required header: x-amz-acl, or an AccessControlPolicy as the body"
         raise Refused("MissingSecurityHeader", message, detail={"MissingHeaderName": CANNED})
     named, requested = parse_acl(body)
     if named != owner:
-        raise Refused("AccessDenied", f"The owner cannot be changed: it is not {named[:128]!r}")
+        raise Refused("AccessDenied", f"An ACL cannot change the owner: {named[:128]!r} is not the current owner")
     return requested

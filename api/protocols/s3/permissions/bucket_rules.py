@@ -30,12 +30,12 @@ _FLAGS = {
     "BlockPublicPolicy": "block_policy",
     "RestrictPublicBuckets": "restrict_buckets",
 }
-"""Fields of PublicAccessBlock by element."""
+"""Maps each XML element to its field of PublicAccessBlock."""
 
 
 @dataclass(frozen=True, slots=True)
 class BucketRuleHandlers:
-    """Handlers for the rules of a bucket."""
+    """Handlers for a bucket's policy, ACL, object ownership and public access block."""
 
     acls: Acls
 
@@ -58,12 +58,13 @@ class BucketRuleHandlers:
     # ---- policy
 
     async def policy(self, request: S3Request) -> Response:
-        """The policy, as it was put. Raises Refused (NoSuchBucketPolicy)."""
+        """Handle GetBucketPolicy: return the policy as it was uploaded. Raises Refused (NoSuchBucketPolicy) if there is
+        none."""
         policy = as_given((await self.acls.access.policy(request.bucket, request.call)).decode()).encode()
         return Response(200, (("content-type", "application/json"),), policy, length=len(policy))
 
     async def set_policy(self, request: S3Request) -> Response:
-        """Replace the policy. Raises Refused (MalformedPolicy, AccessDenied)."""
+        """Handle PutBucketPolicy: replace the policy. Raises Refused (MalformedPolicy, AccessDenied)."""
         sent = await read_body(request, most=POLICY_BODY_BYTES_MAX)
         document = policy_for_s3(sent, request.bucket) if request.like_minio else sent
         if document is None:
@@ -73,12 +74,13 @@ class BucketRuleHandlers:
         return no_content()
 
     async def delete_policy(self, request: S3Request) -> Response:
-        """Delete the policy."""
+        """Handle DeleteBucketPolicy."""
         await self.acls.access.delete_policy(request.bucket, request.call)
         return no_content()
 
     async def policy_status(self, request: S3Request) -> Response:
-        """Whether the policy is public. Raises Refused (NoSuchBucketPolicy)."""
+        """Handle GetBucketPolicyStatus: return whether the policy is public. Raises Refused (NoSuchBucketPolicy) if
+        there is none."""
         await self.acls.access.policy(request.bucket, request.call)
         policy = (await self.acls.access.rules(request.bucket, request.call)).policy
         public = policy is not None and is_public(policy)
@@ -87,13 +89,13 @@ class BucketRuleHandlers:
     # ---- ACL
 
     async def acl(self, request: S3Request) -> Response:
-        """The grants that are in effect."""
+        """Handle GetBucketAcl: return the grants that are in effect."""
         rules = await self.acls.access.rules(request.bucket, request.call)
         acl = () if rules.ownership == "BucketOwnerEnforced" else effective_acl(rules.block, rules.acl)
         return xml_response(write_acl(rules.owner, acl or canned_acl("private", rules.owner), request.call.principal))
 
     async def set_acl(self, request: S3Request) -> Response:
-        """Replace the ACL by the one in the headers or in the body."""
+        """Handle PutBucketAcl: replace the ACL with the ACL in the headers or in the body."""
         body = await read_body(request, most=ACL_BYTES_MAX)
         rules = await self.acls.access.rules(request.bucket, request.call)
         requested = requested_acl(request, body, rules.owner)
@@ -104,7 +106,8 @@ class BucketRuleHandlers:
     # ---- object ownership
 
     async def ownership(self, request: S3Request) -> Response:
-        """Who owns the objects. Raises Refused (OwnershipControlsNotFoundError)."""
+        """Handle GetBucketOwnershipControls. Raises Refused (OwnershipControlsNotFoundError) if the bucket has no such
+        setting."""
         ownership = await self.acls.access.ownership(request.bucket, request.call)
         if ownership is None:
             message = "The bucket ownership controls were not found"
@@ -114,26 +117,27 @@ class BucketRuleHandlers:
         return xml_response(xml.document("OwnershipControls", [rule]), *defaults)
 
     async def set_ownership(self, request: S3Request) -> Response:
-        """Change who owns the objects. Raises Refused (MalformedXML, InvalidBucketAclWithObjectOwnership)."""
+        """Handle PutBucketOwnershipControls: set who owns the objects. Raises Refused (MalformedXML,
+        InvalidBucketAclWithObjectOwnership)."""
         document = await read_document(request, "OwnershipControls")
         xml.check_children(document, "Rule")
         rule = xml.required_child(document, "Rule")
         xml.check_children(rule, "ObjectOwnership")
         text = xml.required_child(rule, "ObjectOwnership").text
         if text not in _OWNERSHIPS:
-            raise xml.malformed(f"ObjectOwnership is one of {', '.join(_OWNERSHIPS)}, not {text[:40]!r}")
+            raise xml.malformed(f"ObjectOwnership must be one of {', '.join(_OWNERSHIPS)}, not {text[:40]!r}")
         await self.acls.access.set_ownership(request.bucket, text, request.call)
         return empty_response()
 
     async def delete_ownership(self, request: S3Request) -> Response:
-        """Remove the setting: objects then belong to the account that writes them."""
+        """Handle DeleteBucketOwnershipControls. Afterwards, objects belong to the account that writes them."""
         await self.acls.access.set_ownership(request.bucket, None, request.call)
         return no_content()
 
     # ---- public access block
 
     async def block(self, request: S3Request) -> Response:
-        """The four flags. Raises Refused (NoSuchPublicAccessBlockConfiguration)."""
+        """Handle GetPublicAccessBlock. Raises Refused (NoSuchPublicAccessBlockConfiguration) if the bucket has none."""
         block = await self.acls.access.block(request.bucket, request.call)
         if block is None:
             message = "The public access block configuration was not found"
@@ -142,7 +146,7 @@ class BucketRuleHandlers:
         return xml_response(xml.document("PublicAccessBlockConfiguration", flags))
 
     async def set_block(self, request: S3Request) -> Response:
-        """Replace the four flags. A missing one is false."""
+        """Handle PutPublicAccessBlock: replace all four flags. A missing flag is false."""
         document = await read_document(request, "PublicAccessBlockConfiguration")
         xml.check_children(document, *_FLAGS)
         given = {field: _flag(document, element) for element, field in _FLAGS.items()}
@@ -150,7 +154,7 @@ class BucketRuleHandlers:
         return empty_response()
 
     async def delete_block(self, request: S3Request) -> Response:
-        """Remove the block: nothing is blocked then."""
+        """Handle DeletePublicAccessBlock. Afterwards, no public access is blocked."""
         await self.acls.access.set_block(request.bucket, None, request.call)
         return no_content()
 
@@ -159,5 +163,5 @@ def _flag(document: xml.Node, name: str) -> bool:
     node = xml.optional_child(document, name)
     text = "false" if node is None else node.text.strip().lower()
     if text not in ("true", "false"):
-        raise xml.malformed(f"{name} is true or false, not {text[:40]!r}")
+        raise xml.malformed(f"{name} must be true or false, not {text[:40]!r}")
     return text == "true"

@@ -20,9 +20,10 @@ async def require_tagging(
     *,
     new: bool = False,
 ) -> None:
-    """Raises as `Authorizer.require`. `new`: the request creates the bucket.
+    """Authorize a tagging action on a bucket. `new` means that the request creates the bucket.
 
-    AccessDenied has the words of AWS, because Terraform looks for them before it tries Get- or PutBucketTagging.
+    Raises the errors of `Authorizer.require`. AccessDenied uses the wording of AWS, because Terraform matches that text
+    before it falls back to GetBucketTagging or PutBucketTagging.
     """
     bucket, call = request.bucket, request.call
     context = request.context.with_facts(request_tag_keys(added, removed))

@@ -1,7 +1,7 @@
-"""The values of condition keys that come from an S3 request. Pure.
+"""Extracts the values of policy condition keys from an S3 request. Does no I/O.
 
 Sources: Service Authorization Reference, 'Condition keys for Amazon S3'; IAM User Guide, 'AWS global condition context
-keys'. The authorizer keeps only the keys of the action that it decides on.
+keys'. The authorizer keeps only the keys that apply to the action being authorized.
 """
 
 from collections.abc import Mapping
@@ -24,7 +24,7 @@ _TAGGING = "x-amz-tagging"
 _TAGGING_DIRECTIVE = "x-amz-tagging-directive"
 
 _PARAMETERS = {"prefix": "prefix", "delimiter": "delimiter", "max-keys": "max-keys"}
-"""Condition key, without `s3:`, by query parameter."""
+"""Maps a query parameter to its condition key, without the `s3:` prefix."""
 
 _HEADERS = frozenset(key.removeprefix("s3:") for key in SUPPLIED if key.startswith("s3:x-amz-")) - {_COPY_SOURCE}
 
@@ -34,13 +34,13 @@ _CREATES_OBJECT = {
     **dict.fromkeys(("PutObject", "PostObject", "CopyObject", "CompleteMultipartUpload"), "true"),
     **dict.fromkeys(("CreateMultipartUpload", "UploadPart", "UploadPartCopy"), "false"),
 }
-"""`s3:ObjectCreationOperation` of the operations that `s3:PutObject` allows."""
+"""The value of the condition key `s3:ObjectCreationOperation` for each operation that `s3:PutObject` allows."""
 
 
 def request_facts(
     request: Request, operation: str, query: Mapping[str, str], signature: Signature | None, now: float
 ) -> Facts:
-    """The condition keys of a request. `now` is the wall clock in Unix seconds."""
+    """Return the values of the policy condition keys for a request. `now` is the wall clock in Unix seconds."""
     headers = request.headers
     facts = common_facts(request, now)
     if signature is not None:
@@ -54,21 +54,21 @@ def request_facts(
     elif operation == "DeleteBucket" and headers.get(FORCE_DELETE, "false").lower() != "false":
         facts[CALL] = "s3:ForceDeleteBucket"
     if operation in _COPIES:
-        with suppress(Refused):  # the handler refuses an invalid source
+        with suppress(Refused):  # an invalid copy source is refused later, by the handler
             source = parse_source(headers[_COPY_SOURCE])
             facts[f"s3:{_COPY_SOURCE}"] = f"{source.bucket}/{source.key}"
     if operation in _CREATES_OBJECT:
         facts["s3:objectcreationoperation"] = _CREATES_OBJECT[operation]
-        with suppress(Refused):  # the handler refuses an invalid lock
+        with suppress(Refused):  # invalid lock headers are refused later, by the handler
             facts |= lock_facts(parse_lock_headers(headers, 0 if ORIGINAL in headers else now), now)
     return facts | tag_facts(_header_tags(operation, headers))
 
 
 def _header_tags(operation: str, headers: Mapping[str, str]) -> Mapping[str, str]:
-    """The tags in `x-amz-tagging`, if the operation writes an object.
+    """Return the tags in `x-amz-tagging` if the operation writes an object.
 
-    A copy ignores that header unless it replaces the tags of its source. Invalid tags count as none here, because the
-    handler refuses them.
+    A copy ignores that header unless it replaces the tags of its source. Invalid tags are ignored here, because the
+    handler refuses them later.
     """
     if operation not in _CREATES_OBJECT or (operation == "CopyObject" and headers.get(_TAGGING_DIRECTIVE) != "REPLACE"):
         return {}

@@ -1,7 +1,7 @@
 """Authorizes the creation of a bucket with an access control list, object ownership and object lock.
 
 Source: S3 API reference, 'CreateBucket'. A new bucket exists for a moment before its ACL and ownership are set. During
-that moment only its owner has access. A private ACL needs no right of its own, because a new bucket has it anyway.
+that moment only its owner has access. A private ACL needs no separate permission, because it is the default.
 """
 
 from collections.abc import Mapping
@@ -28,8 +28,11 @@ _OWNERSHIP = "x-amz-object-ownership"
 
 @dataclass(frozen=True, slots=True)
 class NewAccess:
-    """The ownership and ACL that a request asks for in a new bucket. None means the default. `settings` are the rules
-    that the bucket is created with, and `lock` is its object lock."""
+    """The access settings that a CreateBucket request specifies.
+
+    `ownership` and `acl` are None for the default. `settings` are the stored settings that the bucket is created with,
+    and `lock` is its object lock configuration.
+    """
 
     ownership: Ownership | None
     acl: Acl | None
@@ -46,8 +49,8 @@ class NewBuckets:
     async def authorize(self, request: S3Request, constraint: str, tags: Mapping[str, str]) -> NewAccess:
         """Authorize a CreateBucket request with its ownership, ACL and tags. `constraint` is the requested region.
 
-        Raises Refused (AccessDenied, InvalidArgument, InvalidBucketAclWithObjectOwnership,
-        InvalidBucketAclWithBlockPublicAccessError; as `acl_in_headers` and `Acls.resolve`).
+        Raises Refused: AccessDenied, InvalidArgument, InvalidBucketAclWithObjectOwnership,
+        InvalidBucketAclWithBlockPublicAccessError, and the errors of `acl_in_headers` and `Acls.resolve`.
         """
         bucket, call = request.bucket, request.call
         require = self.acls.access.authorizer.require
@@ -83,7 +86,7 @@ class NewBuckets:
 
         Both are authorized again, because the bucket may have existed before, with a policy that forbids the change.
 
-        Raises Refused (AccessDenied; as `BucketAccess.set_ownership` and `set_acl`).
+        Raises Refused: AccessDenied, and the errors of `BucketAccess.set_ownership` and `BucketAccess.set_acl`.
         """
         access, bucket, call = self.acls.access, request.bucket, request.call
         require = access.authorizer.require
@@ -96,7 +99,8 @@ class NewBuckets:
 
 
 def _ownership(headers: Mapping[str, str]) -> Ownership | None:
-    """The requested ownership. Raises Refused (InvalidArgument)."""
+    """Return the object ownership that the headers request, or None. Raises Refused (InvalidArgument) for an unknown
+    value."""
     text = headers.get(_OWNERSHIP)
     if text is not None and text not in get_args(Ownership.__value__):
         raise invalid_argument(_OWNERSHIP, text, f"Invalid {_OWNERSHIP} header: {text[:40]!r}")

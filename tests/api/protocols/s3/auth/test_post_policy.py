@@ -204,7 +204,7 @@ def test_a_policy_with_duplicate_names_is_refused() -> None:
         ({"EXPIRATION": LATER, "conditions": CONDITIONS}, "Unexpected: 'expiration'"),
         ({"Version": "1", "Statement": []}, "Unexpected: 'version'"),
         ({"expiration": LATER, "conditions": {}}, "Invalid 'conditions' value: must be a List."),
-        ([], "it must be an Object."),
+        ([], "the policy must be a JSON object."),
     ],
 )
 def test_a_policy_with_missing_or_unknown_members_is_refused(document: object, text: str) -> None:
