@@ -1,4 +1,4 @@
-"""The backup file: the metadata of a cluster at one index of its log. The file has all that is needed to verify it.
+"""The backup file: a cluster's metadata at one index of its log. The file contains everything needed to verify it.
 
     the database, a file of LMDB | setup, if any | footer of 4,096 bytes
 
@@ -6,11 +6,11 @@
     footer = "TRILSNAP" | format u32 | length u32 | that many bytes of JSON (`Manifest`) | zeros | BLAKE3 of all this
 
 All numbers are big-endian. The manifest is at the end, so that LMDB can open the database in place, without space for a
-second copy. LMDB ignores what follows its pages, so the setup counts as part of the database, and earlier releases read
-the file too. In a mirror, log entries follow the footer (`metaraft.mirror.reader`).
+second copy. LMDB ignores what follows its pages, so the setup (the host's settings) counts as part of the database, and
+earlier releases can read the file too. In a mirror, log entries follow the footer (`metaraft.mirror.reader`).
 
-A file is used only after every byte was verified: the footer against its own BLAKE3, the database against the BLAKE3 in
-the manifest, each row against its checksum, and all rows against the set hash.
+A file is used only after every byte has been verified: the footer against its own BLAKE3, the database against the
+BLAKE3 in the manifest, each row against its checksum, and all rows against the set hash.
 """
 
 import os
@@ -38,7 +38,7 @@ from metaraft.snapshot.snapshot_file import SnapshotInfo, open_snapshot
 from metaraft.storage.inspect import hash_bytes, read_stored, wrong_set_hash
 
 FORMAT = 1
-"""Version of this format; other versions are refused."""
+"""The version of the backup file format. Files of other versions are refused."""
 
 FOOTER_BYTES = 4096
 
@@ -46,7 +46,7 @@ _MAGIC = b"TRILSNAP"
 _HEAD = struct.Struct(">8sII")
 _SETUP_MAGIC = b"TRILSETU"
 _SETUP_END = struct.Struct(">I8s")
-_LMDB_META = struct.Struct("=48xI92xQ")  # the page size and the last page (mdb.c of LMDB 1.0: MDB_meta)
+_LMDB_META = struct.Struct("=48xI92xQ")  # extracts the page size and the last page number (mdb.c of LMDB 1.0: MDB_meta)
 _HASH_BYTES = 32
 _TEXT_BYTES_MAX = FOOTER_BYTES - _HEAD.size - _HASH_BYTES
 _PIECE_BYTES = 4 * MIB
@@ -59,8 +59,9 @@ _decode_key = msgspec.msgpack.Decoder(AccessKey).decode
 class Manifest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """Describes a backup: the rows of cluster `cluster_id` after the log entry `index` of `term` was applied.
 
-    `revision` is the newest revision of the default space. `size` and `blake3` (hex) describe the database. `rows` and
-    `set_hash` (hex) describe all replicated rows. `version` is the version of the program that wrote the file.
+    `revision` is the newest revision of the default space. `size` and `blake3` (hex) describe the database file. `rows`
+    is the number of replicated rows, and `set_hash` (hex) is their checksum. `version` is the version of Trilith that
+    wrote the file.
     """
 
     cluster_id: str
@@ -78,7 +79,8 @@ class Manifest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=
 
 
 class Contents(msgspec.Struct, frozen=True):
-    """The number of rows of each kind, the disks, and the users' access keys."""
+    """A summary of what a backup contains: the number of rows of each kind, the disks, the access keys and the named
+    keys."""
 
     kinds: dict[str, int]
     disks: tuple[Disk, ...]
@@ -88,18 +90,25 @@ class Contents(msgspec.Struct, frozen=True):
 
 def encode_footer(manifest: Manifest) -> bytes:
     text = msgspec.json.encode(manifest)
-    assert len(text) <= _TEXT_BYTES_MAX, "a manifest has a dozen short values"
+    assert len(text) <= _TEXT_BYTES_MAX, "the manifest must fit in the footer"
     body = (_HEAD.pack(_MAGIC, FORMAT, len(text)) + text).ljust(FOOTER_BYTES - _HASH_BYTES, b"\0")
     return body + blake3(body).digest()
 
 
 def decode_footer(footer: bytes, name: object) -> Manifest:
-    """The manifest in a footer. Raises Refused (NotASnapshot, SnapshotFormat), Corrupt (SnapshotDamaged)."""
+    """Decode the manifest in a backup file's footer. `name` identifies the file in error messages.
+
+    Raises Refused if the file is not a backup (NotASnapshot) or has another format (SnapshotFormat), and Corrupt
+    (SnapshotDamaged) if the footer is damaged.
+    """
     if len(footer) != FOOTER_BYTES or not footer.startswith(_MAGIC):
-        raise Refused("NotASnapshot", f"{name} is not a snapshot of a cluster's metadata, or its end is missing")
+        raise Refused("NotASnapshot", f"{name} is not a snapshot of a cluster's metadata, or it is truncated")
     _, version, length = _HEAD.unpack_from(footer)
     if version != FORMAT:
-        raise Refused("SnapshotFormat", f"{name} has format {version}; this program reads {FORMAT}")
+        raise Refused(
+            "SnapshotFormat",
+            f"{name} has backup format {version}, but this version of Trilith reads only format {FORMAT}",
+        )
     body, found = footer[:-_HASH_BYTES], footer[-_HASH_BYTES:]
     if blake3(body).digest() != found or length > _TEXT_BYTES_MAX:
         raise _damaged(name, "the checksum of its footer is wrong")
@@ -110,7 +119,11 @@ def decode_footer(footer: bytes, name: object) -> Manifest:
 
 
 def read_manifest(file: Path) -> Manifest:
-    """Read the manifest only. Raises as `decode_footer`; OSError."""
+    """Read a backup file's manifest, without verifying the rest of the file.
+
+    Raises Refused if the file is not a backup (NotASnapshot) or this version cannot read it (SnapshotFormat), Corrupt
+    (SnapshotDamaged) if its footer or size is wrong, and OSError if the drive fails.
+    """
     with file.open("rb") as source:
         size = log_offset(source.fileno()) or os.fstat(source.fileno()).st_size
         source.seek(max(0, size - FOOTER_BYTES))
@@ -118,14 +131,24 @@ def read_manifest(file: Path) -> Manifest:
     if size != manifest.size + FOOTER_BYTES:
         raise _damaged(file, f"it has {size} bytes, not {manifest.size + FOOTER_BYTES}")
     if manifest.schema != SCHEMA:
-        raise Refused("SnapshotFormat", f"{file} has rows of schema {manifest.schema}; this program reads {SCHEMA}")
+        raise Refused(
+            "SnapshotFormat",
+            f"{file} has database schema {manifest.schema}, but this version of Trilith reads only schema {SCHEMA}",
+        )
     if manifest.level > LEVEL:
-        raise Refused("SnapshotFormat", f"{file} is of level {manifest.level}; this program knows up to {LEVEL}")
+        raise Refused(
+            "SnapshotFormat",
+            f"{file} has feature level {manifest.level}, but this version of Trilith supports only levels up to "
+            f"{LEVEL}",
+        )
     return manifest
 
 
 def log_offset(descriptor: int) -> int:
-    """Where the log entries of a mirror begin in a file; 0 if it has none. Raises OSError."""
+    """Return the offset at which a mirror's log begins in an open backup file, or 0 if the file has no log.
+
+    Raises OSError if the file cannot be read.
+    """
     with suppress(struct.error):
         page_bytes, _ = _LMDB_META.unpack(os.pread(descriptor, _LMDB_META.size, 0))
         _, last_page = _LMDB_META.unpack(os.pread(descriptor, _LMDB_META.size, page_bytes))
@@ -138,13 +161,16 @@ def log_offset(descriptor: int) -> int:
 
 
 def encode_setup(packed: bytes) -> bytes:
-    """What follows the database in a file with this setup."""
+    """Encode the section of a backup file that follows the database and holds the host's packed settings."""
     data = packed + _SETUP_END.pack(len(packed), _SETUP_MAGIC)
     return bytes(-len(data) % FOOTER_BYTES) + data
 
 
 def read_setup(file: Path) -> bytes:
-    """The packed setup in a file, or no bytes. Raises as `read_manifest`."""
+    """Return the host's packed settings from a backup file, or empty bytes if it has none.
+
+    Raises the same errors as `read_manifest`.
+    """
     end = read_manifest(file).size - _SETUP_END.size
     with file.open("rb") as source:
         length, magic = _SETUP_END.unpack(os.pread(source.fileno(), _SETUP_END.size, end))
@@ -152,42 +178,51 @@ def read_setup(file: Path) -> bytes:
 
 
 def check_bytes(file: Path, manifest: Manifest, on_bytes: OnBytes, sink: Callable[[memoryview], object]) -> None:
-    """Read the database, pass it to `sink`, and compare its BLAKE3. Blocking. Raises Corrupt after the last piece;
-    OSError."""
+    """Read the database in a backup file, pass each piece to `sink`, and check the BLAKE3 against the manifest. Blocks.
+
+    Raises Corrupt after the last piece if the hash is wrong, and OSError if the drive fails.
+    """
     hasher, left = blake3(), manifest.size
     buffer = memoryview(bytearray(_PIECE_BYTES))
     with file.open("rb", buffering=0) as source:
         while left:
             size = source.readinto(buffer[: min(left, _PIECE_BYTES)])
             if not size:
-                raise _damaged(file, f"it ends {left} bytes early")
+                raise _damaged(file, f"it is truncated by {left} bytes")
             piece = buffer[:size]
             hasher.update(piece)
             sink(piece)
             on_bytes(size)
             left -= size
     if hasher.hexdigest() != manifest.blake3:
-        raise _damaged(file, f"its BLAKE3 is {hasher.hexdigest()}, not {manifest.blake3}")
+        raise _damaged(file, f"its BLAKE3 hash is {hasher.hexdigest()}, not {manifest.blake3}")
 
 
 def finish(file: Path, snapshot: SnapshotInfo, version: str, on_bytes: OnBytes = int) -> Manifest:
-    """Verify the rows of the already hashed snapshot in `file`, append the footer, and sync the file. Blocking. Raises
-    the errors of `describe`, and Corrupt (SnapshotDamaged) if the rows end at another entry than the snapshot."""
+    """Turn an already hashed snapshot into a backup file: verify its rows, append the footer and sync the file. Blocks.
+
+    Raises Corrupt (SnapshotDamaged) if the rows are at another log entry than `snapshot`, and the errors of `describe`.
+    """
     found, _ = describe(file, snapshot.size, version, on_bytes)
     if (found.cluster_id, found.index, found.term) != (snapshot.cluster_id, snapshot.index, snapshot.term):
-        raise _damaged(file, f"it ends at entry {found.index} of term {found.term}, not at {snapshot.index}")
+        raise _damaged(file, f"it ends at log entry {found.index} of term {found.term}, not at entry {snapshot.index}")
     manifest = msgspec.structs.replace(found, blake3=snapshot.blake3)
     with file.open("r+b") as target:
         target.seek(snapshot.size)
         target.write(encode_footer(manifest))
         sync_file(target)
-        os.posix_fadvise(target.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)  # the next read comes from the disk
+        # Drops the cache, so that the next verification reads the disk.
+        os.posix_fadvise(target.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
     return manifest
 
 
 def describe(file: Path, size: int, version: str, on_bytes: OnBytes = int) -> tuple[Manifest, Contents]:
-    """Verify the rows of the database in the first `size` bytes of a file, and report their share of the file. The
-    manifest has no BLAKE3 yet. Blocking. Raises Corrupt (RowRot, StoreRot, SetHashWrong), Refused (WrongStore)."""
+    """Verify the rows of the database in the first `size` bytes of a file, and return its manifest and contents.
+    Blocks.
+
+    The manifest has no BLAKE3 yet. `on_bytes` gets the progress. Raises Corrupt (RowRot, StoreRot, SetHashWrong) if the
+    rows are damaged, and Refused (WrongStore) if the file is not a metadata database of this schema.
+    """
     sums, keys = sum_rows(file, on_bytes), bytes([Kind.ACCESS_KEY])
     with open_snapshot(file) as txn:
         rows = LmdbReader(txn)
@@ -218,8 +253,11 @@ def describe(file: Path, size: int, version: str, on_bytes: OnBytes = int) -> tu
 
 
 def verify(file: Path, on_bytes: OnBytes = int, before_rows: Callable[[], object] = int) -> tuple[Manifest, Contents]:
-    """Verify every byte of a file and then every row in it; `on_bytes` counts the file's size in both steps. Blocking.
-    Raises Refused (NotASnapshot, SnapshotFormat), Corrupt (SnapshotDamaged, RowRot, StoreRot, SetHashWrong), OSError.
+    """Verify every byte of a backup file and then every row in it, and return its manifest and contents. Blocks.
+
+    `on_bytes` gets progress that adds up to the file's size in each of the two steps. Raises Refused (NotASnapshot,
+    SnapshotFormat) if this version cannot read the file, Corrupt (SnapshotDamaged, RowRot, StoreRot, SetHashWrong) if
+    it is damaged, and OSError if the drive fails.
     """
     manifest = read_manifest(file)
     check_bytes(file, manifest, on_bytes, lambda _piece: None)
@@ -233,7 +271,7 @@ def verify(file: Path, on_bytes: OnBytes = int, before_rows: Callable[[], object
 def _get(rows: Reader, key: bytes) -> bytes:
     row = rows.get(key)
     if row is None:
-        raise Corrupt("StoreRot", f"the row {key.hex()}, which every cluster has, is missing")
+        raise Corrupt("StoreRot", f"the database is missing the required row {key.hex()}")
     return row
 
 

@@ -1,17 +1,17 @@
-"""A member's side of a backup: creates a snapshot of its database and sends it (method BACKUP).
+"""A member's side of a backup: it creates a snapshot of its database and sends it (RPC method BACKUP).
 
     request: BackupRequest | empty response | [progress | data] ...
 
-The stream begins with records of eight bytes, at most one a second. Each record has the number of bytes written so far,
-so that neither side mistakes a slow snapshot for a stalled one. Then follow `COPIED`, the length of a `SnapshotInfo`,
-the `SnapshotInfo`, and the snapshot.
+The stream begins with progress records of eight bytes, at most one per second. Each record has the number of bytes
+written so far, so that neither side mistakes a slow snapshot for a stalled one. Then follow `COPIED`, the length of a
+`SnapshotInfo`, the `SnapshotInfo`, and the snapshot.
 
-* A member creates only one backup at a time. The snapshot contains the entries that are applied at its end. A
-  member that has not applied `at_least` refuses the request.
+* A member creates only one backup at a time. The snapshot contains the entries that are applied when the copy finishes.
+  A member that has not applied the entry `at_least` refuses the request.
 * The file is in the member's own folder, or in a temporary folder if that drive is full or read-only. It is unlinked
   before its first byte is sent, so it disappears when the transfer ends for any reason.
 * If the client disconnects, the member stops creating the snapshot.
-* Writing and sending both yield to commits (`metaraft.snapshot.copier`).
+* Both writing and sending are throttled if they slow down commits (`metaraft.snapshot.copier`).
 """
 
 import os
@@ -39,7 +39,7 @@ from metaraft.storage.inspect import Stored
 from metaraft.storage.preview import Preview
 
 BACKUP_FILE = "backup.mdb"
-"""Temporary file of a backup. If a killed process leaves the file behind, the next start removes it."""
+"""The name of a backup's temporary file. If a killed process leaves the file behind, the next start removes it."""
 
 PROGRESS_S = 1.0
 RECORD = struct.Struct(">Q")
@@ -51,7 +51,7 @@ _encode = msgspec.msgpack.Encoder().encode
 
 
 class Backups:
-    """The snapshots that one member creates for operators."""
+    """Serves operators' backup requests on one member, by creating a snapshot of its database and streaming it."""
 
     def __init__(
         self, source: Copier | Preview, folder: Path, name: str, config: Config, callers: PeerAuthorizer
@@ -67,23 +67,30 @@ class Backups:
             self._file.unlink(missing_ok=True)
 
     async def send(self, request: Request, stream: TransferStream) -> None:
-        """Create a snapshot and send it. Raises Refused (NotAnOperator, BadQuery), Unavailable (NotThereYet,
-        CopyUnderWay, NoRoom, CopyFailed: an error of the disk, such as no space), and as `Copy.write`."""
+        """Handle a BACKUP request: create a snapshot and send it.
+
+        Raises Refused if the caller is not an operator (NotAnOperator) or the request is malformed (BadQuery). Raises
+        Unavailable if the member lags (NotThereYet), is creating another backup (CopyUnderWay), lacks free space
+        (NoRoom) or hits a disk error (CopyFailed). Also raises the errors of `Copy.write`.
+        """
         self._callers.refuse_but_operators(request)
-        _log.info("copy_asked", by=request.peer.name)  # before any of it is sent
+        _log.info("copy_asked", by=request.peer.name)  # logged before any data is sent
         ask = request.decoded(decode_backup_request, "BadQuery")
         if self._store.applied < ask.at_least:
-            message = f"{self._name} has applied entry {self._store.applied}, not yet {ask.at_least}"
+            message = (
+                f"{self._name} has applied only up to log entry {self._store.applied}, "
+                f"but the backup needs entry {ask.at_least}"
+            )
             raise Unavailable("NotThereYet", message)
         if self._sending:
-            message = f"{self._name} is creating another snapshot; one at a time"
+            message = f"{self._name} is creating another snapshot, and can create only one at a time"
             raise Unavailable("CopyUnderWay", message, retry_after_s=1.0)
         self._sending = True
         try:
             with self._folder() as folder:
                 self._file = Path(folder, BACKUP_FILE)
                 snapshot = await self._copy_and_send(stream)
-        # Only the snapshot's own file causes this error: the database is read through a memory map.
+        # An OSError can only come from the snapshot's file, because the database is read through a memory map.
         except OSError as error:
             _log.warning("snapshot_failed", reason=str(error))
             message = f"{self._name} could not create a snapshot in {self._file.parent}: {error}"
@@ -96,12 +103,13 @@ class Backups:
         folder = roomy_folder(*self._folders, self._size())
         if folder == self._folders[0]:
             return nullcontext(folder)
-        import tempfile  # a member at rest does not need it
+        import tempfile  # imported late, because an idle member does not need it
 
         return tempfile.TemporaryDirectory(prefix="trilith-snapshot-", dir=folder)
 
     def _size(self) -> int:
-        """The size for `require_room`. A preview needs room for two copies, and no margin."""
+        """Return the size to pass to `require_room`. An in-memory preview needs space for two copies, without a
+        margin."""
         source = self._source
         return int(2 * source.size / ROOM_FACTOR) if isinstance(source, Preview) else source.store.tree_bytes
 
@@ -123,7 +131,7 @@ class Backups:
             await _release(partial(file.unlink, missing_ok=True))
 
     async def _create(self, stream: TransferStream, create: Callable[[], Awaitable[SnapshotInfo]]) -> SnapshotInfo:
-        """Create the snapshot and report progress. Raises the stream's error if the client disconnects."""
+        """Create the snapshot while sending progress records. Raises the stream's error if the client disconnects."""
 
         async def report() -> None:
             while True:
@@ -132,7 +140,7 @@ class Backups:
 
         try:
             return await run_beside(report, create)
-        except ExceptionGroup as errors:  # of the report
+        except ExceptionGroup as errors:  # only the task that sends the progress raises in a group
             raise next(leaves(errors)) from None
 
     async def _send(
@@ -149,7 +157,7 @@ class Backups:
             while offset < snapshot.size:
                 began = trio.current_time()
                 piece = await in_thread(os.pread, descriptor, min(snapshot.size - offset, _PIECE_BYTES), offset)
-                assert piece, "the file is as long as it was when it was written"
+                assert piece, "the snapshot file is shorter than when it was written"
                 await stream.send_raw(piece)
                 offset += len(piece)
                 on_bytes(len(piece))
@@ -169,7 +177,10 @@ def _create_from_preview(copy: Callable[[Path], Stored], file: Path) -> Snapshot
 
 
 async def _release(release: Callable[[], None]) -> None:
-    """Close or remove a file in a thread, also when cancelled: freeing gigabytes takes a disk seconds."""
+    """Run `release`, which closes or deletes a file, in a thread, even if the task is cancelled.
+
+    A thread is needed because freeing gigabytes takes a disk seconds.
+    """
     with trio.CancelScope(shield=True):
         await trio.to_thread.run_sync(release)
 

@@ -1,24 +1,27 @@
 """Creates the members of a new cluster from a backup file. They get the rows of the old cluster and a new log.
 
-* All members are created from the same file by the same pure steps, so they have equal rows. Their journals are new,
-  which is safe because no row refers to a position in the log. The journals begin at entry 2. So an empty member that
-  later replaces one of these members can never receive the log from entry 1, and must fetch a snapshot.
+* All members are created from the same file by the same deterministic steps, so they have the same rows. Their journals
+  are new, which is safe because no row refers to a position in the log. The journals begin at entry 2. So an empty
+  member that later replaces one of these members can never receive the log from entry 1, and must fetch a snapshot.
 * Revisions jump far above any revision that the old cluster may have issued after the backup (`REVISIONS_AHEAD`). So
   the version ids, cursors and `seen` values that were issued after the backup are never valid in the new cluster. Older
   version ids stay valid.
-* The horizon stays, because an acknowledgement is compared with the horizon only if its writer has read a revision of
-  the new cluster. An adopted daemon receives such a revision before it deletes anything, and counts all its chunks as
-  seen at that revision. So the daemon deletes a chunk only after the horizon has passed the moment of the restore.
+* The garbage collection horizon is unchanged, because an acknowledgement is compared with the horizon only if its
+  writer has read a revision of the new cluster. An adopted chunk daemon receives such a revision before it deletes
+  anything, and treats all its chunks as seen at that revision. So the daemon deletes a chunk only after the horizon has
+  passed the moment of the restore.
 * State time continues from the value in the rows. As usual, the first leader moves state time forward to its wall
   clock, if that clock is ahead.
-* Each subscription of a change feed keeps its cursor, and gets a gap.
-* The cluster is paused (`api.operator.admin.check.resume`). Running and failed backups of the old cluster are
-  forgotten.
-* The versions keep the old cluster's id in their origins, so their replicas are recognized. Each link is verified.
-* The registry of keys and the shared files are removed. The new hosts register their own keys.
-* The disks lose their addresses, so that the new cluster never connects to a host of the old one.
-* The slots belong to the new members. The lease and the shares are removed, so that the next stewards need not wait for
-  them to expire. The stored results of commands stay, so a client that repeats a command gets the original result.
+* Each subscription to a change feed keeps its cursor, and is marked as having a gap.
+* The cluster is paused (`api.operator.admin.check.resume`). The records of the old cluster's running and failed backups
+  are cleared.
+* Object versions keep the old cluster's id as their origin, so that bucket replication recognizes their copies. Each
+  replication link is verified.
+* The registry of node keys and the shared files are removed. The new hosts register their own keys.
+* The disks' addresses are cleared, so that the new cluster never connects to a host of the old one.
+* The slots are assigned to the new members. The stewards' lease and shares are removed, so that the next stewards need
+  not wait for them to expire. The stored results of commands are kept, so a client that repeats a command gets the
+  original result.
 """
 
 import contextlib
@@ -50,22 +53,32 @@ from metaraft.storage.inspect import FORMAT_KEY, Format
 from metaraft.storage.member_folder import open_journal, prepare
 
 REVISIONS_AHEAD = 1 << 40
-"""How far revisions jump: at 30,000 mutations a second the old cluster would need a year to reach that."""
+"""How far a restored cluster's revisions jump ahead of the backup's, so that it never reuses one of the old cluster's.
+
+At 30,000 mutations a second, the old cluster would need a year to get that far.
+"""
 
 _decode_space = msgspec.msgpack.Decoder(Space).decode
 _decode_state = msgspec.msgpack.Decoder(State).decode
 
 
 def prepare_from(file: Path, config: Config, node: MemberConfig) -> None:
-    """Create the journal and database of one member of a restored cluster. Blocking. Raises Refused (MemberExists,
-    NoRoom, NotASnapshot, SnapshotFormat), Corrupt (SnapshotDamaged), OSError. After an error no member is created."""
+    """Create the journal and the database of one member of a restored cluster, from a backup file. Blocks.
+
+    Raises Refused if the folder has a member (MemberExists) or too little free space (NoRoom), or the file is not a
+    supported backup (NotASnapshot, SnapshotFormat). Raises Corrupt (SnapshotDamaged) if the file is damaged, and
+    OSError if a drive fails. After an error, no member has been created.
+    """
     manifest = read_manifest(file)
 
     def lay(target: Path) -> None:
         needed = manifest.size + config.limits.free_bytes_min
         free = shutil.disk_usage(target.parent).free
         if free < needed:
-            message = f"{target.parent} has {free} bytes free; the database has {manifest.size}"
+            message = (
+                f"{target.parent} has only {free} bytes free, but the database needs {manifest.size} bytes plus "
+                "limits.free_bytes_min"
+            )
             raise Refused("NoRoom", message, limit={"free_bytes_min": config.limits.free_bytes_min})
         with open(os.open(target, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600), "wb") as opened:
             check_bytes(file, manifest, lambda _count: None, opened.write)
@@ -82,7 +95,7 @@ def prepare_from(file: Path, config: Config, node: MemberConfig) -> None:
 
 
 def reset(rows: Rows) -> None:
-    """Turn the rows of an old cluster into those that a new one starts with."""
+    """Convert the rows of a backed-up cluster into the initial rows of the restored cluster."""
     start, state = prefix(Kind.SPACE), rows.get(STATE_KEY)
     for key, value in list(rows.scan(start, successor(start))):
         space = _decode_space(value)
@@ -101,7 +114,10 @@ def reset(rows: Rows) -> None:
 
 
 def _reset_without_disks(rows: Rows) -> None:
-    """As `reset`, for a full backup. Chunk rows still name the old disks, but a holder without a row does not count."""
+    """Convert the rows like `reset`, and also remove all disks, for a restore from a full backup.
+
+    Chunk rows still refer to the old disks, but a replica on a disk without a row does not count.
+    """
     reset(rows)
     for disk in list(disks_of(rows)):
         rows.delete(disk_key(disk.disk_id))
@@ -114,7 +130,7 @@ def _drop_runs(rows: Rows, space: int) -> None:
 
 
 def note_restored(rows: Rows, space: int, backup_ms: int) -> None:
-    """Give each subscription a gap, because its target may have seen changes that the backup does not have."""
+    """Mark a gap in each change feed subscription, because its target may have seen changes that the backup lacks."""
     for feed in list(feeds_from(rows, space)):
         for one in subscriptions_of(rows, space, feed.bucket_id):
             earlier = one.gap or Gap("restored", backup_ms, backup_ms)
@@ -122,7 +138,10 @@ def note_restored(rows: Rows, space: int, backup_ms: int) -> None:
 
 
 def _carry_replication_over(rows: Rows, space: int, revision: int) -> None:
-    """Record the old cluster as an ancestor, also without links: it may have got some after the backup."""
+    """Record the old cluster as an ancestor, and start verifying each replication link.
+
+    The ancestor is recorded even if there are no links, because the old cluster may have created some after the backup.
+    """
     if (row := rows.get(FORMAT_KEY)) is not None:
         add_ancestor(rows, space, Ancestor(msgspec.msgpack.decode(row, type=Format).cluster_id, revision))
     for link in all_links(rows, space):

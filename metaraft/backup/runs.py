@@ -1,4 +1,5 @@
-"""Records a backup in the cluster while it runs, which for a full backup also holds its chunks."""
+"""Records a running backup in the cluster's metadata. For a full backup, the record also protects its chunks from
+garbage collection."""
 
 import contextlib
 import math
@@ -17,19 +18,23 @@ from metaraft.protocol.queries.backups import BackupsFound, ListBackups
 from metaraft.snapshot.snapshot_file import run_beside
 
 REPORT_S = 5.0
-"""Interval between the reports of a run."""
+"""How often a running backup reports its progress to the cluster."""
 
 STALLED_S = 4 * 3600.0
-"""A full run fails after this long without a step (a slow destination may need long for one request)."""
+"""How long a full backup may make no progress before it fails. A slow destination may need a long time for one
+request."""
 
 WAIT_S = 600.0
-"""How long a run waits for another run to the same destination."""
+"""How long a backup waits for another running backup to the same destination."""
 
 
 @dataclass
 class RecordedRun:
-    """A run that has started at `revision`, which is 0 if it is not recorded. The backup keeps `progress` up to date.
-    The result of `steps` changes while the backup works."""
+    """A running backup, as recorded in the cluster.
+
+    `revision` is the revision at which it started, or 0 if it is not recorded. The backup code keeps `progress` up to
+    date. `steps` returns a number that changes as long as the backup makes progress.
+    """
 
     meta: MetaCalls
     destination: str
@@ -38,9 +43,11 @@ class RecordedRun:
     steps: Callable[[], int] = int
 
     async def confirm(self) -> None:
-        """Confirm that the hold has lasted until now, so that an unreadable chunk is lost and was not collected.
+        """Report the backup's progress, and so confirm that its chunks have been protected from garbage collection
+        until now.
 
-        Raises Refused (BackupEnded), and the errors of the metadata client if they last as long as a hold.
+        After that, an unreadable chunk is known to be lost and not just collected. Raises Refused (BackupEnded) if the
+        cluster has ended the run, and the metadata client's errors if they persist for `HOLD_MS`.
         """
         deadline = trio.current_time() + HOLD_MS / 1000
         while self.revision:
@@ -60,23 +67,30 @@ async def find_record(meta: MetaCalls, destination: str) -> BackupRecord:
 
 
 async def wait_for_turn(meta: MetaCalls, destination: str) -> None:
-    """Wait until no other run to a destination reports. A new run replaces a running one, so runs that overlap would
-    otherwise never finish. Raises Unavailable (DestinationBusy)."""
+    """Wait until no other backup to this destination is running.
+
+    A new run replaces a running one, so overlapping runs would otherwise never finish. Raises Unavailable
+    (DestinationBusy) if the other run continues for too long.
+    """
     began = reported = trio.current_time()
     last = None
     while (run := (await find_record(meta, destination)).running) is not None:
         if run != last:
             last, reported = run, trio.current_time()
-        if trio.current_time() - reported > 3 * REPORT_S:  # it was killed
+        if trio.current_time() - reported > 3 * REPORT_S:  # the other run has stopped reporting, so it was killed
             return
         if reported - began > WAIT_S:
-            raise Unavailable("DestinationBusy", f"another backup to {destination} still runs on {run.host}")
+            raise Unavailable("DestinationBusy", f"another backup to {destination} is still running on {run.host}")
         await trio.sleep(REPORT_S / 5)
 
 
 async def record_damage(meta: MetaCalls, destination: str, message: str) -> bool:
-    """Record damage as a failed run, and return whether the cluster knows the destination. A running backup finds the
-    verdict itself. An additional failure would postpone the run that repairs the damage."""
+    """Record that the backup at `destination` is damaged, as a failed run. Return whether the cluster has a backup
+    there.
+
+    Nothing is recorded if a backup is running, because that run detects the damage itself. Damage is also recorded only
+    once, because an additional failure would postpone the run that repairs it.
+    """
     record = await find_record(meta, destination)
     is_known = record.failed is not None and record.failed.code == "BackupDamaged"
     if record.good is not None and record.running is None and not is_known:
@@ -94,11 +108,12 @@ async def record_run[T](
     scheduled: bool = False,
     host: str = "",
 ) -> T:
-    """Start a run, renew it during `work`, and record how `work` ends. `work` saves the metadata itself.
+    """Record the start of a backup, keep the record alive while `work` runs, and record the outcome.
 
-    Raises what `work` and `StartBackup` raise. If the cluster ends the run, `work` is cancelled and this raises Refused
-    (BackupEnded). Below level 4 a full backup is refused (UnknownLevel), and another one is not recorded. A cluster
-    whose drives take no writes records nothing, and collects no garbage either.
+    `work` must save the metadata itself. Errors from `work` and from `StartBackup` propagate. If the cluster ends the
+    run, `work` is cancelled and Refused (BackupEnded) is raised. Below feature level 4, a full backup is refused
+    (UnknownLevel), and a metadata backup runs unrecorded. A cluster whose drives reject writes records nothing either,
+    which is safe because it collects no garbage.
     """
     if not (await meta.read_or(ListBackups(), BackupsFound())).is_recorded:
         if full:
@@ -111,11 +126,11 @@ async def record_run[T](
             raise
         return await work(RecordedRun(meta, destination, 0))
     run = RecordedRun(meta, destination, started.revision)
-    code, message = "Interrupted", "the run was interrupted"
+    code, message = "Interrupted", "the backup was interrupted"
     try:
         try:
             result = await run_beside(partial(_renew, run, STALLED_S if full else math.inf), partial(work, run))
-        except ExceptionGroup as errors:  # of the renewal
+        except ExceptionGroup as errors:  # only the task that renews the record raises in a group
             raise next(leaves(errors)) from None
         code = message = ""
     except TrilithError as error:
@@ -125,7 +140,8 @@ async def record_run[T](
         code, message = type(error).__name__, str(error)
         raise
     finally:
-        # The backup is what it is without this report. The record then shows an abandoned run.
+        # Ignore errors here: the backup's result does not depend on this report. Without it, the record shows an
+        # abandoned run.
         with trio.CancelScope(deadline=meta.deadline(), shield=True), contextlib.suppress(TrilithError):
             await meta.commit(ReportBackup(destination, run.revision, run.progress, True, code, message))
     return result
@@ -138,4 +154,4 @@ async def _renew(run: RecordedRun, stalled_s: float) -> None:
         await run.confirm()
         if last != (last := (run.steps(), run.progress)):
             advanced = trio.current_time()
-    raise Unavailable("BackupStalled", "the run did not advance; the destination may hang")
+    raise Unavailable("BackupStalled", "the backup has stopped making progress; its destination may not be responding")

@@ -1,12 +1,12 @@
 """Saves a backup file of a running cluster and verifies it. The file has all writes acknowledged before the call.
 
-* First the leader returns the log index that the backup must contain, by a linearizable read of that index alone. So no
-  write acknowledged by then can be missing, whichever member sends the snapshot. Followers are tried first, because the
+* First a linearizable read gets from the leader the log index that the backup must contain. So no write that was
+  acknowledged by then can be missing, whichever member sends the snapshot. Followers are tried first, because the
   leader serves clients.
-* The file has a temporary name until every byte and row was read back from the disk and verified. When `save` returns,
-  the file is durable under its final name. An existing file is kept unless `replace` is set.
+* The file has a temporary name until every byte and row has been read back from the disk and verified. When `save`
+  returns, the file is durable under its final name. An existing file is kept unless `replace` is set.
 * If a member fails, refuses, or sends something invalid, the next member is tried. Only a local error, such as a full
-  disk, ends the save at once.
+  disk, aborts the save immediately.
 """
 
 import contextlib
@@ -37,13 +37,13 @@ from metaraft.snapshot.snapshot_file import FileSink, SnapshotInfo, damaged, run
 from trilith import __version__
 
 PARTIAL = ".partial"
-"""Suffix of an incomplete file."""
+"""The file name suffix of a backup that is not complete yet."""
 
 CATCH_UP_S = 10.0
-"""Timeout for all members together to reach the leader's index; they do within a second."""
+"""How long to wait for some member to apply the log up to the leader's index. They normally do within a second."""
 
 FOLLOWERS_S = 2.0
-"""How long only followers are tried, if their only problem is that they lag."""
+"""How long a backup waits for a lagging follower to catch up before it also tries the leader."""
 
 _RETRY_CODES = ("NotThereYet", "CopyUnderWay")
 _PAUSE_S = 0.1
@@ -54,20 +54,21 @@ _decode_snapshot = msgspec.msgpack.Decoder(SnapshotInfo).decode
 
 
 class NoSpaceHere(Refused):
-    """The local disk has no space for the file, whichever member sends it (code NoRoom)."""
+    """Raised when the local disk has too little space for the backup (code NoRoom), so trying another member is
+    pointless."""
 
 
 class Watcher:
-    """Receives the progress of a save. This base class ignores the progress."""
+    """Receives progress updates while a backup is saved. This base class ignores them."""
 
     def step(self, what: str, total: int | None) -> None:
-        """A step begins. `total` is its number of bytes, if that is known."""
+        """Report that the step `what` begins. `total` is its size in bytes, if that is known."""
 
     def moved(self, count: int) -> None:
-        """The current step has advanced by `count` bytes."""
+        """Report that the current step has advanced by `count` bytes."""
 
     def passed_over(self, member: str, error: TrilithError) -> None:
-        """A member could not send a snapshot."""
+        """Report that a member was skipped because it could not send a snapshot."""
 
 
 def save(
@@ -80,12 +81,17 @@ def save(
     records: bool = False,
     export: tuple[Path, Callable[[], None]] | None = None,
 ) -> Manifest:
-    """Save a snapshot file of the running cluster. Blocking. Raises Refused (FileExists, SaveUnderWay, NoRoom),
-    Unavailable (NoQuorum, ...), Corrupt, OSError; an existing file is unchanged then. With `records`, the cluster
-    records the file as its last backup. If `file` is only temporary, `export` has the final path, and a function that
-    copies the file there."""
+    """Save a backup file of the running cluster's metadata, and return its manifest. Blocks.
+
+    With `records`, the cluster records the file as its last backup. If `file` is only temporary, `export` has the final
+    path and a function that copies the file there.
+
+    Raises Refused if the file exists (FileExists), is being written (SaveUnderWay) or does not fit (NoRoom);
+    Unavailable if no member can send a snapshot (NoQuorum and others); Corrupt if verification fails; and OSError if
+    the drive fails. An existing file is unchanged after an error.
+    """
     if file.exists() and not replace:
-        raise Refused("FileExists", f"{file} exists; --force replaces it")
+        raise Refused("FileExists", f"{file} already exists; use --force to replace it")
     partial = file.with_name(file.name + PARTIAL)
     client = MetaClient(config, me)
     destination = os.fsencode((export[0] if export else file).absolute())[-DESTINATION_BYTES_MAX:].decode(
@@ -108,19 +114,21 @@ def save(
 
 def _publish(partial: Path, file: Path, replace: bool) -> None:
     if file.exists() and not replace:
-        raise Refused("FileExists", f"{file} was created meanwhile; --force replaces it")
+        raise Refused(
+            "FileExists", f"{file} was created by another process during the backup; use --force to replace it"
+        )
     partial.replace(file)
     sync_directory(file.parent)
 
 
 @contextlib.contextmanager
 def _open_partial(partial: Path) -> Iterator[int]:
-    """Open and lock the temporary file. Afterwards the file is removed, unless it has been renamed."""
-    descriptor = lock_file(partial, busy=Refused("SaveUnderWay", f"another process writes {partial}"))
+    """Open and lock the backup's temporary file. On exit, delete the file unless it has been renamed."""
+    descriptor = lock_file(partial, busy=Refused("SaveUnderWay", f"another process is writing {partial}"))
     try:
         try:
             yield descriptor
-        except OSError as error:  # the error of a write names no file
+        except OSError as error:  # re-raised with the path, because a write error has no file name
             if error.errno not in FULL or error.filename:
                 raise
             raise OSError(error.errno, error.strerror, str(partial)) from error
@@ -128,12 +136,12 @@ def _open_partial(partial: Path) -> Iterator[int]:
             if is_named(partial, descriptor):
                 partial.unlink()
     finally:
-        os.close(descriptor)  # only after the unlink: without the lock another process may take the name
+        os.close(descriptor)  # after the unlink, because another process may reuse the name once the lock is released
 
 
 @dataclass
 class _Save:
-    """One save: chooses the member, and verifies what it sent."""
+    """One backup in progress, which chooses a member, downloads its snapshot and verifies the file."""
 
     config: Config
     me: NodeIdentity
@@ -143,7 +151,8 @@ class _Save:
     watcher: Watcher
 
     async def run(self) -> Manifest:
-        """Try one member after the other, and lagging ones again. Raises the last member's error."""
+        """Try the members in turn, retrying those that lag, and return the manifest. If all fail, raise the last
+        error."""
         last: TrilithError = Unavailable("NoQuorum", "no member responded")
         setup = encode_setup(await trio.to_thread.run_sync(pack_setup, self.config))
         begun = trio.current_time()
@@ -152,7 +161,7 @@ class _Save:
         failed: set[int] = set()
         while members := [member for member in await self._candidates() if member.slot not in failed]:
             if len(members) > 1 and trio.current_time() < begun + FOLLOWERS_S:
-                del members[-1]  # the leader
+                del members[-1]  # skips the leader, which is last in the list
             for member in members:
                 try:
                     pool = self._transfers(member)
@@ -172,26 +181,30 @@ class _Save:
         raise last
 
     def _transfers(self, member: MemberConfig) -> TransferPool:
-        """Connections for one transfer with a member, at its current address."""
+        """Create a connection pool for one transfer from a member, at its current address."""
         dial = self.client.channel(member.slot).dial
         return TransferPool(dial, member.name, SERVICE, self.me, self.config.limits, self.config.timings)
 
     async def _candidates(self) -> list[MemberConfig]:
-        """The members that respond: followers first, by applied index, then the leader."""
+        """Return the members that respond: first the followers, highest applied index first, and then the leader."""
         there = [status for status in await self.client.status() if status.role != "unreachable"]
         members = {member.slot: member for member in self.client.config.member}
         there.sort(key=lambda status: (status.role == "leader", -status.applied))
         return [members[status.slot] for status in there]
 
     def _finish(self, snapshot: SnapshotInfo, at_least: int) -> Manifest:
-        """Verify the received rows, append the footer, and verify the whole backup file by reading it back."""
+        """Verify the received rows, append the footer, and verify the entire backup file by reading it back."""
         if snapshot.cluster_id != self.config.cluster_id or snapshot.index < at_least:
-            raise damaged(self.partial, f"it ends at entry {snapshot.index} of cluster {snapshot.cluster_id}")
+            raise damaged(
+                self.partial,
+                f"it is at log entry {snapshot.index} of cluster {snapshot.cluster_id}, "
+                "so it is too old or from another cluster",
+            )
         self.watcher.step("checking rows", snapshot.size)
         manifest = finish(self.partial, snapshot, __version__, self.watcher.moved)
         self.watcher.step("verifying", manifest.size)
         if read_manifest(self.partial) != manifest:
-            raise damaged(self.partial, "its footer is not what was written")
+            raise damaged(self.partial, "its footer differs from what was written")
         check_bytes(self.partial, manifest, self.watcher.moved, lambda _piece: None)
         return manifest
 
@@ -199,23 +212,28 @@ class _Save:
 async def fetch(
     pool: TransferPool, name: str, at_least: int, descriptor: int, watcher: Watcher, setup: bytes = b""
 ) -> SnapshotInfo:
-    """Receive a member's snapshot, which contains entry `at_least`, and write it and the `setup` to the start of a
-    file. Raises NoSpaceHere, the member's error, OutcomeUnknown, Corrupt (CopyDamaged), OSError."""
+    """Download a member's snapshot that contains the entry `at_least`, and write it and `setup` to the start of a file.
+
+    Raises NoSpaceHere if it does not fit, the member's error if the member refuses, OutcomeUnknown if the connection
+    breaks, Corrupt (CopyDamaged) if the data is wrong, and OSError if the drive fails.
+    """
     try:
         async with pool.open() as stream:
             await stream.send_request(Method.BACKUP, encode(BackupRequest(at_least)), remaining_s=float("inf"))
             await stream.receive_response()
-            watcher.step(f"snapshot on {name}", None)
+            watcher.step(f"creating a snapshot on {name}", None)
             snapshot = await _receive_info(stream, name, watcher.moved)
             _require_room(descriptor, snapshot.size + len(setup))
-            watcher.step(f"from {name}", snapshot.size + len(setup))
+            watcher.step(f"downloading from {name}", snapshot.size + len(setup))
             os.ftruncate(descriptor, 0)
             sink = FileSink(descriptor)
             await _receive_bytes(stream, snapshot, sink, watcher.moved)
     finally:
         pool.close()
     if sink.blake3 != snapshot.blake3:
-        raise Corrupt("CopyDamaged", f"{name} sent a snapshot with BLAKE3 {sink.blake3}, not {snapshot.blake3}")
+        raise Corrupt(
+            "CopyDamaged", f"{name} sent a corrupt snapshot: its BLAKE3 hash is {sink.blake3}, not {snapshot.blake3}"
+        )
     await trio.to_thread.run_sync(sink.write, setup)
     watcher.moved(len(setup))
     return msgspec.structs.replace(snapshot, size=sink.size, blake3=sink.blake3)
@@ -229,7 +247,9 @@ async def _receive_info(stream: TransferStream, name: str, moved: Callable[[int]
             seen = size
     (length,) = RECORD.unpack(await _receive(stream, RECORD.size))
     if length > _COPIED_BYTES_MAX:
-        raise Corrupt("CopyDamaged", f"{name} describes its snapshot in {length} bytes")
+        raise Corrupt(
+            "CopyDamaged", f"{name} sent a snapshot description of {length} bytes, which is too long to be valid"
+        )
     try:
         return _decode_snapshot(await _receive(stream, length))
     except UNDECODABLE as error:
@@ -257,8 +277,13 @@ async def _receive(stream: TransferStream, size: int) -> bytes:
 
 
 def _require_room(descriptor: int, size: int) -> None:
-    """Raises NoSpaceHere unless the file can grow to `size` bytes and the footer; its present blocks count as free."""
+    """Check that the file can grow to `size` bytes plus the footer, and raise NoSpaceHere otherwise.
+
+    The blocks that the file already has count as free space.
+    """
     room = shutil.disk_usage(descriptor).free + os.fstat(descriptor).st_blocks * _BLOCK_BYTES
     if room < size + FOOTER_BYTES:
         folder = Path(f"/proc/self/fd/{descriptor}").readlink().parent
-        raise NoSpaceHere("NoRoom", f"the snapshot has {size + FOOTER_BYTES} bytes, and {folder} has space for {room}")
+        raise NoSpaceHere(
+            "NoRoom", f"the snapshot needs {size + FOOTER_BYTES} bytes, but {folder} has space for only {room}"
+        )

@@ -1,1 +1,1 @@
-"""Direct reads: an API process finds an object in a member's database, without a step of Raft."""
+"""Direct reads, in which an API process looks up an object in a member's database without going through Raft."""

@@ -1,10 +1,12 @@
-"""Fetches the notices of members on other hosts, so that a database can be read without a step of Raft.
+"""Fetches the notices (the published Raft state) of members on other hosts, so that a database can be read directly.
 
-Reads wait for a **round** that begins after they have arrived, and all that wait share it. A round takes the notices of
-this host, and asks the leader and as many other members as make a majority, all at once. With three members, one of
-which is on this host, that is one call. If this host has no database to read, the call to the leader has the queries.
+Reads wait for a **round** that begins after they have arrived, and all waiting reads share it. A round reads the
+notices of this host, and concurrently requests those of the leader and of enough other members for a majority. With
+three members, one of which is on this host, that is one call. If this host has no database to read, the call to the
+leader carries the queries.
 
-A round that confirms no leader only delays its reads. So rounds pause then, and other members are asked afterwards.
+A round that confirms no leader only delays its reads. So after such a round there is a pause, and later rounds try
+other members.
 """
 
 import mmap
@@ -34,29 +36,30 @@ from metaraft.protocol.messages import Method, encode
 from metaraft.rows.cold_pages import Readers
 
 PAUSE_S = 1.0
-"""How long reads go to the leader after a round has failed."""
+"""How long direct reads are skipped, and sent to the leader instead, after a failed attempt to confirm the leader."""
 
-_NO_DATABASE = 2**63 - 1  # an applied index that no database has, and that lacks no entry
+_NO_DATABASE = 2**63 - 1  # an applied index above any real one, sent when this host has no database to read
 
 _decode_answers = msgspec.msgpack.Decoder(Answers).decode
 
 
 class LocalMember(NamedTuple):
-    """A member on this host."""
+    """A member on this host whose database this process has open for direct reads."""
 
     channel: Channel
     notice: mmap.mmap
     readers: Readers
     in_use: trio.CancelScope
-    """Cancel it to open the database again."""
+    """The scope in which the database is open. Cancelling it makes the reader reopen the database."""
 
 
 @dataclass(slots=True)
 class Round:
-    """`notices` is empty if the round has failed. With `queries`, the first notice is that of the member that has sent
-    the `answers`. Otherwise the first notices are those of the `members`, which are on this host.
+    """One round of confirming the leader, shared by all reads that were waiting when it began.
 
-    Notices older than `not_before` were too old when the round took them.
+    `notices` is empty if the round has failed. If there are `queries`, the first notice is from the member that has
+    sent the `answers`. Otherwise the first notices are from the `members`, which are on this host. Notices older than
+    `not_before` were already too old when the round read them.
     """
 
     leader: Channel | None = None
@@ -69,9 +72,9 @@ class Round:
 
 
 class Confirmation:
-    """The rounds of one process, one at a time. `channels` lead to all members.
+    """Confirms the leader for one process's direct reads, one round at a time. `channels` lead to all members.
 
-    Rounds have no task: a change of tasks costs as much as the call.
+    Rounds run in callbacks instead of a task, because a task switch costs as much as the call.
     """
 
     def __init__(
@@ -80,8 +83,10 @@ class Confirmation:
         timeout_s: float,
         clock: Callable[[], float],
     ) -> None:
-        """`local` returns the members on this host with their present notices. A notice that is older than `timeout_s`
-        by the `clock` does not count."""
+        """Set up the rounds. `local` returns the members on this host with their current notices.
+
+        A notice that is older than `timeout_s` according to `clock` is ignored.
+        """
         self.channels: list[Channel] = []
         self._local = local
         self._timeout_s = timeout_s
@@ -93,8 +98,10 @@ class Confirmation:
         self._paused_until = -inf
 
     def join(self, leader: Channel, query: bytes | None = None) -> tuple[Round, int]:
-        """A round that begins after this call, and the position of the encoded `query` in it. `leader` is the member
-        that is believed to lead."""
+        """Join a round that begins after this call, and return the round and the position of the encoded `query` in it.
+
+        `leader` is the channel to the member that is believed to be the leader.
+        """
         joined = self._next
         joined.leader, position = leader, len(joined.queries)
         if query is not None and position < QUERIES_MAX:
@@ -115,7 +122,7 @@ class Confirmation:
         counted = [member.channel for member in members]
         calls = []
         if current.queries:
-            if leader in counted:  # a slot counts once
+            if leader in counted:  # the leader's response replaces its local notice, so that it is not counted twice
                 del notices[counted.index(leader)]
             current.notices, counted = [None, *notices], [leader, *counted]
             calls.append((leader, Method.FIND, encode(current.queries)))
@@ -137,7 +144,7 @@ class Confirmation:
             self._decide(current)
 
     def _take(self, current: Round, channel: Channel, method: Method, response: Outcome[bytes]) -> None:
-        if self._running is not current:  # another of its calls has failed
+        if self._running is not current:  # the round has already ended, because another of its calls failed
             return
         try:
             if method is Method.FIND:
@@ -145,7 +152,7 @@ class Confirmation:
                 current.notices[0], current.answers = decode_notice(found.notice), found.answers
             else:
                 current.notices.append(decode_notice(response.unwrap()))
-        except (TrilithError, *UNDECODABLE):  # also if the member runs a program without this method
+        except (TrilithError, *UNDECODABLE):  # includes a member whose version does not have this method
             self._ask_last(channel)
             self._fail(current)
             return
@@ -173,5 +180,5 @@ class Confirmation:
             self._begin(self._next.leader)
 
     def _ask_last(self, channel: Channel) -> None:
-        if channel in self.channels:  # its slot may have been removed during the call
+        if channel in self.channels:  # the member may have been removed from the cluster during the call
             self.channels.append(self.channels.pop(self.channels.index(channel)))

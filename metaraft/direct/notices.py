@@ -1,17 +1,18 @@
-"""Notices: the state that a member publishes in shared memory, so that reads on its host need no ReadIndex messages.
+"""Notices: the Raft state that a member publishes in shared memory, so that reads on its host need no ReadIndex round.
 
 A member updates its notice in each step, before it sends any message. So while the member's process runs, the notice
 has the highest term in which the member has sent a message.
 
-Suppose that, after a read has arrived, the leader of a term and a majority of its membership show that term and that
-membership. Then no later leader had been elected when the read arrived. So every committed write is from an earlier
-term, or was proposed by this leader. The leader's notice has the keys of the writes that its database still lacks, as a
-set of hashes. It also has the commit index, and any database that has applied this index can answer any query. None of
-this depends on a clock.
+Suppose that, after a read has arrived, the leader of a term and a majority of its membership all show that term and
+that membership. Then no later leader had been elected when the read arrived. So every committed write is from an
+earlier term, or was proposed by this leader. The leader's notice has the keys of the writes that its database still
+lacks, as a set of hashes. It also has the commit index, and any database that has applied this index can answer any
+query. None of this depends on a clock.
 
-A member also sends its notice on request, to a reader on another host that names the applied index of a database there.
-The leader's notice then has the keys of the writes that this database lacks. A reader without a database sends its
-queries to the leader instead, which answers them from its own database, directly after it has made its notice.
+A member also sends its notice on request, to a reader on another host that specifies the applied index of a database
+there. The leader's notice then has the keys of the writes that this database lacks. A reader without a database sends
+its queries to the leader instead. The leader answers them from its own database, immediately after it has made its
+notice.
 """
 
 import struct
@@ -26,7 +27,8 @@ import msgspec
 from metaraft.protocol.iam.changes import Subjects
 
 if TYPE_CHECKING:
-    from metaraft.raft.core import CoreStatus  # the API process does not load the Raft library
+    # Only for type checking, so that the API process does not load the Raft library.
+    from metaraft.raft.core import CoreStatus
 
 NO_VOTE = -1
 """The value of `Notice.membership` if the member is not a voter, or if its membership is not committed."""
@@ -35,26 +37,29 @@ NOT_OFFERED = -1
 """The value of `Notice.applied` if the member's database must not be read."""
 
 QUERIES_MAX = 128
-"""Queries in one FIND (some milliseconds of work)."""
+"""The maximum number of queries in one FIND request. This is a few milliseconds of work."""
 
-_KEY_BYTES = 1024  # a busy follower lacks some hundred writes
+_KEY_BYTES = 1024  # size of the bitmap of key hashes; a busy follower lacks a few hundred writes
 
 ALL_KEYS = (1 << 8 * _KEY_BYTES) - 1
 
 _NOTICE = struct.Struct(f"<Qq?d{_KEY_BYTES}sBqq?")
 _CHECKSUM = struct.Struct("<I")
-_RESIDUE = 0x2144DF1C  # the CRC32 of any bytes that end with their own
+_RESIDUE = 0x2144DF1C  # the CRC32 of any data that ends with its own correct CRC32
 
 NOTICE_BYTES = _NOTICE.size + _CHECKSUM.size
 
 
 class Notice(NamedTuple):
-    """The state of one member.
+    """The Raft state that one member publishes for direct reads.
 
-    `membership` is the log index of the membership in force, or `NO_VOTE`. `readable` is True if the member leads and
-    the database has all entries of earlier terms. `at` is the time of the notice by `time.monotonic`. `lacking` has the
-    keys whose writes the database may lack, encoded by `encode_keys`. `majority` is that of the membership. `applied`
-    is the applied index of the database, or `NOT_OFFERED`. `is_large`: see `metaraft.rows.cold_pages`.
+    * `membership`: the log index of the membership in force, or `NO_VOTE`.
+    * `readable`: True if the member is the leader and the database has all entries of earlier terms.
+    * `at`: the time of the notice, from `time.monotonic`.
+    * `lacking`: the keys whose writes the database may lack, encoded by `encode_keys`.
+    * `majority`: the size of a majority in that membership.
+    * `applied`: the applied index of the database, or `NOT_OFFERED`.
+    * `is_large`: whether the database is too large for the page cache (`metaraft.rows.cold_pages`).
     """
 
     term: int
@@ -69,7 +74,11 @@ class Notice(NamedTuple):
 
 
 class Offer(msgspec.Struct, frozen=True, array_like=True):
-    """Response to DIRECT; the notice and the lock table follow. `file` is device and inode of the database."""
+    """A member's response to DIRECT, which describes its database. File descriptors for the notice and lock table
+    follow.
+
+    `file` is the device and the inode of the database file.
+    """
 
     pid: int
     schema: int
@@ -79,28 +88,29 @@ class Offer(msgspec.Struct, frozen=True, array_like=True):
 
 
 type Answer = tuple[bytes, int, Subjects]
-"""An encoded result, the access revision, and what has changed after the access revision of the query."""
+"""The answer to a query: the encoded result, the current access revision, and the subjects whose permissions have
+changed since the query's access revision."""
 
 
 class Answers(msgspec.Struct, frozen=True, array_like=True):
-    """Response to FIND: the member's notice, and the answers to as many of the first queries as it had time for."""
+    """A member's response to FIND: its notice, and the answers to as many of the first queries as it had time for."""
 
     notice: bytes
     answers: Sequence[Answer]
 
 
 class NoticeWriter:
-    """Makes the notices of the incarnation in a slot. No I/O."""
+    """Encodes the notices in which one member publishes its Raft state. Does no I/O."""
 
     def __init__(self, slot: int, incarnation: str) -> None:
         self._slot = slot
         self._incarnation = incarnation
         self._membership: object = None
-        self._majority = 0  # of that membership; a notice is made in each step
+        self._majority = 0  # cached from `_membership`, because a notice is encoded in every step
         self._votes = False
         self._keys, self._lacking = 0, encode_keys(0)
         self._led_term = 0
-        self._inherited = 0  # covers the entries of all terms before that one
+        self._inherited = 0  # commit index that covers all entries from terms before `_led_term`
 
     def encode(
         self,
@@ -112,7 +122,8 @@ class NoticeWriter:
         offered: bool,
         is_large: bool = False,
     ) -> bytes:
-        """The notice for this state, about a database that has applied this index and may lack these keys."""
+        """Encode a notice for this Raft status, about a database that is at index `applied` and may lack
+        `unapplied_keys`."""
         membership = status.membership
         if membership is not self._membership:
             self._membership, self._majority = membership, membership.majority
@@ -130,7 +141,7 @@ class NoticeWriter:
 
 
 def key_bit(key: str) -> int:
-    """The set of hashes that contains only this object key. Join sets with `|`."""
+    """Return a bitmap of key hashes that contains only this object key. Combine such bitmaps with `|`."""
     return 1 << _position(key)
 
 
@@ -139,7 +150,7 @@ def encode_keys(keys: int) -> bytes:
 
 
 def _may_lack(notice: Notice, key: str) -> bool:
-    """Whether a write to this key, of any bucket, may be committed and not be in the database."""
+    """Return whether a write to this key, in any bucket, may be committed but missing from the notice's database."""
     byte, bit = divmod(_position(key), 8)
     return bool(notice.lacking[byte] >> bit & 1)
 
@@ -149,28 +160,28 @@ def _position(key: str) -> int:
 
 
 def encode_notice(notice: tuple[object, ...]) -> bytes:
-    """Encode a `Notice`, or its fields."""
+    """Encode a `Notice`, or a tuple of its fields, and append a checksum."""
     packed = _NOTICE.pack(*notice)
     return packed + _CHECKSUM.pack(zlib.crc32(packed))
 
 
-@lru_cache(maxsize=8)  # many reads see the same notices
+@lru_cache(maxsize=8)  # cached, because many reads see the same notices
 def decode_notice(data: bytes) -> Notice | None:
-    """The notice, or None if the member was writing the notice while it was copied, or runs another program."""
+    """Decode a notice. Return None if it was copied while the member was writing it, or is from another version."""
     return Notice(*_NOTICE.unpack_from(data)) if len(data) == NOTICE_BYTES and zlib.crc32(data) == _RESIDUE else None
 
 
 @lru_cache(maxsize=8)
 def offered_majority(*notices: Notice | None) -> int:
-    """The majority in the first notice whose database may be read; 0 if there is none."""
+    """Return the quorum size from the first notice whose database may be read, or 0 if there is no such notice."""
     return next((notice.majority for notice in notices if notice and notice.applied != NOT_OFFERED), 0)
 
 
 def leader_of_majority(notices: Sequence[Notice | None], not_before: float) -> int | None:
-    """The position in `notices` of a leader whose notice is `readable`, and whose term and membership a majority has.
+    """Return the position in `notices` of a `readable` leader whose term and membership a majority shares, or None.
 
-    Each notice must come from a different slot. Notices older than `not_before` do not count, so that a member that
-    hangs fails reads just as it fails writes.
+    Each notice must come from a different slot. Notices older than `not_before` are ignored, so that a hung member
+    fails reads just as it fails writes.
     """
     position, at = _leader_and_age(*notices)
     return position if at >= not_before else None
@@ -178,11 +189,12 @@ def leader_of_majority(notices: Sequence[Notice | None], not_before: float) -> i
 
 @lru_cache(maxsize=8)
 def _leader_and_age(*notices: Notice | None) -> tuple[int | None, float]:
-    """The position of such a leader, and the time of the oldest notice that it needs."""
+    """Return the position of the leader that a majority confirms, and the time of the oldest notice needed for that."""
     found: tuple[int | None, float] = None, -inf
     for position, leader in enumerate(notices):
         if leader and leader.readable and leader.membership != NO_VOTE:
-            times = [one.at for one in notices if one and one[:2] == leader[:2]]  # equal term and membership
+            # Notices with the leader's term and membership.
+            times = [one.at for one in notices if one and one[:2] == leader[:2]]
             times.sort(reverse=True)
             if len(times) >= leader.majority and (at := min(leader.at, times[leader.majority - 1])) > found[1]:
                 found = position, at
@@ -190,18 +202,20 @@ def _leader_and_age(*notices: Notice | None) -> tuple[int | None, float]:
 
 
 def read_index(notices: Sequence[Notice | None], not_before: float) -> int | None:
-    """An index that covers all that was committed before the first notice was read; None if no leader is confirmed."""
+    """Return a log index that covers everything committed before the notices were read, or None if no leader is
+    confirmed."""
     position = leader_of_majority(notices, not_before)
     return None if position is None or (leader := notices[position]) is None else leader.commit
 
 
 def has_applied(notice: Notice | None, index: int) -> bool:
-    """Whether the database of this notice may be read for a query with this `read_index`."""
+    """Return whether the notice's database has applied the read index `index`, and so may be read."""
     return notice is not None and notice.applied >= index
 
 
 def confirmed_leader(notices: Sequence[Notice | None], key: str, not_before: float) -> int | None:
-    """As `leader_of_majority`, if the database of the leader's notice has all committed writes to `key`."""
+    """Return the position of the confirmed leader's notice if its database has all committed writes to `key`, or else
+    None."""
     position = leader_of_majority(notices, not_before)
     if position is None or (leader := notices[position]) is None or _may_lack(leader, key):
         return None
@@ -209,14 +223,15 @@ def confirmed_leader(notices: Sequence[Notice | None], key: str, not_before: flo
 
 
 def answers_hold(notices: Sequence[Notice | None], key: str, not_before: float) -> bool:
-    """Whether the member of the first notice has answered a query for `key` with all committed writes to it."""
+    """Return whether the first notice is from the confirmed leader, and its answer reflects all committed writes to
+    `key`."""
     return confirmed_leader(notices, key, not_before) == 0
 
 
 def readable_member(notices: Sequence[Notice | None], local: int, key: str, not_before: float) -> int | None:
-    """The position of a member on this host whose database has all committed writes to `key`, or None.
+    """Return the position of a member on this host whose database has all committed writes to `key`, or None.
 
-    The first `local` notices are those of this host. The others were requested afterwards.
+    The first `local` notices are from this host. The others were requested afterwards.
     """
     position = confirmed_leader(notices, key, not_before)
     if position is None or (leader := notices[position]) is None or leader.applied == NOT_OFFERED:

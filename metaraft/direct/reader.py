@@ -1,15 +1,15 @@
-"""Answers frequent queries without a step of Raft: from the database of a member on this host, or else of another one.
+"""Answers frequent queries without going through Raft, from the database of a member on this host or on another host.
 
-That needs no message if a majority of the members is on this host, and else `metaraft.direct.confirmation`.
+This needs no messages if a majority of the members is on this host. Otherwise it uses `metaraft.direct.confirmation`.
 
 Rules:
-* Each member passes its notice (`metaraft.direct.notices`) over a Unix socket that then stays open. A notice counts
-  only if that connection is still open after the notice was read. Otherwise a successor of the member's process may
-  have voted since.
-* A listing waits until a database has applied its read index, because it would take the leader milliseconds.
-* In any doubt the reader falls back to a READ: if no leader is confirmed, if a write to the key is not in the
-  database yet, if the member runs another program version, and after any error. So a corrupt row is always handled by
-  the member.
+* Each member passes its notice (`metaraft.direct.notices`) over a Unix socket that then stays open. A notice is valid
+  only if that connection is still open after the notice was read. Otherwise a new process of the member may have voted
+  since.
+* A listing waits until a database has applied its read index, because running it would cost the leader milliseconds.
+* When in doubt, the reader falls back to a READ: if no leader is confirmed, if a write to the key is not in the
+  database yet, if the member runs another version, and after any error. So a corrupt row is always handled by the
+  member.
 """
 
 import mmap
@@ -69,21 +69,23 @@ from metaraft.rows.tree import Tree
 from metaraft.rows.verified_gaps import GapVerifyingReader
 
 HEARTBEATS_MAX = 3
-"""Greatest age of a notice that still counts, in heartbeats."""
+"""The maximum age, in heartbeat intervals, at which a member's published Raft state is still trusted."""
 
 RETRY_S = 10.0
 """Backoff after a member has refused direct reads, or after its database could not be opened."""
 
 WAIT_S_MAX = 1.5
-"""How long a read waits for cold pages, or for another member (the leader can still answer in time)."""
+"""How long a direct read waits for uncached pages or for another member. After this, the leader can still answer in
+time."""
 
 SKIPPED_S = 2.0
-"""How long reads avoid a way that has just been too slow."""
+"""How long a direct read path is avoided after it has been too slow."""
 
 LISTINGS = frozenset({ListObjects, ListVersions, FindObjects, ListUploads, ListParts})
 
 LOOKUPS = frozenset({GetBucket, GetBucketSetting, GetParts, GetHolders, GetStripes, GetUpload, CheckRoom})
-"""These short queries go to the leader while the database lags."""
+"""The short queries that are read directly if the local database is up to date, and sent to the leader while it
+lags."""
 
 type Found = tuple[QueryResult, int, Subjects]
 
@@ -93,7 +95,7 @@ _decode_offer = msgspec.msgpack.Decoder(Offer).decode
 
 
 class DirectReader:
-    """`metaraft.protocol.client.Direct` for one process."""
+    """Serves one process's queries directly from members' databases. Implements `metaraft.protocol.client.Direct`."""
 
     def __init__(self, config: Config, me: NodeIdentity, clock: Callable[[], float] = time.monotonic) -> None:
         self._config = config
@@ -101,24 +103,27 @@ class DirectReader:
         self._clock = clock
         self._age_s_max = HEARTBEATS_MAX * config.timings.heartbeat_s
         self._rows_max = max(1, config.limits.scan_rows_max)
-        self._skipped_until: dict[str, float] = {}  # by member; also when it was last asked for a listing
+        # By member: the time until which it is skipped, or else the time it was last used.
+        self._skipped_until: dict[str, float] = {}
         self._finds_from = self._threads_from = -inf
         self._members: list[LocalMember] = []
-        self._needs_notices = False  # of other hosts, at the last read
+        self._needs_notices = False  # True if the last read needed notices from other hosts
         self._prepared: Round | None = None
         self._shared: tuple[object, bytes | None, int, Subjects] = None, None, 0, ()
         self._connections = select.poll()
         self._confirmation = Confirmation(self._local_notices, self._age_s_max, clock)
 
     def prepare(self, leader: Channel) -> bool:
-        """See `Direct`."""
+        """Start confirming the leader ahead of a read, if that needs other hosts. Return whether a round was
+        started."""
         self._prepared = self._confirmation.join(leader)[0] if self._needs_notices else None
         return self._prepared is not None
 
     async def read(
         self, query: Query[Any], space: int, known: int = 0, leader: Channel | None = None, *, prepared: bool = False
     ) -> Found | None:
-        """See `Direct`."""
+        """Try to answer a query without going through Raft. Return None if the caller must send it to the leader
+        instead."""
         kind = type(query)
         if not (kind is GetObject or kind in LISTINGS or kind in LOOKUPS):
             return None
@@ -134,7 +139,8 @@ class DirectReader:
             confirmed = self._prepared if prepared and self._prepared else self._confirmation.join(leader)[0]
             await confirmed.ended.wait()
             members, notices = confirmed.members, confirmed.notices
-            # The listings of a round run one after the other, so the notices age meanwhile.
+            # Listings use the age limit from the start of their round, because they run one after the other and the
+            # notices age meanwhile.
             not_before = confirmed.not_before if kind in LISTINGS else self._clock() - self._age_s_max
         if type(query) is GetObject:
             at = readable_member(notices, len(members), query.key, not_before)
@@ -151,8 +157,10 @@ class DirectReader:
         return await self._run(*offered, self._answer, query, space, known)
 
     def _offered(self, index: int) -> tuple[LocalMember, Notice] | None:
-        """The member on this host whose database is best for a read index. The leader comes first, so that only one
-        copy fills the page cache."""
+        """Return the member on this host whose database is best for a read at `index`, with its notice.
+
+        The leader is preferred, so that only one copy of the database fills the page cache.
+        """
         local = zip(*self._local_notices(), strict=True)
         offered = [(member, notice) for member, notice in local if notice and notice.applied != NOT_OFFERED]
         return max(offered, key=lambda one: (one[1].applied >= index, one[1].readable, one[1].applied), default=None)
@@ -164,7 +172,8 @@ class DirectReader:
         read: Callable[[GapVerifyingReader, *A], Found],
         *arguments: *A,
     ) -> Found | None:
-        """Call a function with the rows of a member."""
+        """Call `read` with the rows of a local member's database. Return None if the read fails, is too slow or is
+        unsafe."""
         if notice is None or member not in self._members:
             return None
         readers = member.readers
@@ -188,10 +197,12 @@ class DirectReader:
             return None
         except (lmdb.Error, Corrupt, AssertionError, *UNDECODABLE):
             return None
-        return None if self._connections.poll(0) else found  # a successor has another lock table, and reuses pages
+        # Void if the member has exited: its next process has another lock table and reuses pages.
+        return None if self._connections.poll(0) else found
 
     def _get(self, rows: GapVerifyingReader, query: GetObject, space: int, known: int) -> Found:
-        # Reads of one bucket share these rows until the applied index or the hash of all rows changes.
+        # Cache the bucket's row and the access changes between reads of one bucket, until the applied index or the
+        # checksum of all rows changes.
         shared, shared_by = self._shared, (bytes(rows.get_unverified(APPLIED_KEY) or b""), query.bucket, known)
         if shared[0] != shared_by:
             shared = self._shared = shared_by, bucket_row(rows, query.bucket), *access_changes_since(rows, known)
@@ -199,19 +210,20 @@ class DirectReader:
         return get_in_bucket(rows, space, query, stored_bucket), revision, changed
 
     def _answer(self, rows: GapVerifyingReader, query: Query[Any], space: int, known: int) -> Found:
-        from metaraft.query.frequent import FREQUENT  # a process at rest does not need it
+        from metaraft.query.frequent import FREQUENT  # imported late, because an idle process does not need it
 
         return FREQUENT[type(query)](rows, space, query, self._rows_max), *access_changes_since(rows, known)
 
     async def _ask_leader(self, leader: Channel, query: GetObject, space: int, known: int) -> Found | None:
-        """Let the leader read its own database."""
+        """Send a GetObject query to the leader, which answers it directly from its own database. Return None if that
+        fails."""
         if self._finds_from > -inf and trio.current_time() < self._finds_from:
             return None
         confirmed, position = self._confirmation.join(leader, encode(QueryRequest(space, query, known)))
         await confirmed.ended.wait()
         if not answers_hold(confirmed.notices, query.key, self._clock() - self._age_s_max):
             return None
-        if not confirmed.answers:  # its database is cold
+        if not confirmed.answers:  # the leader's database is not cached, so avoid this path for a while
             self._finds_from = trio.current_time() + SKIPPED_S
         if position >= len(confirmed.answers):
             return None
@@ -221,7 +233,8 @@ class DirectReader:
     async def _ask_follower(
         self, leader: Channel | None, index: int, query: Query[Any], space: int, known: int
     ) -> Found | None:
-        """Let the followers answer in turn."""
+        """Send a listing to the least recently used follower, to be answered at read index `index`. Return None if that
+        fails."""
         followers = [channel for channel in self._confirmation.channels if channel.connected and channel is not leader]
         if not followers:
             return None
@@ -233,7 +246,8 @@ class DirectReader:
         return decode_answer(encoded), revision, changed
 
     async def _read_after(self, channel: Channel, index: int, request: bytes) -> bytes:
-        """The response to READ_AFTER; empty after an error."""
+        """Send a READ_AFTER request to a member and return the response, or empty bytes if it fails or the member is
+        skipped."""
         if (now := trio.current_time()) < self._skipped_until.get(channel.peer, -inf):
             return b""
         self._skipped_until[channel.peer] = now
@@ -244,12 +258,13 @@ class DirectReader:
             return b""
 
     def _local_notices(self) -> tuple[Sequence[LocalMember], list[Notice | None]]:
-        """The members on this host with their notices; none if the process of one has ended."""
+        """Return the members on this host and their notices, or nothing if the process of any of them has exited."""
         notices = [decode_notice(member.notice[:]) for member in self._members]
         return ((), []) if self._connections.poll(0) else (tuple(self._members), notices)
 
     async def follow(self, channel: Channel) -> None:
-        """Use the member behind a channel, until cancelled: its database if it is local, and else its notices."""
+        """Use the member behind a channel for direct reads until cancelled: its database if it is local, otherwise its
+        notices."""
         self._confirmation.channels.append(channel)
         try:
             while self._config.limits.direct_read_bytes_max:
@@ -266,7 +281,7 @@ class DirectReader:
             self._confirmation.channels.remove(channel)
 
     async def _use(self, channel: Channel) -> None:
-        """Use one member for direct reads, and return when its process has ended."""
+        """Open a local member's database for direct reads, and keep it open until the member's process exits."""
         config = self._config
         with closing(
             TransferPool(channel.dial, channel.peer, SERVICE, self._me, config.limits, config.timings)
@@ -297,18 +312,23 @@ async def _receive_notice(stream: TransferStream) -> mmap.mmap:
 
 
 def _map_bytes(offer: Offer) -> int:
-    """The address space for a database, with room to grow."""
+    """Return the size of the memory map for a member's database, with headroom for growth."""
     return memory_bytes() // 4 + 2 * Path(offer.directory, DATA_FILE).stat().st_size
 
 
 def _open(offer: Offer, table: int) -> Tree:
-    """Open a member's database to read. Blocking. Raises Refused (NotDirect), Corrupt, OSError, lmdb.Error."""
+    """Open a member's database for reading. Blocks; call it in a thread.
+
+    Raises Refused (NotDirect) if this process cannot read it directly, Corrupt if it is damaged, and OSError or
+    lmdb.Error if it cannot be opened.
+    """
     if (offer.schema, offer.level) != (SCHEMA, LEVEL):
-        raise Refused("NotDirect", "the member runs another version of the program")
+        raise Refused("NotDirect", "the member runs a different version of Trilith")
     if offer.pid == os.getpid():
         raise Refused("NotDirect", "LMDB allows a process to open a database only once")
-    # The spare transaction keeps its reader slot. Taking a slot needs a lock, which a paused process could hold
-    # forever. Read-ahead makes the lookup of a key that is not cached take several times as long (measured).
+    # Keep a spare transaction, which holds on to its reader slot. Acquiring a slot needs a lock, which a paused process
+    # could hold forever. Read-ahead is off because it makes the lookup of an uncached key take several times as long
+    # (measured).
     with linked_folder(Path(offer.directory), table) as linked:
         database = lmdb.open(
             str(linked),
@@ -323,7 +343,10 @@ def _open(offer: Offer, table: int) -> Tree:
         undo.callback(database.close)
         found = Path(offer.directory, DATA_FILE).stat()
         if (found.st_dev, found.st_ino) != offer.file:
-            raise Refused("NotDirect", f"{offer.directory} is another folder here than for the member")
+            raise Refused(
+                "NotDirect",
+                f"the path {offer.directory} leads to a different directory in this process than in the member",
+            )
         tree = Tree(database)
         undo.pop_all()
     return tree

@@ -1,8 +1,9 @@
-"""Tracks the object keys that a leader's proposed entries may change, until the leader has applied them. No I/O.
+"""Tracks the object keys that a leader's proposed entries may change, until the leader has applied them. Does no I/O.
 
-A key counts from the proposal on, and not only from the response to the client. A follower may apply a committed entry
-before the leader does, and show its effect in a backup, or in a read that it confirmed when it was the leader itself.
-The keys of the last applied entries are kept too, for readers of a follower's database.
+A key is tracked from the proposal on, and not only from the response to the client. This is needed because a follower
+may apply a committed entry before the leader does. The follower may then show the effect in a backup, or in a read that
+it confirmed when it was the leader itself. The keys of the last applied entries are kept too, for readers of a
+follower's database.
 """
 
 from collections import deque
@@ -14,11 +15,15 @@ from metaraft.direct.notices import ALL_KEYS, key_bit
 from metaraft.protocol.envelope import DecodedBatch
 
 KEPT_MAX = 256
-"""Applied entries whose keys are kept (a follower's database lags by some 0.1 s)."""
+"""The number of already applied entries whose keys are remembered, for readers of a follower's database, which lags by
+about 0.1 s."""
 
 
 class UnappliedKeys:
-    """The keys of all unapplied entries. `keys` has one bit for the hash of each key (`metaraft.direct.notices`)."""
+    """The object keys that the leader's proposed but unapplied entries may change.
+
+    `keys` is a bitmap with one bit set for the hash of each key (`metaraft.direct.notices`).
+    """
 
     def __init__(self) -> None:
         self.keys = 0
@@ -27,7 +32,7 @@ class UnappliedKeys:
         self._forgotten = 0
 
     def note_proposed(self, index: int, batch: DecodedBatch) -> None:
-        """Add the keys of the batch at this index. It may replace a batch of an earlier term."""
+        """Add the keys of the batch that was proposed at `index`. It may replace a batch of an earlier term."""
         keys = 0
         for envelope in batch.envelopes:
             if (changed := envelope.command.changed_keys) is None:
@@ -39,7 +44,7 @@ class UnappliedKeys:
         self.keys |= keys
 
     def note_applied(self, applied: int) -> None:
-        """Remove the keys of all entries up to this index, whose transactions have ended."""
+        """Remove the keys of all entries up to index `applied`, which are now visible in the database."""
         self._kept.extend(sorted(entry for entry in self._by_index.items() if entry[0] <= applied))
         while len(self._kept) > KEPT_MAX:
             self._forgotten = self._kept.popleft()[0]
@@ -47,7 +52,7 @@ class UnappliedKeys:
         self.keys = reduce(or_, self._by_index.values(), 0)
 
     def after(self, index: int) -> int:
-        """The keys of all entries that this member has proposed after an index."""
+        """Return the bitmap of the keys in all entries that this member has proposed after `index`."""
         if index < self._forgotten:
             return ALL_KEYS
         newer = takewhile(lambda entry: entry[0] > index, reversed(self._kept))

@@ -1,1 +1,1 @@
-"""Changes of the members: adding, replacing and removing one, and moving the leadership."""
+"""Membership operations: adding, replacing and removing a member, and transferring leadership."""

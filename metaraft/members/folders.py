@@ -1,6 +1,7 @@
-"""Locks and renames a member's folder for the operator's commands, and creates the folder of a successor. Blocking.
+"""Locks and renames a member's folder for the operator's commands, and creates the folder of a replacement member.
 
-Nothing is deleted. A successor's folder is created completely or not at all, and only once per incarnation.
+Nothing is deleted. A replacement's folder is created completely or not at all, and only once per incarnation. All
+functions block.
 """
 
 import contextlib
@@ -23,7 +24,7 @@ _SUCCESSOR = "successor"
 
 
 def lock_journal(folder: Path) -> contextlib.ExitStack | None:
-    """Take the lock on a member's journal, if a journal exists. Returns None if a process holds the lock."""
+    """Lock a member's journal, if it exists, and return a context that holds the lock. Return None if it is in use."""
     lock = contextlib.ExitStack()
     try:
         descriptor = os.open(folder / "journal" / "lock", os.O_RDWR | os.O_CLOEXEC)
@@ -39,7 +40,7 @@ def lock_journal(folder: Path) -> contextlib.ExitStack | None:
 
 
 def incarnation_of(folder: Path) -> str:
-    """The incarnation in a member's folder, or an empty string if the folder has none."""
+    """Return the incarnation (the id of the member's data) in a member's folder, or the empty string if it has none."""
     try:
         return read_incarnation(Disk(), folder / "journal")
     except (FileNotFoundError, NotADirectoryError):
@@ -47,10 +48,10 @@ def incarnation_of(folder: Path) -> str:
 
 
 def set_aside(folder: Path) -> Path | None:
-    """Rename a member's folder to a name with its incarnation, and return the new path. Returns None if the folder does
-    not exist or is an empty mount point.
+    """Rename a member's folder to a name that includes its incarnation, and return the new path.
 
-    A mount point cannot be renamed, so its contents move into a new folder on the same disk.
+    Return None if the folder does not exist or is an empty mount point. A mount point cannot be renamed, so its
+    contents are moved into a new folder on the same disk.
     """
     if not folder.exists():
         return None
@@ -73,7 +74,7 @@ def set_aside(folder: Path) -> Path | None:
 
 
 def _contents(disk: Path) -> list[Path]:
-    """The member's files in a mount point. The journal, which has the incarnation, comes last."""
+    """List the member's files in a mount point. The journal comes last, because it stores the incarnation."""
     others = {"lost+found", _SUCCESSOR}
     found = [path for path in disk.iterdir() if path.name not in others and not path.name.startswith(_RETIRED)]
     return sorted(found, key=lambda path: path.name == "journal")
@@ -86,18 +87,26 @@ def _move(paths: list[Path], target: Path) -> None:
 
 
 def prepare_successor(config: Config, node: MemberConfig, incarnation: str, *, listen: str) -> None:
-    """Create a successor's folder, completely or not at all. Raises Refused (MemberExists, MadeBefore), OSError."""
+    """Atomically create the folder for a replacement member. Do nothing if it already exists for this incarnation.
+
+    Raises Refused if the folder holds another member (MemberExists) or was created before and lost (MadeBefore), and
+    OSError if the drive fails.
+    """
     folder = config.path(node.directory)
     mounted = os.path.ismount(folder)
     if folder.exists() and not (mounted and not _contents(folder)):
         if incarnation_of(folder) == incarnation:
             return
-        raise Refused("MemberExists", f"{folder} exists, of incarnation {incarnation_of(folder) or 'none'}")
+        raise Refused(
+            "MemberExists",
+            f"{folder} already exists and holds another member's files (member id: {incarnation_of(folder) or 'none'})",
+        )
     if was_made(config, node, incarnation):
         raise Refused(
             "MadeBefore",
-            f"the folder of incarnation {incarnation} was created here before and is lost, with its votes and its log; "
-            f"`trilith member replace {node.name} --new-successor` chooses another",
+            f"the folder for the replacement member {incarnation} was created here before and is lost, with its votes "
+            f"and its log; run `trilith member replace {node.name} --new-successor` to start over with a new "
+            "replacement",
         )
     new = folder / _SUCCESSOR if mounted else folder.with_name(f"{folder.name}.successor")
     shutil.rmtree(new, ignore_errors=True)

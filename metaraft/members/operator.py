@@ -1,7 +1,7 @@
-"""An operator's connection to the members: reads the slot assignments, and changes members or the leader.
+"""An operator's connection to the members, used to read and change the membership and to transfer leadership.
 
-Only the leader's slot assignments are authoritative. A change is sent to the current leader, until a deadline. After a
-change with an unknown outcome, the caller must read the assignments before it does anything else.
+Only the leader's membership is authoritative. A change is sent to the current leader, with a deadline. After a change
+with an unknown outcome, the caller must read the membership before it does anything else.
 """
 
 from collections.abc import AsyncIterator, Collection
@@ -20,21 +20,27 @@ from metaraft.protocol.messages import MembersResponse, MemberStatus, Method, Mo
 from metaraft.raft.membership import Change
 
 CHANGE_S = 5.0
-"""Timeout of a change, which takes one commit."""
+"""The timeout of a membership change, which needs only one commit."""
 
 LEADER_S = 10.0
-"""How long there may be no leader before the command fails (an election takes a second or two)."""
+"""How long a command waits for a leader before it fails. An election takes a second or two."""
 
 COPYING_LEADER_S = 300.0
-"""The same while a member copies the metadata. That may take an hour and loads the disks, and during a replacement one
-stalled voter leaves three members without a leader."""
+"""How long a command waits for a leader while a member is copying the metadata.
+
+The copy may take an hour and loads the disks. During a replacement, one stalled voter leaves a group of three members
+without a leader.
+"""
 
 PAUSE_S = 0.1
 
 
 class Member(msgspec.Struct, frozen=True):
-    """One slot as `trilith member list` shows it. `state`: voter, learner (no vote yet), joining (added, and not
-    counted yet), or stranger (the slot is assigned to another incarnation than the one that responds)."""
+    """One member as `trilith member list` shows it.
+
+    `state` is voter, learner (no vote yet), joining (added, but not counted for the quorum yet) or stranger (the
+    process that responds is not the incarnation that the slot is assigned to).
+    """
 
     name: str
     slot: int
@@ -49,18 +55,19 @@ class Member(msgspec.Struct, frozen=True):
 
 
 class Operator:
-    """A connected operator."""
+    """A client for the membership operations that the operator's commands need."""
 
     def __init__(self, client: MetaClient) -> None:
         self.client = client
 
     @property
     def config(self) -> Config:
-        """The configuration with the members that the cluster has."""
+        """The cluster configuration, updated with the cluster's current members."""
         return self.client.config
 
     async def view_of(self, slot: int) -> MembersResponse | None:
-        """The membership as one member knows it. None if the member does not respond, or its response is invalid."""
+        """Request one member's view of the membership. Return None if it does not respond or its response is
+        invalid."""
         try:
             deadline = trio.current_time() + self.client.status_timeout_s
             return decode_members(await self._call(slot, Method.MEMBERS, b"", deadline))
@@ -68,7 +75,7 @@ class Operator:
             return None
 
     async def views(self) -> dict[int, MembersResponse]:
-        """The responses of all members that respond."""
+        """Request all members' views of the membership concurrently, and return the responses by slot."""
         found: dict[int, MembersResponse] = {}
 
         async def ask(slot: int) -> None:
@@ -83,7 +90,7 @@ class Operator:
         return found
 
     async def leader(self, patience_s: float = LEADER_S) -> MembersResponse:
-        """The leader's response. Raises Unavailable (NoQuorum)."""
+        """Wait for a leader, and return its view of the membership. Raises Unavailable (NoQuorum) after the timeout."""
         deadline = trio.current_time() + patience_s
         while True:
             found = await self.views()
@@ -94,29 +101,42 @@ class Operator:
                 there = ", ".join(member.name for member in self.config.member if member.slot in found) or "none"
                 raise Unavailable(
                     "NoQuorum",
-                    f"no leader in {patience_s:.0f} s; of {len(self.config.member)} members these respond: {there}. "
-                    f"{describe_silent(self.config, {one.slot for one in self.config.member} - found.keys())}"
-                    "Start those that still have their disks; if a majority has lost theirs, run "
-                    f"{recover(self.config.base)}",
+                    f"no leader was elected within {patience_s:.0f} s; of the {len(self.config.member)} members, "
+                    f"these respond: {there}. "
+                    f"{describe_silent(self.config, {one.slot for one in self.config.member} - found.keys())}Start "
+                    "the members that still have their disks; if a majority have lost their disks, "
+                    f"run {recover(self.config.base)}",
                 )
             await trio.sleep(PAUSE_S)
 
     async def change(self, change: Change) -> None:
-        """Request a change. Raises Refused, Unavailable, OutcomeUnknown; read the assignments again after that."""
+        """Send a membership change to the leader, and wait until it is committed.
+
+        Raises Refused if the change is invalid, Unavailable if it did not happen, and OutcomeUnknown if it may have
+        happened. Read the membership again after an error.
+        """
         leader = await self.leader()
         await self._ask_leader(leader.slot, Method.CHANGE, encode(change))
 
     async def move(self, slot: int) -> None:
-        """Transfer leadership to a slot. Raises Refused, Unavailable, OutcomeUnknown."""
+        """Transfer leadership to the member in `slot`.
+
+        Raises Refused if that member cannot lead, Unavailable if the transfer did not happen, and OutcomeUnknown if it
+        may have.
+        """
         leader = await self.leader()
         if leader.slot != slot:
             await self._ask_leader(leader.slot, Method.MOVE_LEADER, encode(MoveLeader(slot)))
 
     async def move_away(self, leader: MembersResponse) -> None:
-        """Transfer leadership to the voter with the smallest replication lag. Raises as `move`."""
+        """Transfer leadership to the voter with the smallest replication lag. Raises the same errors as `move`."""
         lags = {slot: lacks for slot, lacks in leader.lacking.items() if slot in leader.in_force.voters}
         if not lags:
-            raise Refused("CostsQuorum", f"slot {leader.slot} leads, and no other voter responds to it")
+            raise Refused(
+                "CostsQuorum",
+                f"leadership cannot be transferred away from member {leader.slot}, "
+                "because no other voter responds to it",
+            )
         await self.move(min(lags, key=lambda slot: lags[slot]))
 
     async def _ask_leader(self, slot: int, method: Method, body: bytes) -> None:
@@ -124,11 +144,12 @@ class Operator:
 
     async def _call(self, slot: int, method: Method, body: bytes, deadline: float) -> bytes:
         if all(member.slot != slot for member in self.config.member):
-            raise Unavailable("NotConnected", f"the member in slot {slot} is not known yet, or was removed")
+            raise Unavailable("NotConnected", f"member {slot} is not known yet, or was removed")
         return await self.client.channel(slot).call(method, body, deadline=deadline)
 
     async def members(self) -> list[Member]:
-        """All slots, by the newest assignments that any member has."""
+        """Return the state of every member, according to the leader's membership or else the newest one that any member
+        has."""
         views, stati = await self.views(), {status.slot: status for status in await self.client.status()}
         leading = next((answer for slot, answer in views.items() if answer.leader == slot), None)
         newest = leading or max(views.values(), key=lambda answer: answer.in_force.index, default=None)
@@ -163,7 +184,7 @@ class Operator:
 
 @asynccontextmanager
 async def connected(config: Config, me: NodeIdentity) -> AsyncIterator[Operator]:
-    """An operator, connected to all available members."""
+    """Connect to all reachable members, and yield an `Operator` for the duration of the context."""
     client = MetaClient(config, me)
     async with trio.open_nursery() as nursery:
         await nursery.start(client.run)
@@ -173,7 +194,10 @@ async def connected(config: Config, me: NodeIdentity) -> AsyncIterator[Operator]
 
 
 def member_of(config: Config, name: str) -> MemberConfig:
-    """The member with this name. Raises Refused (UnknownNode, WrongRole)."""
+    """Return the configuration of the member with this name.
+
+    Raises Refused if no node has this name (UnknownNode) or the node is not a member (WrongRole).
+    """
     node = config.role(name)
     if not isinstance(node, MemberConfig):
         raise Refused(
@@ -184,12 +208,16 @@ def member_of(config: Config, name: str) -> MemberConfig:
 
 
 def may_be_done(error: TrilithError) -> bool:
-    """Whether a failed change may have happened, or may succeed if it is repeated."""
+    """Return whether a membership change that failed with this error may have happened, or may succeed if it is
+    retried."""
     return isinstance(error, OutcomeUnknown | Unavailable)
 
 
 def describe_silent(config: Config, slots: Collection[int]) -> str:
-    """A sentence and a space that name the members in these slots with their hosts. Empty if there are none."""
+    """Return a sentence, followed by a space, that lists the unresponsive members in `slots` with their hosts.
+
+    The result is empty if `slots` is empty.
+    """
     hosts = {
         one.name: host_of(address(one.dial or one.listen, config.base)) for one in config.member if one.slot in slots
     }

@@ -1,15 +1,16 @@
 """Replaces a member: its slot is given to a successor with an empty disk, which becomes a voter once it has caught up.
 
-* The successor's incarnation is chosen and stored beside the member's folder before any request is sent. So repeating
+* The successor's incarnation is chosen and stored next to the member's folder before any request is sent. So repeating
   the command completes a replacement that was interrupted at any point.
-* The order of the steps makes the replacement safe. First the change of the voter is committed, so that the old disk
-  stops counting. Then the old process exits by itself, and its folder is renamed. Only then is the successor's folder
-  created in its place, atomically.
+* The order of the steps makes the replacement safe. First the membership change is committed, so that the old disk
+  stops counting. Then the old process exits on its own, and its folder is renamed. Only then is the successor's folder
+  created at the old path, atomically.
 * A successor is created only once. If its folder is lost afterwards, so are its votes and the log entries that it
   acknowledged. It is then replaced by a new successor, like any other member.
-* A member that is added takes the same steps, in a slot that has no predecessor. Its promotion is left to
-  `metaraft.members.resize`.
-* Nothing is deleted. The caller holds the lock `replacement_state.sole_command`, and has read the plan under that lock.
+* A member that is added goes through the same steps, in a slot that has no predecessor. `metaraft.members.resize`
+  promotes it.
+* Nothing is deleted. The caller must hold the lock `replacement_state.sole_command`, and must have read the plan under
+  that lock.
 """
 
 from collections.abc import Callable
@@ -30,20 +31,24 @@ from metaraft.protocol.messages import MembersResponse
 from metaraft.raft.membership import LAG_MAX, AddLearner, PromoteLearner, ReplaceVoter, SlotAssignment
 
 RETIRE_S = 5.0
-"""How long the replacement of the voter is retried: a new leader needs responses from the others first."""
+"""How long the membership change that replaces a voter is retried. A new leader first needs responses from the other
+members."""
 
 END_S = 30.0
-"""Timeout for the old process to exit. That process checks its slot once a second."""
+"""How long to wait for the replaced member's process to exit. That process checks once a second whether it was
+replaced."""
 
 START_S = 30.0
-"""How long the successor may be silent, both before its first response and while it catches up to become a voter."""
+"""How long the replacement member may be unresponsive, both at its start and while it catches up, before the command
+fails."""
 
 REPORT_S = 5.0
-"""Shortest interval between two lines about the successor's progress."""
+"""The minimum interval between two progress lines about the replacement member."""
 
 
 class Replacement:
-    """One member's replacement, from its current state to its end. `report` gets a line for the user at each step."""
+    """Carries out or resumes the replacement of one member. `report` is called with a line for the user at each
+    step."""
 
     def __init__(self, operator: Operator, node: MemberConfig, plan: Plan, report: Callable[[str], object]) -> None:
         self._operator = operator
@@ -54,7 +59,11 @@ class Replacement:
         self._folder = self._config.path(node.directory)
 
     async def run(self) -> None:
-        """Do the remaining steps. Raises Refused, Unavailable (with advice), Corrupt, OSError."""
+        """Run the remaining steps of the replacement.
+
+        Raises Refused if the replacement is not allowed, Unavailable (with advice) if a step times out, Corrupt if the
+        plan's file is damaged, and OSError if the drive fails.
+        """
         assigned = await self._assigned()
         if not self._plan.other_host:
             if self._lost(assigned):
@@ -71,10 +80,10 @@ class Replacement:
         if assigned.joining:
             self._report(f"{name} has a copy of the metadata")
         else:
-            self._report(f"{name} is replaced: incarnation {plan.successor} votes in slot {plan.slot}")
+            self._report(f"{name} is replaced: the new member {plan.successor} is a voter (member number {plan.slot})")
 
     async def _assigned(self) -> SlotAssignment:
-        """Assign the slot to the successor, and wait until that is committed."""
+        """Assign the slot to the successor, wait until that is committed, and return the assignment."""
         plan, requested = self._plan, False
         deadline = trio.current_time() + RETIRE_S
         while True:
@@ -83,11 +92,16 @@ class Replacement:
             if assigned is not None and assigned.incarnation == plan.successor:
                 if leader.committed:
                     if requested and assigned.retired:
-                        self._report(f"slot {plan.slot} belongs to the successor: the old disk is excluded from now on")
+                        self._report(
+                            f"the replacement of member {plan.slot} is committed: the old disk is excluded from now on"
+                        )
                     return assigned
             elif leader.in_force.excludes(plan.slot, plan.successor):
                 forget_note(self._config, self._node, plan)
-                raise Refused("ReplacedAgain", f"{self._node.name} was replaced again or removed meanwhile; start over")
+                raise Refused(
+                    "ReplacedAgain",
+                    f"{self._node.name} was replaced again or removed meanwhile; run the command again to start over",
+                )
             else:
                 requested = True
                 await self._replace_voter(leader, last=trio.current_time() > deadline)
@@ -98,7 +112,7 @@ class Replacement:
         try:
             if leader.slot == plan.slot:
                 await self._operator.move_away(leader)
-                self._report(f"{self._node.name} no longer leads")
+                self._report(f"{self._node.name} is no longer the leader")
             kind = ReplaceVoter if plan.slot in leader.in_force.assignments else AddLearner
             await self._operator.change(kind(plan.slot, plan.successor, plan.address))
         except TrilithError as error:
@@ -106,45 +120,52 @@ class Replacement:
                 raise
 
     def _lost(self, assigned: SlotAssignment) -> bool:
-        """Whether the successor was created, and its folder is not here."""
+        """Return whether the successor's folder was created earlier but is missing from this host."""
         made = assigned.voter or was_made(self._config, self._node, self._plan.successor)
         return made and incarnation_of(self._folder) != self._plan.successor
 
     def _choose_another(self) -> None:
         lost = self._plan
         self._plan = make_note(self._config, self._node, address=lost.address, other_host=lost.other_host)
-        self._report(f"the folder of successor {lost.successor} is lost: it is replaced by {self._plan.successor}")
+        self._report(
+            f"the folder of the replacement member {lost.successor} is lost; "
+            f"starting over with the new member {self._plan.successor}"
+        )
 
     async def _start(self, assigned: SlotAssignment) -> None:
         write_members(self._config.base, self._operator.config)
         if incarnation_of(self._folder) != self._plan.successor:
             with await self._ended():
-                if incarnation_of(self._folder) != self._plan.successor:  # the wait may have been long
+                # Checked again, because the wait for the lock may have been long.
+                if incarnation_of(self._folder) != self._plan.successor:
                     await trio.to_thread.run_sync(self._set_aside)
                     await trio.to_thread.run_sync(self._prepare, self._plan.address or assigned.address)
         if await self._answers():
             return
-        await trio.to_thread.run_sync(wait_until_stored, Path(self._config.base))  # or a power cut loses its section
+        # Otherwise a power cut could lose the member's section in `cluster.toml`.
+        await trio.to_thread.run_sync(wait_until_stored, Path(self._config.base))
         if ask_to_start(Path(self._config.base, RUN_NAME), self._node.name):
-            self._report(f"the supervisor restarts {self._node.name}")
+            self._report(f"the supervisor is restarting {self._node.name}")
         else:
-            self._report(f"no supervisor runs here: start {self._node.name} now, as it was started before")
+            self._report(
+                f"no supervisor is running on this host: start {self._node.name} now, in the same way as before"
+            )
 
     def _report_commands_for_new_host(self) -> None:
         plan, name = self._plan, self._node.name
         self._report(
-            f"on the new host: trilith member prepare {name} {plan.successor} --socket {plan.address}, "
+            f"on the new host, run: trilith member prepare {name} {plan.successor} --socket {plan.address}, "
             f"then start it: python -P -m metaraft --config {FILE_NAME} --node {name}"
         )
 
     async def _ended(self) -> ExitStack:
-        """Wait until the old process has released its folder, and lock it."""
+        """Wait until the old process has released the member's folder, then lock the folder and return the lock."""
         deadline = trio.current_time() + END_S
         while (lock := lock_journal(self._folder)) is None:
             if trio.current_time() > deadline:
                 raise Unavailable(
                     "StillRunning",
-                    f"a process still uses {self._folder}, though it was replaced; end it, and repeat this",
+                    f"the replaced member's process still uses {self._folder}; stop it, and run this command again",
                 )
             await trio.sleep(PAUSE_S)
         return lock
@@ -156,7 +177,7 @@ class Replacement:
 
     def _prepare(self, listen: str) -> None:
         prepare_successor(self._config, self._node, self._plan.successor, listen=listen)
-        self._report(f"created the successor's journal and database in {self._folder}")
+        self._report(f"created the new member's journal and database in {self._folder}")
 
     async def _answers(self) -> bool:
         answer = await self._operator.view_of(self._plan.slot)
@@ -167,9 +188,9 @@ class Replacement:
         where = plan.address or assigned.address or self._node.dial or self._node.listen
         return Unavailable(
             "NotStarted",
-            f"{name} does not respond at {where} as incarnation {plan.successor}: make sure that it runs, and repeat "
-            "this. If it cannot run there, or its disk is bad, repeat this with --new-successor (and --socket, if "
-            "that was wrong) to choose another successor",
+            f"the new {name} (id {plan.successor}) does not respond at {where}: make sure that it is running, and run "
+            "this command again. If it cannot run there, or its disk is bad, add --new-successor (and --socket, "
+            "if the address was wrong) to start over with a new replacement",
         )
 
     async def _wait_for_response(self, assigned: SlotAssignment) -> None:
@@ -180,17 +201,22 @@ class Replacement:
             await trio.sleep(PAUSE_S)
 
     async def _wait_for_promotion(self) -> None:
-        """Wait until the successor votes, as long as it responds while it catches up. In a joining slot it only has to
-        catch up."""
+        """Wait until the successor has caught up, and promote it to a voter. A newly added member only has to catch up.
+
+        The wait continues for as long as the successor responds.
+        """
         reported = ""
         report_at, deadline = 0.0, trio.current_time() + START_S
         while True:
             asked_at = trio.current_time()
             leader = await self._patient_leader()
-            deadline += trio.current_time() - asked_at  # the successor was not asked meanwhile
+            # Time spent waiting for a leader does not count against the successor.
+            deadline += trio.current_time() - asked_at
             assigned, lacks = leader.in_force.assignments.get(self._plan.slot), leader.lacking.get(self._plan.slot)
             if assigned is None or assigned.incarnation != self._plan.successor:
-                raise Unavailable("ReplacedAgain", f"slot {self._plan.slot} has another successor by now; repeat this")
+                raise Unavailable(
+                    "ReplacedAgain", f"member {self._plan.slot} was replaced again meanwhile; run this command again"
+                )
             if assigned.voter and leader.committed:
                 return
             caught_up = lacks is not None and lacks <= LAG_MAX
@@ -213,7 +239,8 @@ class Replacement:
             await trio.sleep(PAUSE_S)
 
     async def _patient_leader(self) -> MembersResponse:
-        """The leader's response. An outage of the cluster is reported, and does not end the replacement at once."""
+        """Return the leader's view of the membership. If there is no leader, report that and wait with a long
+        timeout."""
         with suppress(Unavailable):
             return await self._operator.leader()
         self._report(f"the members have no leader; waiting up to {human_seconds(COPYING_LEADER_S)} for one")
@@ -224,4 +251,4 @@ class Replacement:
         for status in found:
             if status.slot == self._plan.slot and status.catch_up is not None:
                 return status.catch_up.describe(status.name, {one.slot: one.name for one in found})
-        return f"{self._node.name} lacks {plural(lacks, 'entry', 'entries')}"
+        return f"{self._node.name} is {plural(lacks, 'log entry', 'log entries')} behind"

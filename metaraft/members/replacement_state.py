@@ -1,10 +1,10 @@
-"""The state of a member's replacements, in files beside the member's folder. These files outlive the folder.
+"""The state of a member's replacements, in files next to the member's folder. These files outlive the folder.
 
 * `FOLDER.replacing` exists during a replacement, and has the slot and the incarnation of the successor.
 * `FOLDER.made` lists each incarnation for which a folder was created on this host. The entry is written before the
-  folder gets its final name. The file is never removed: an incarnation stands for one life of a disk, and an
-  incarnation whose folder is lost may have voted.
-* A file is durable when the call returns, and is written completely or not at all.
+  folder gets its final name. The file is never removed, because an incarnation whose folder is lost may have voted, and
+  must never be created again.
+* Each file is durable when the call returns, and is written completely or not at all.
 * Only one command at a time uses these files. The command locks `FOLDER.replacing.lock` for as long as it runs. The
   lock file is never removed.
 """
@@ -26,7 +26,7 @@ MADE_SUFFIX = ".made"
 
 
 class Plan(msgspec.Struct, frozen=True):
-    """An unfinished replacement."""
+    """The saved plan of an unfinished member replacement: the slot, and the successor's incarnation and address."""
 
     slot: int
     successor: str
@@ -36,7 +36,10 @@ class Plan(msgspec.Struct, frozen=True):
 
 @contextlib.contextmanager
 def sole_command(config: Config, node: MemberConfig) -> Iterator[None]:
-    """Exclude other commands from a member's folder and these files. Raises Refused (ReplacementUnderWay), OSError."""
+    """Lock a member's folder and replacement files against other commands, for the duration of the context.
+
+    Raises Refused (ReplacementUnderWay) if another command holds the lock, and OSError if the drive fails.
+    """
     file = _beside(config, node, LOCK_SUFFIX)
     file.parent.mkdir(parents=True, exist_ok=True)
     with file.open("a") as lock:
@@ -44,7 +47,8 @@ def sole_command(config: Config, node: MemberConfig) -> Iterator[None]:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
             raise Refused(
-                "ReplacementUnderWay", f"another command is replacing {node.name}; wait for it, and repeat this"
+                "ReplacementUnderWay",
+                f"another command is replacing {node.name}; wait until it finishes, and run this command again",
             ) from None
         yield
 
@@ -54,7 +58,8 @@ def note_file(config: Config, node: MemberConfig) -> Path:
 
 
 def noted(config: Config, node: MemberConfig) -> Plan | None:
-    """The unfinished replacement, if any. Raises Corrupt (BadNote)."""
+    """Read the plan of the member's unfinished replacement, or return None. Raises Corrupt (BadNote) if it is
+    damaged."""
     file = note_file(config, node)
     try:
         return msgspec.json.decode(file.read_bytes(), type=Plan)
@@ -65,7 +70,7 @@ def noted(config: Config, node: MemberConfig) -> Plan | None:
 
 
 def make_note(config: Config, node: MemberConfig, *, address: str, other_host: bool) -> Plan:
-    """Choose a successor and store it, in place of an earlier one."""
+    """Choose a new incarnation for the successor, and save and return the plan. It overwrites any earlier plan."""
     plan = Plan(node.slot, secrets.token_hex(16), address, other_host)
     file = note_file(config, node)
     file.parent.mkdir(parents=True, exist_ok=True)
@@ -74,14 +79,17 @@ def make_note(config: Config, node: MemberConfig, *, address: str, other_host: b
 
 
 def forget_note(config: Config, node: MemberConfig, plan: Plan) -> None:
-    """Remove the file of a finished replacement, unless it holds another plan by now. Raises Corrupt (BadNote)."""
+    """Delete the saved plan of a finished replacement, unless the file has a different plan by now.
+
+    Raises Corrupt (BadNote) if the file is damaged.
+    """
     if noted(config, node) == plan:
         note_file(config, node).unlink()
 
 
 def was_made(config: Config, node: MemberConfig, incarnation: str) -> bool:
-    """Whether a folder was, or was about to be, created here for this incarnation."""
-    if incarnation == node.incarnation:  # this folder was created together with the cluster
+    """Return whether a folder was ever created, or was about to be created, on this host for this incarnation."""
+    if incarnation == node.incarnation:  # the first incarnation's folder was created together with the cluster
         return True
     try:
         return incarnation.encode() in _beside(config, node, MADE_SUFFIX).read_bytes().split()
@@ -90,10 +98,11 @@ def was_made(config: Config, node: MemberConfig, incarnation: str) -> bool:
 
 
 def note_made(config: Config, node: MemberConfig, incarnation: str) -> None:
-    """Record that a folder is created here for this incarnation."""
+    """Durably record that a folder is being created on this host for this incarnation."""
     file = _beside(config, node, MADE_SUFFIX)
     with file.open("ab") as written:
-        written.write(f"\n{incarnation}\n".encode())  # the first newline ends a torn earlier line
+        # The leading newline terminates an earlier line that a crash left incomplete.
+        written.write(f"\n{incarnation}\n".encode())
         sync_file(written)
     sync_directory(file.parent)
 

@@ -1,7 +1,7 @@
-"""Changes the number of members, and the address of one. Each function can be repeated after an interruption.
+"""Adds and removes members, and changes a member's address. Each function can be repeated after an interruption.
 
-The leader promotes joining members by itself, within seconds. A command promotes them too, so that it can report the
-result, and because the leaders of earlier releases do not.
+The leader promotes joining members automatically, within seconds. A command promotes them too, so that it can report
+the result, and because the leaders of earlier releases do not.
 """
 
 from collections.abc import Callable, Collection
@@ -17,33 +17,39 @@ from metaraft.protocol.messages import MembersResponse
 from metaraft.raft.membership import LAG_MAX, AddLearner, Change, ChangeAddress, Membership, RemoveSlot, next_promotion
 
 RETRIED_S = 15.0
-"""How long a change is retried: it may wait for another change, and for an election."""
+"""How long a membership change is retried. It may have to wait for another change, and for an election."""
 
 SILENT_S = 60.0
-"""How long a new member may be silent: its host has to notice it, create its folder and start it."""
+"""How long to wait for a response from a new member. Its host first has to notice the addition, create its folder and
+start it."""
 
 
 def next_name(config: Config, membership: Membership, reserved: Collection[str] = ()) -> str:
-    """The name for a new member. `reserved` has the names that are promised to other new members."""
+    """Return an unused name for a new member. `reserved` has the names that are already promised to other new
+    members."""
     slots = {*membership.assignments, *membership.removed, *config.first_incarnations, *(m.slot for m in config.member)}
     names = {*reserved, *(node.name for node in config.nodes)}
     return next(name for slot in count(1) if slot not in slots and (name := added_member(slot, "").name) not in names)
 
 
 async def add_learner(operator: Operator, change: AddLearner) -> Membership:
-    """Add a joining slot. Returns and raises as `promote_joining`."""
+    """Add a member as a learner, wait until that is committed, and return the membership.
+
+    Raises the same errors as `promote_joining`.
+    """
     return await _change_while(
         operator, lambda leader: None if leader.in_force.is_assigned(change.slot, change.incarnation) else change
     )
 
 
 async def wait_caught_up(operator: Operator, slot: int) -> bool:
-    """Wait until the member in a slot has nearly all of the log. False: it was silent for `SILENT_S`."""
+    """Wait until the member in `slot` has nearly the entire log. Return False if it does not respond for `SILENT_S`."""
     deadline = trio.current_time() + SILENT_S
     while True:
         asked_at = trio.current_time()
         leader = await operator.leader(COPYING_LEADER_S)
-        deadline += trio.current_time() - asked_at  # only a leader knows whether the member responds
+        # Time without a leader does not count: only a leader can tell if the member responds.
+        deadline += trio.current_time() - asked_at
         if slot in leader.lacking:
             if leader.lacking[slot] <= LAG_MAX and await _has_its_slot(operator, slot):
                 return True
@@ -59,13 +65,18 @@ async def _has_its_slot(operator: Operator, slot: int) -> bool:
 
 
 async def promote_joining(operator: Operator) -> Membership:
-    """Promote the joining members that have caught up, as far as that gives an odd number of voters. Returns the
-    membership. Raises Refused, Unavailable, OutcomeUnknown."""
+    """Promote the joining members that have caught up, if that leads to an odd number of voters. Return the membership.
+
+    Raises Refused if a change is invalid, and Unavailable or OutcomeUnknown if it keeps failing until the timeout.
+    """
     return await _change_while(operator, lambda leader: next_promotion(leader.in_force, leader.lacking))
 
 
 async def remove_slot(operator: Operator, slot: int) -> Membership:
-    """Remove a slot. A joining member takes over its vote, if one is ready. Returns and raises as `promote_joining`."""
+    """Remove the member in `slot`, promoting a joining member instead if one is ready, and return the membership.
+
+    Raises the same errors as `promote_joining`.
+    """
     await _change_while(operator, lambda leader: _before_removal(leader, slot))
     return await promote_joining(operator)
 
@@ -74,13 +85,17 @@ def _before_removal(leader: MembersResponse, slot: int) -> Change | None:
     membership = leader.in_force
     if slot not in membership.assignments:
         return None
-    # The promotion comes first: the only voter cannot leave otherwise, and three voters would pass through two.
+    # Promote before removing. Otherwise the only voter could not leave, and a group of three voters would briefly have
+    # two.
     after = membership.changed(RemoveSlot(slot), membership.index)
     return next_promotion(after, leader.lacking) or RemoveSlot(slot)
 
 
 async def set_address(operator: Operator, slot: int, address: str) -> Membership:
-    """Set the address at which the others reach the member in a slot. Returns and raises as `promote_joining`."""
+    """Set the address at which the other members reach the member in `slot`, and return the membership.
+
+    Raises the same errors as `promote_joining`.
+    """
 
     def due(leader: MembersResponse) -> Change | None:
         assigned = leader.in_force.assignments.get(slot)
@@ -92,7 +107,8 @@ async def set_address(operator: Operator, slot: int, address: str) -> Membership
 
 
 async def _change_while(operator: Operator, due: Callable[[MembersResponse], Change | None]) -> Membership:
-    """Request the change that is `due` by the leader's view, until none is due and all are committed."""
+    """Keep requesting the change that `due` derives from the leader's view, until it returns None and all is
+    committed."""
     deadline = trio.current_time() + RETRIED_S
     while True:
         leader = await operator.leader()

@@ -104,7 +104,7 @@ class Drive:
         if all(now < one for one in self._deadlines.copy().values()):
             with trio.move_on_at(deadline):
                 return await trio.to_thread.run_sync(run, abandon_on_cancel=True, limiter=self._threads)
-        raise Unavailable("DriveHangs", f"the drive of {self.folder} is not responding")
+        raise Unavailable("DriveHangs", f"the drive of {self.folder} hangs: it did not respond in time")
 
     def _disk_id(self) -> str:
         return own_disk_id(self.folder, self._cluster_id)

@@ -1,7 +1,7 @@
-"""Appends a member's committed entries to one mirror.
+"""Appends a member's committed log entries to one mirror.
 
-Entries are read from the journal, so a backlog takes no memory. A failed write is never retried: the writer is then
-useless, and a new one continues after what the drive really has.
+Entries are read from the journal, so a backlog takes no memory. A failed write is never retried. The writer is unusable
+afterwards, and a new writer continues from what is actually on the drive.
 """
 
 import os
@@ -30,17 +30,22 @@ from metaraft.storage.applier import failing_disk
 NOTES = "notes"
 
 WRITE_BYTES = 8 * MIB
-"""Entries that are written without additional delay, which bounds the memory."""
+"""The size of pending entries at which they are written to the mirror without waiting for more. This bounds the memory
+use."""
 
 OWN_DRIVE_ROUTINE_BYTES = 16 * KIB
-"""As `WRITE_BYTES`, for routine entries on the member's own drive, which the journal keeps awake anyway."""
+"""The size of pending routine entries, such as lease renewals, at which they are written to a mirror on the member's
+own drive. It can be small because the journal keeps that drive awake anyway."""
 
-_SLICE_BYTES = 128 * KIB  # read on the event loop at once
+_SLICE_BYTES = 128 * KIB  # bytes of entries that are read from the journal in one go, on the event loop
 
 
 class Notes(msgspec.Struct, frozen=True):
-    """What must outlast a restart. Times are Unix times: of the last verification, and of the first entry that erased
-    something. `is_ahead`: the mirror has entries that its member has forgotten."""
+    """The state of a mirror that must survive a restart.
+
+    `verified_s` is the Unix time of the last verification. `erased_s` is the Unix time of the first entry that erased
+    something. `is_ahead` means that the mirror has entries that its member has lost.
+    """
 
     verified_s: float = 0.0
     erased_s: float | None = None
@@ -49,7 +54,7 @@ class Notes(msgspec.Struct, frozen=True):
 
 
 class End(NamedTuple):
-    """The size of the segment, and its last entry."""
+    """The end of a mirror's log: its size in bytes, and the index and term of its last entry."""
 
     size: int
     last_index: int
@@ -57,7 +62,10 @@ class End(NamedTuple):
 
 
 class Stored(NamedTuple):
-    """What a mirror has on its drive. `offset` is where the segment begins in `base`, or 0 if it is in `entries`."""
+    """The state of a mirror as it is stored on its drive.
+
+    `offset` is where the mirror's log begins in the file `base`, or 0 if the log is in the file `entries`.
+    """
 
     header: Header
     end: End
@@ -67,7 +75,10 @@ class Stored(NamedTuple):
 
 
 def create_base(folder: MirrorFolder) -> None:
-    """Begin a mirror with an empty file for its base. Blocking. Raises OSError."""
+    """Create a new mirror's folder, with an empty file for the copy of the database. Blocks.
+
+    Raises OSError if the drive fails.
+    """
     folder.path.parent.mkdir(mode=0o700, exist_ok=True)
     sync_directory(folder.disk)
     folder.path.mkdir(mode=0o700)
@@ -75,27 +86,33 @@ def create_base(folder: MirrorFolder) -> None:
 
 
 def begin_entries(folder: MirrorFolder, incarnation: str, index: int, term: int, base_bytes: int) -> Stored:
-    """Begin the entries that follow the entry `index`, after the base and a gap for its footer. Blocking. Raises
-    OSError."""
+    """Write the header of a new mirror's log, which starts after entry `index`. Blocks.
+
+    The log follows the copy of the database and a gap for that copy's footer. Raises OSError if the drive fails.
+    """
     header = Header(folder.cluster_id, folder.slot, incarnation, 1, index + 1, 0, os.urandom(8))
     write_at(folder.path / BASE, offset := base_bytes + FOOTER_BYTES, header.encode(), appends=False)
     return Stored(header, End(HEADER_BYTES, index, term), Notes(), base_bytes, offset)
 
 
 def read_notes(folder: Path) -> Notes | None:
-    """The notes of a mirror; None if they are lost. Blocking. Raises OSError."""
+    """Read a mirror's state file. Return None if it is missing or damaged. Blocks. Raises OSError if the drive
+    fails."""
     with suppress(FileNotFoundError, *UNDECODABLE):
         return msgspec.json.decode((folder / NOTES).read_bytes(), type=Notes)
     return None
 
 
 def write_notes(folder: Path, notes: Notes) -> None:
-    """Blocking, and durable. Raises OSError."""
+    """Write a mirror's state file durably. Blocks. Raises OSError if the drive fails."""
     write_file(folder / NOTES, msgspec.json.encode(notes), 0o600)
 
 
 def read_stored(folder: MirrorFolder) -> Stored:
-    """Read the end of a mirror from its drive. Blocking. Raises Corrupt, Refused (as `read_manifest`), OSError."""
+    """Read a mirror's state and the end of its log from the drive. Blocks.
+
+    Raises Corrupt if the mirror is damaged, Refused if its format is not supported, and OSError if the drive fails.
+    """
     notes = read_notes(folder.path) or Notes(erased_s=0.0)
     if notes.damage:
         raise Corrupt("MirrorDamaged", notes.damage)
@@ -106,7 +123,8 @@ def read_stored(folder: MirrorFolder) -> Stored:
 
 
 class Writer:
-    """Writes one mirror. Methods raise as `Drive.call`."""
+    """Writes committed log entries to one mirror. The methods raise OSError or Unavailable if the drive fails or
+    hangs."""
 
     def __init__(self, drive: Drive, folder: MirrorFolder, stored: Stored, journal: Journal) -> None:
         self.drive = drive
@@ -114,13 +132,14 @@ class Writer:
         self.header, self.end, self.notes, self.base_bytes, self.offset = stored
         self.routine_bytes_max = WRITE_BYTES
         self.current_at = trio.current_time()
-        """The mirror has all changes that were committed by then."""
+        """The time up to which the mirror is known to have all committed changes."""
         self.is_sealed = False
-        self._erased_to = self.end.last_index  # no later entry that was taken erases something
+        self._erased_to = self.end.last_index  # no entry read after this index erases anything
         self._journal = journal
         self._pending: list[Entry] = []
         self._pending_bytes = 0
-        self._effect = Effect.CHANGES  # of the pending entries; the first write voids the SEAL of the last stop
+        # Strongest effect of the pending entries; forces a first write, which cancels the last SEAL.
+        self._effect = Effect.CHANGES
         self._setup = b""
         self._writing = trio.Lock()
 
@@ -133,20 +152,24 @@ class Writer:
         return self.folder.path / (BASE if self.offset else ENTRIES)
 
     def behind_s(self, commit: int) -> float:
-        """The age of the oldest change that the mirror may lack."""
+        """Return the mirror's lag in seconds: the age of the oldest change that it may lack."""
         is_current = self._taken >= commit and self._effect is Effect.ROUTINE
         return 0.0 if is_current else trio.current_time() - self.current_at
 
     def may_erase(self, first: int, last: int) -> bool:
-        """Whether an entry after `first` and up to `last` may have erased something."""
+        """Return whether an entry after index `first`, up to index `last`, may have erased something."""
         return self._erased_to > first or self._taken < last
 
     async def cut_torn_end(self) -> None:
         await self.drive.call(_cut, self._file, self.offset + self.end.size)
 
     async def catch_up(self, commit: int, setup: bytes, *, seal: bool = False) -> None:
-        """Write the entries up to `commit`, unless all are routine, and a changed setup. `seal` writes all, and ends
-        the writing. Raises also Unavailable (EntriesMissing), DiskFailed."""
+        """Write the entries up to `commit`, and the host's settings (`setup`) if they have changed.
+
+        Routine entries alone are deferred. With `seal`, everything is written and the mirror is closed for writing.
+        Raises Unavailable (EntriesMissing) if the log was compacted too far, and DiskFailed if the journal cannot be
+        read.
+        """
         began = trio.current_time()
         async with self._writing:
             if self.is_sealed:
@@ -164,22 +187,25 @@ class Writer:
                 self._setup = setup
             if seal:
                 self.is_sealed = True
-                await self._write(RecordKind.SEAL)  # by a write of its own, which proves that the last one is whole
+                await self._write(RecordKind.SEAL)  # a separate write, which proves that the previous write is complete
 
     async def note(self, **changes: object) -> None:
-        """Change fields of the notes, durably."""
+        """Update fields of the mirror's state file, durably."""
         async with self._writing:
             await self._note(**changes)
 
     async def publish(self) -> None:
-        """Make the mirror visible to readers, once its base is verified."""
+        """Make the mirror visible to readers. Call this once its copy of the database has been verified."""
         async with self._writing:
-            await self._note(verified_s=time.time())  # also syncs the names of the other files
+            await self._note(verified_s=time.time())  # this also syncs the directory entries of the other files
             self.folder = await self.drive.call(lambda: self.folder.rename(is_partial=False))
 
     async def succeed(self, old: "Writer") -> None:
-        """As `publish`, but under the names of an `old` mirror on the same disk, whose writing ends. So a program that
-        has listed the old files still finds a mirror."""
+        """Publish this mirror by moving it into the folder of the `old` mirror on the same disk, and stop writing
+        `old`.
+
+        The file names stay the same, so a tool that has listed the old files still finds a mirror.
+        """
         async with self._writing, old._writing:
             old.is_sealed = True
             await self.drive.call(_move_base, self.folder.path, old.folder.path, extra_s=REMOVAL_S)
@@ -195,7 +221,9 @@ class Writer:
             with failing_disk():
                 entries = self._journal.entries(self._taken + 1, commit + 1, _SLICE_BYTES)
         except IndexError as error:
-            raise Unavailable("EntriesMissing", f"the drive of {self.drive.folder} is too slow for the log") from error
+            raise Unavailable(
+                "EntriesMissing", f"the drive of {self.drive.folder} is too slow to keep the mirror up to date"
+            ) from error
         self._pending += entries
         self._pending_bytes += sum([RECORD_BYTES + len(entry.data) for entry in entries])
         if (effect := max([effect_of(entry.data) for entry in entries])) is Effect.ERASES:

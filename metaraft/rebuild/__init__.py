@@ -1,1 +1,2 @@
-"""Builds a database from copies and logs that may be damaged. `mending` and `recovery` decide which, and for what."""
+"""Builds a database from copies and logs that may be damaged. `repair` and `recovery` choose the sources and use the
+result."""

@@ -1,5 +1,8 @@
-"""Runs a function in a fork, because a damaged database can crash LMDB and a drive can hang. For a process that has no
-additional threads yet. What the function reads and allocates does not stay in the member's memory."""
+"""Runs a function in a forked child process, because a damaged database can crash LMDB and a drive can hang.
+
+Use this only in a process that has not started any threads yet. As a side benefit, whatever the function reads and
+allocates does not stay in the member's memory.
+"""
 
 import faulthandler
 import os
@@ -16,8 +19,11 @@ from metaraft.state.machine import UnknownMeaning
 
 
 def isolated[T](function: Callable[[], T], result: type[T], timeout_s: float | None = None) -> T:
-    """The function's result. Raises its Refused, UnknownMeaning and OSError; Corrupt for any other error and for a
-    crash; Unavailable (NotChecked) after the timeout, or if the fork was killed."""
+    """Call `function` in a forked child process, and return its result, converted to the type `result`.
+
+    Refused, UnknownMeaning and OSError from the function are re-raised. Any other error, or a crash, raises Corrupt.
+    Raises Unavailable (NotChecked) after the timeout, or if the child was killed.
+    """
     kind, *values = msgspec.msgpack.decode(_in_fork(lambda: msgspec.msgpack.encode(_outcome(function)), timeout_s))
     if kind:
         raise {"refused": Refused, "unknown": UnknownMeaning, "system": OSError, "corrupt": Corrupt}[kind](*values)
@@ -34,14 +40,14 @@ def _in_fork(function: Callable[[], bytes], timeout_s: float | None) -> bytes:
         poll = select.poll()
         poll.register(pipe, select.POLLIN)
         if not poll.poll(None if timeout_s is None else 1000 * timeout_s):
-            os.kill(child, signal.SIGKILL)  # not awaited: it ends only when its drive responds
-            raise Unavailable("NotChecked", "a drive does not respond")
+            os.kill(child, signal.SIGKILL)  # does not wait for the child, which can exit only once its drive responds
+            raise Unavailable("NotChecked", "the metadata could not be checked, because a drive does not respond")
         response = pipe.read()
     code = os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
     if -code in FAULTS:
-        raise Corrupt("StoreRot", f"the database kills the process that reads it, by {signal.Signals(-code).name}")
+        raise Corrupt("StoreRot", f"the process that read the database crashed with {signal.Signals(-code).name}")
     if code:
-        raise Unavailable("NotChecked", f"the process that read the metadata ended with code {code}")
+        raise Unavailable("NotChecked", f"the process that read the metadata exited with code {code}")
     return response
 
 
@@ -50,7 +56,8 @@ def _respond(function: Callable[[], bytes], pipe: int) -> NoReturn:
     try:
         faulthandler.disable()
         for descriptor in {*map(int, os.listdir("/proc/self/fd"))} - {0, 1, 2, pipe}:
-            os.closerange(descriptor, descriptor + 1)  # a fork that hangs must hold no lock
+            # Closes inherited files, so that a child that hangs holds no lock.
+            os.closerange(descriptor, descriptor + 1)
         with open(pipe, "wb") as opened:
             opened.write(function())
         code = 0
@@ -69,5 +76,5 @@ def _outcome(function: Callable[[], object]) -> tuple[object, ...]:
         return "system", error.errno, error.strerror or str(error), error.filename and str(error.filename)
     except Unavailable:
         raise
-    except Exception as error:  # noqa: BLE001 - damaged pages cause all kinds of errors
+    except Exception as error:  # noqa: BLE001 - damaged pages can cause any kind of error
         return "corrupt", "StoreRot", f"the database cannot be read: {error!r}"

@@ -1,7 +1,7 @@
-"""Finds the valid entries in journals and mirrors that may have holes, and joins them to one log. Changes nothing.
+"""Finds the valid entries in journals and mirrors that may have gaps, and joins them into one log. Changes no files.
 
-An index and a term name one entry, and with it all entries before it (Raft, 5.3). So a log is joined from its end
-backwards, and each entry may come from any file that has it. Functions that read block.
+An index and a term identify one entry, and with it all entries before it (Raft, 5.3). So a log is joined from its end
+backwards, and each entry may come from any file that has it. The functions that read files block.
 """
 
 from collections.abc import Iterator, Sequence
@@ -23,15 +23,18 @@ _MARKED_ENTRIES = 1024
 
 
 class LogPosition(NamedTuple):
-    """A log entry. The log that ends at the highest position has all committed entries of the others (Raft, 5.4.1).
-    The highest revision would not do: a deposed leader may have many entries that were never committed."""
+    """The term and the index of a log entry, which compare in that order.
+
+    The log that ends at the highest position has all committed entries of the other logs (Raft, 5.4.1). Comparing
+    revisions instead would be wrong, because a deposed leader may have many entries that were never committed.
+    """
 
     term: int = 0
     entry: int = 0
 
 
 class SegmentFile(NamedTuple):
-    """A segment that begins at `offset` of a file."""
+    """The location of a journal segment: a file, and the `offset` in it at which the segment begins."""
 
     path: Path
     offset: int = 0
@@ -39,8 +42,11 @@ class SegmentFile(NamedTuple):
 
 @dataclass(slots=True)
 class EntrySpan:
-    """The valid entries `first` to `last` of one term in one segment. `positions` has the place of every 1,024th entry.
-    `source` names the log for the operator. `previous` is the term of the entry before them, if the log shows it."""
+    """A range of valid log entries, `first` to `last`, that have the same term and are in the same segment.
+
+    `positions` has the file offset of every 1,024th entry. `source` describes the log for the operator. `previous` is
+    the term of the entry before `first`, if the log shows it.
+    """
 
     source: str
     file: SegmentFile
@@ -59,18 +65,21 @@ class EntrySpan:
         return self.term == position.term and self.first <= position.entry <= self.last
 
     def entries(self, first: int, last: int) -> Iterator[Entry]:
-        """Raises Corrupt (JournalRot) if the file has changed; OSError."""
+        """Yield the entries from index `first` to `last`.
+
+        Raises Corrupt (JournalRot) if the file has changed since it was scanned, and OSError if it cannot be opened.
+        """
         with _reading(self.file) as (read, size):
             for record in self.header.codec.walk(read, self.positions[(first - self.first) // _MARKED_ENTRIES], size):
                 if record.kind == RecordKind.ENTRY and record.index >= first:
                     yield Entry(record.index, record.term, record.data)
                     if record.index == last:
                         return
-        raise Corrupt("JournalRot", f"entry {last} is gone from {self.file.path}")
+        raise Corrupt("JournalRot", f"log entry {last} has disappeared from {self.file.path}")
 
 
 class Piece(NamedTuple):
-    """The entries `first` to `last` of a span."""
+    """A part of an `EntrySpan`: its entries from index `first` to `last`."""
 
     span: EntrySpan
     first: int
@@ -79,8 +88,12 @@ class Piece(NamedTuple):
 
 @dataclass(slots=True)
 class Log:
-    """What is valid in one journal or mirror. `term` is the highest that it names. It once had the entry `last_index`.
-    `has_end`: nothing shows that it had more. Without a `cluster_id`, the first valid header gives it."""
+    """The valid entries that were found in one journal or mirror, which may be damaged.
+
+    `term` is the highest term in any record. `last_index` is the last entry that the log is known to have had.
+    `has_end` means that nothing suggests that it had more. If `cluster_id` is empty, it is set from the first valid
+    header.
+    """
 
     source: str
     cluster_id: str
@@ -91,13 +104,14 @@ class Log:
     has_end: bool = False
 
     def read_journal(self, folder: Path) -> None:
-        """Raises OSError."""
+        """Scan all segments in a journal's folder, and add their valid entries. Raises OSError if a file cannot be
+        opened."""
         with suppress(FileNotFoundError):
             for sequence in sequences(Disk(), folder):
                 self.read(SegmentFile(segment_path(folder, sequence)))
 
     def read(self, file: SegmentFile) -> None:
-        """Add the next segment. Raises OSError."""
+        """Scan the next segment, and add its valid entries. Raises OSError if the file cannot be opened."""
         self.has_end = False
         with suppress(FileNotFoundError), _reading(file) as (read, size):
             header = decode_header(read(HEADER_BYTES, 0))
@@ -130,7 +144,7 @@ class Log:
         self.has_end = has_end and end > HEADER_BYTES and read(RECORD_BYTES, end) == bytes(RECORD_BYTES)
 
     def _truncate(self, file: SegmentFile, index: int) -> int | None:
-        """Forget the entries from `index` on, and return the term of the one before them."""
+        """Drop the entries from `index` on, and return the term of the entry before them, if it is known."""
         self.spans = [one for one in self.spans if one.first < index]
         self.last_index = index - 1
         for one in self.spans:
@@ -138,7 +152,10 @@ class Log:
         return next((one.term for one in self.spans[-1:] if (one.file, one.last) == (file, index - 1)), None)
 
     def entries(self, since: LogPosition) -> Iterator[Entry]:
-        """All valid entries after a position, with any holes between them. Raises as `EntrySpan.entries`."""
+        """Yield all valid entries after the position `since`. There may be gaps between them.
+
+        Raises Corrupt if a file has changed since it was scanned, and OSError if it cannot be opened.
+        """
         for one in self.spans:
             if one.end > since:
                 yield from one.entries(
@@ -146,20 +163,27 @@ class Log:
                 )
 
     def landmarks(self, committed: LogPosition | None = None) -> list[Landmark]:
-        """Where each term begins and ends, up to a committed entry; by default up to the last entry. Entries before a
-        hole or a snapshot are left out, because they may never have been committed. Raises as `EntrySpan.entries`."""
+        """Return landmarks for the start and the end of each term, up to the entry `committed` or else the last entry.
+
+        Entries before a gap or a snapshot are left out, because they may never have been committed. Raises the same
+        errors as `EntrySpan.entries`.
+        """
         at = committed or max((one.end for one in self.spans), default=LogPosition())
         found, starts = list[Landmark](), dict[int, Piece]()
         for one in reversed(self.spans):
             if one.has(at):
                 found.append(Landmark(at.entry, at.term))
-                starts[at.term] = Piece(one, one.first, min(one.first + 1, at.entry))  # a term starts without data
+                # Two entries, because the first entry of a term has no data.
+                starts[at.term] = Piece(one, one.first, min(one.first + 1, at.entry))
                 at = LogPosition(-1 if one.previous is None else one.previous, one.first - 1)
         return found + [landmark_of(entry) for one, *ends in starts.values() for entry in one.entries(*ends)]
 
     def contradicts(self, other: "Log") -> bool:
-        """Whether it has other content for the last entries of another log. A member that was set back, and has gone on
-        from there, uses indexes and terms a second time. Raises as `EntrySpan.entries`."""
+        """Return whether this log has different data than `other` for the last shared entry of any term.
+
+        That happens if a member was reset to an older state and continued from there, reusing indexes and terms. Raises
+        the same errors as `EntrySpan.entries`.
+        """
         last_of_terms = {one.term: one for one in other.spans}.values()
         pairs = ((own, its) for its in last_of_terms for own in self.spans if own.term == its.term)
         return any(
@@ -170,19 +194,21 @@ class Log:
 
 
 class Trace(NamedTuple):
-    """What shows the history of a member, a mirror or a backup: some entries that it has committed, and its log."""
+    """The evidence of the history of a member, a mirror or a backup: some of its committed entries, and its log."""
 
     committed: Sequence[Landmark]
     log: Log
 
     def differs(self, other: "Trace") -> bool:
-        """Whether one of both is from a fork of the other. Raises as `EntrySpan.entries`."""
+        """Return whether the two histories conflict, so that one is from a fork. Raises the errors of
+        `EntrySpan.entries`."""
         if contradict(self.committed, other.committed) or self.log.contradicts(other.log):
             return True
         return self._has_other_data(other) or other._has_other_data(self)
 
     def _has_other_data(self, other: "Trace") -> bool:
-        """Whether this log has the index and the term of another's landmark, with other data."""
+        """Return whether this log has an entry with the index and term of one of `other`'s landmarks, but with
+        different data."""
         for one in sorted((one for one in other.committed if one.digest), reverse=True):
             for span in (each for each in self.log.spans if each.has(LogPosition(one.term, one.entry))):
                 return contradict([one, *map(landmark_of, span.entries(one.entry, one.entry))])
@@ -190,7 +216,10 @@ class Trace(NamedTuple):
 
 
 def join(spans: Sequence[EntrySpan], start: LogPosition, end: LogPosition) -> list[Piece] | None:
-    """The entries that lead from one position to another; None if some are missing. Pure."""
+    """Return the pieces of `spans` that form a continuous log from `start` to `end`, or None if entries are missing.
+
+    Does no I/O.
+    """
     pieces, at = [], end
     while at.entry > start.entry:
         having = (one for one in spans if one.has(at))
@@ -202,7 +231,8 @@ def join(spans: Sequence[EntrySpan], start: LogPosition, end: LogPosition) -> li
             return None
         pieces.append(Piece(span, first, at.entry))
         at = LogPosition(term, first - 1)
-    return pieces[::-1] if start in (at, (0, at.entry)) else None  # databases of the first release have no term
+    # Term 0 matches any term, because databases of the first release did not store it.
+    return pieces[::-1] if start in (at, (0, at.entry)) else None
 
 
 def _term_before(span: EntrySpan, spans: Sequence[EntrySpan], start: LogPosition) -> int | None:
@@ -226,7 +256,8 @@ def _valid_records(header: Header, read: Read, size: int) -> Iterator[Record]:
 
 @contextmanager
 def _reading(file: SegmentFile) -> Iterator[tuple[Read, int]]:
-    """A function that reads the segment, and its size. A block that the drive cannot read has invalid bytes."""
+    """Open a segment, and yield a function that reads from it, and its size. Unreadable blocks are returned as 0xFF
+    bytes."""
     disk = Disk()
 
     def read(length: int, at: int) -> bytes:

@@ -1,7 +1,8 @@
-"""Makes a database of the newest state that a copy and some logs reach together. Blocking, and changes no source.
+"""Builds a database with the newest state that can be reached from a database copy and some logs.
 
-The rows of the copy are written into a new file, so that no damaged page survives. They then get the entries that
-follow. Apply is a pure function, so the rows are those that the cluster had. The caller verifies their set hash.
+The rows of the copy are written into a new file, so that no damaged page survives. Then the entries that follow are
+applied. Applying is a pure function, so the result has the rows that the cluster had. The caller verifies their set
+hash. The functions block, and change none of the sources.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -16,11 +17,12 @@ from metaraft.rows.lmdb import checked_rows, errors, open_environment
 from metaraft.snapshot.snapshot_file import open_snapshot
 from metaraft.storage.database import Store
 
-_ROWS_AT_ONCE, _ENTRIES_AT_ONCE = 20_000, 256  # in one transaction (an entry has about 1 MiB at most)
+_ROWS_AT_ONCE, _ENTRIES_AT_ONCE = 20_000, 256  # per transaction; an entry has at most about 1 MiB
 
 
 class Route(NamedTuple):
-    """The entries that lead from `start` to `end`. Of two routes, the better one has the higher `rank`."""
+    """A continuous sequence of log entries from the position `start` to `end`. A route with a higher `rank` is
+    better."""
 
     start: LogPosition
     pieces: Sequence[Piece]
@@ -31,13 +33,19 @@ class Route(NamedTuple):
         return self.end, self.start
 
     def entries(self) -> Iterator[Entry]:
-        """Raises as `EntrySpan.entries`."""
+        """Yield the entries of the route in order.
+
+        Raises Corrupt if a file has changed since it was scanned, and OSError if it cannot be opened.
+        """
         for span, first, last in self.pieces:
             yield from span.entries(first, last)
 
 
 def furthest(spans: Sequence[EntrySpan], start: LogPosition) -> Route:
-    """The route to the highest position that can be reached. Damage before `start` does not matter. Pure."""
+    """Return the route from `start` to the highest log position that the spans reach without a gap. Does no I/O.
+
+    Damage before `start` does not matter.
+    """
     for end in sorted({one.end for one in spans if one.end > start}, reverse=True):
         if (pieces := join(spans, start, end)) is not None:
             return Route(start, pieces, end)
@@ -45,7 +53,10 @@ def furthest(spans: Sequence[EntrySpan], start: LogPosition) -> Route:
 
 
 def copy_rows(file: Path, folder: Path, map_bytes: int | None) -> None:
-    """Create a database in a new folder. Raises Corrupt, OSError; a damaged file may also crash the process."""
+    """Copy the rows of a database file into a new database in the new directory `folder`.
+
+    Raises Corrupt if the file is damaged, and OSError if a drive fails. A damaged file may also crash the process.
+    """
     folder.mkdir(mode=0o700)
     with open_snapshot(file) as source, closing(open_environment(folder, map_bytes, create=True)) as target:
         for rows in batched((row[:2] for row in checked_rows(source)), _ROWS_AT_ONCE, strict=False):

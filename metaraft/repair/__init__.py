@@ -1,1 +1,1 @@
-"""A member rebuilds its damaged or copied files from what is whole (`docs/internals/corruption.md`)."""
+"""Rebuilds a member's damaged or copied files from the parts that are intact (`docs/internals/corruption.md`)."""

@@ -1,6 +1,7 @@
-"""Looks for damage in the files of a member that does not run, and in its mirrors. Blocking.
+"""Checks the files of a stopped member, and its mirrors, for damage. All functions block.
 
-It reads the journal's newest segment and the ends of mirrors. It reads all rows only if they are few, or if asked to.
+The checks read the journal's newest segment and the ends of the mirrors. They read all rows only if the database is
+small, or if the caller requests that.
 """
 
 import errno
@@ -32,12 +33,16 @@ from metaraft.storage.inspect import FORMAT_KEY, applied_landmarks, check_cluste
 from metaraft.storage.stamp import SMALL_BYTES, Stamp, database_of, digest_of, read_stamp
 
 NO_DAMAGE = (errno.EACCES, errno.EPERM, errno.ENODEV, errno.EMFILE, errno.ENFILE, errno.EAGAIN)
-"""Errors that say nothing about the content of a file."""
+"""The errno values that do not indicate damage to a file's content, such as a denied permission."""
 
 
 class DatabaseFacts(msgspec.Struct, frozen=True):
-    """`applied` is None if it cannot be read. `is_corrupt`: the `damage` is certain. `has_changed`: the file is not as
-    a clean stop has left it. `is_copy`: it was copied while its member ran."""
+    """The result of examining a member's database.
+
+    `applied` is None if the database cannot be read. `is_corrupt` means that the `damage` is certain. `has_changed`
+    means that the file was modified after a clean stop. `is_copy` means that it was copied while its member was
+    running.
+    """
 
     applied: LogPosition | None
     damage: str = ""
@@ -48,7 +53,7 @@ class DatabaseFacts(msgspec.Struct, frozen=True):
 
 
 class JournalFacts(msgspec.Struct, frozen=True):
-    """The first entry and the last, or the `damage`."""
+    """The result of examining a member's journal: its first index and last entry, or a description of its `damage`."""
 
     first_index: int = 0
     end: LogPosition | None = None
@@ -57,8 +62,12 @@ class JournalFacts(msgspec.Struct, frozen=True):
 
 
 def examine_database(folder: Path, cluster_id: str, *, bytes_max: float | None = None) -> DatabaseFacts:
-    """Verifies all rows if they take `bytes_max` at most, by default `SMALL_BYTES`. Raises Refused (WrongStore),
-    Unavailable, OSError."""
+    """Examine a member's database for damage and for signs that it was copied or modified.
+
+    All rows are verified if their size is at most `bytes_max`, by default `SMALL_BYTES`. Raises Refused (WrongStore)
+    for another cluster's database, Unavailable if the check cannot run, and OSError for an error that does not indicate
+    damage.
+    """
     bytes_max = SMALL_BYTES if bytes_max is None else bytes_max
     file, stamp = database_of(folder), read_stamp(folder)
     found = DatabaseFacts(None, is_copy=stamp.stop is None and stamp.has_moved(folder))
@@ -75,8 +84,12 @@ def examine_database(folder: Path, cluster_id: str, *, bytes_max: float | None =
 
 
 def landmarks_in(file: Path, cluster_id: str) -> tuple[Landmark, ...]:
-    """The landmarks of a database; the last is the last entry applied. Raises Refused (WrongStore), Corrupt if the file
-    is damaged, Unavailable if no process can be started, and OSError."""
+    """Read a database's landmarks (fingerprints of log entries) in a child process. The last is for the last applied
+    entry.
+
+    Raises Refused (WrongStore) for another cluster's database, Corrupt if the file is damaged, Unavailable if no
+    process can be started, and OSError if the drive fails.
+    """
     return isolated(partial(_landmarks, file, cluster_id), tuple[Landmark, ...])
 
 
@@ -85,18 +98,20 @@ def _landmarks(file: Path, cluster_id: str) -> tuple[Landmark, ...]:
         raise Corrupt("StoreRot", f"the database {file} is empty")
     with open_snapshot(file) as txn:
         if (rows := LmdbReader(txn)).get(FORMAT_KEY) is None:
-            raise Corrupt("StoreRot", f"the database {file} lacks the row of its format")
+            raise Corrupt("StoreRot", f"the database {file} is missing the row that records its format")
         return applied_landmarks(rows, check_cluster(rows, file.parent, cluster_id))
 
 
 def _verified(found: DatabaseFacts, folder: Path, stamp: Stamp, bytes_max: float) -> DatabaseFacts:
     file, stop = database_of(folder), stamp.stop
     with open_snapshot(file) as txn:
-        if min(tree_bytes(txn), file.stat().st_size // 2) <= bytes_max:  # the counts of pages may be damaged
+        # Also considers the file size, because the stored page counts may be damaged.
+        if min(tree_bytes(txn), file.stat().st_size // 2) <= bytes_max:
             walk_rows(txn)
     if stop is None or found.applied is None:
         return found
-    if found.applied.entry > stop.applied:  # it was started after its stamp was copied, or by an earlier release
+    # The member ran after its stamp file was copied, or was run by an earlier release.
+    if found.applied.entry > stop.applied:
         return replace(found, is_copy=stamp.has_moved(folder))
     if stop.digest:
         return replace(found, has_changed=digest_of(file, stop.used_bytes) != stop.digest)
@@ -104,7 +119,11 @@ def _verified(found: DatabaseFacts, folder: Path, stamp: Stamp, bytes_max: float
 
 
 def examine_journal(folder: Path, cluster_id: str, slot: int) -> JournalFacts:
-    """Raises Refused (ForeignJournal, JournalFormat), OSError."""
+    """Examine a member's journal without changing it, and return its extent or its damage.
+
+    Raises Refused if it belongs to another member (ForeignJournal) or has an unknown format (JournalFormat), and
+    OSError for an error that does not indicate damage.
+    """
     disk, directory = ReadingDisk(), folder / "journal"
     try:
         owner = Owner(cluster_id, slot, read_incarnation(disk, directory))
@@ -112,7 +131,7 @@ def examine_journal(folder: Path, cluster_id: str, slot: int) -> JournalFacts:
     except Refused as error:
         if error.code != "NoJournal":
             raise
-        return JournalFacts(damage=f"{directory} has no segment")
+        return JournalFacts(damage=f"{directory} has no journal files")
     except (Corrupt, OSError) as error:
         if isinstance(error, OSError) and error.errno in NO_DAMAGE:
             raise
@@ -121,18 +140,21 @@ def examine_journal(folder: Path, cluster_id: str, slot: int) -> JournalFacts:
 
 
 def mismatch(database: DatabaseFacts, journal: JournalFacts, stamp: Stamp) -> str:
-    """Why a member cannot start with these files; empty if it can."""
+    """Return why a member cannot start with this database and journal, or the empty string if it can."""
     if database.damage or database.applied is None or journal.end is None:
         return database.damage or journal.damage
     if journal.end.entry < (had := max(database.applied.entry, stamp.stop.last_index if stamp.stop else 0)):
-        return f"the journal ends at entry {journal.end.entry}, but it had entry {had}"
+        return f"the journal ends at entry {journal.end.entry}, but it previously reached entry {had}"
     if database.applied.entry < journal.first_index - 1:
-        return f"the database ends at entry {database.applied.entry}, but the journal begins at {journal.first_index}"
+        return (
+            f"the database ends at entry {database.applied.entry}, but the journal begins at entry "
+            f"{journal.first_index}"
+        )
     return ""
 
 
 def mirrors_on(config: Config, disk: ChunkdConfig) -> list[Mirror]:
-    """The mirrors of a cluster, but for those with a history that the cluster has left."""
+    """Return this cluster's mirrors on a disk, except those whose history the cluster has abandoned."""
     with suppress(OSError):
         own = [one for one in find_mirrors(config.place(disk.directory)) if one.cluster_id == config.cluster_id]
         return [one for one in own if not _is_left(config, disk, one)]
@@ -140,7 +162,8 @@ def mirrors_on(config: Config, disk: ChunkdConfig) -> list[Mirror]:
 
 
 def _is_left(config: Config, disk: ChunkdConfig, mirror: Mirror) -> bool:
-    """Whether its member was set back, and has run since without the mirror's last entries."""
+    """Return whether the mirror's member was reset to an older state, and has since run without the mirror's last
+    entries."""
     folders = [config.place(node.directory) for node in config.member if node.slot == mirror.slot]
     is_known = (
         NewerState(one, sys.maxsize).is_ahead(disk.name, mirror.folder, _end(mirror)[1].entry) for one in folders
@@ -160,12 +183,14 @@ def _mirrors_of_host(config: Config) -> list[Mirror]:
 
 
 def mirror_ends(config: Config) -> dict[str, LogPosition]:
-    """The last entry that a mirror has, by the incarnation of its member."""
+    """Return the position of the last entry in this host's mirrors, keyed by the incarnation of the member that wrote
+    them."""
     return dict(sorted(map(_end, _mirrors_of_host(config))))
 
 
 def verify_small_mirrors(config: Config) -> None:
-    """Note the damage of small mirrors, so that the member replaces them before it needs them."""
+    """Verify this host's small mirrors, and mark the damaged ones so that the member replaces them before it needs
+    them."""
     for mirror in _mirrors_of_host(config):
         with suppress(OSError):
             try:

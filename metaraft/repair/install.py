@@ -1,10 +1,10 @@
-"""Replaces the files of a member by rebuilt ones. Blocking; all functions raise OSError.
+"""Replaces a member's files with rebuilt ones. All functions block, and raise OSError if the drive fails.
 
     mending/    the new database, stamp and perhaps journal, while they are written
     mended/     the same, complete and synced
 
-The rename of that folder is the point of no return. Before it nothing has changed. After it, each start does the
-remaining steps before it opens anything.
+The rename of that folder is the point of no return. Before the rename, nothing has changed. After it, each start does
+the remaining steps before it opens anything.
 """
 
 import shutil
@@ -25,8 +25,11 @@ DRAFT, READY = "mending", "mended"
 
 
 def write_journal(draft: Path, config: Config, slot: int, incarnation: str, end: LogPosition, term: int) -> None:
-    """Create a journal that begins at `end`. An empty entry of a new `term` follows, as after an election, so that no
-    older log can replace what the database has applied."""
+    """Create a journal that begins at the position `end`.
+
+    An empty entry of the new `term` follows, as after an election, so that no older log can replace what the database
+    has applied.
+    """
     folder = draft / "journal"
     Journal.create(folder, cluster_id=config.cluster_id, slot=slot, incarnation=incarnation)
     with closing(Journal.open(folder, cluster_id=config.cluster_id, slot=slot, limits=config.limits)) as journal:
@@ -38,7 +41,7 @@ def write_journal(draft: Path, config: Config, slot: int, incarnation: str, end:
 
 
 def commit(folder: Path) -> None:
-    """Make the complete draft in a member's folder the files of that member."""
+    """Replace a member's files with the complete rebuilt files in the draft directory of its folder."""
     with stamp.database_of(folder / DRAFT).open("rb") as file:
         Disk().fsync(file.fileno())
     sync_directory(folder / DRAFT / "store")
@@ -48,7 +51,7 @@ def commit(folder: Path) -> None:
 
 
 def finish(folder: Path) -> None:
-    """Complete an interrupted `commit`, or remove a draft. The caller holds the journal's lock."""
+    """Complete an interrupted `commit`, or delete an unfinished draft. The caller must hold the journal's lock."""
     shutil.rmtree(folder / DRAFT, ignore_errors=True)
     if not (ready := folder / READY).exists():
         return
@@ -56,7 +59,7 @@ def finish(folder: Path) -> None:
     for one in (store, journal):
         one.mkdir(mode=0o700, exist_ok=True)
     sync_directory(folder)
-    # A direct reader may still have the lock file of the old database open.
+    # The lock file is deleted too, because a direct reader of the old database may still have it open.
     for file in (store / LOCK_FILE, store / quarantine.FILE, folder / MARKER_FILE, folder / crash_marker.FILE):
         file.unlink(missing_ok=True)
     _move(stamp.database_of(ready), store)

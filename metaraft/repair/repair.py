@@ -1,9 +1,9 @@
-"""Rebuilds the files of a lone member, or of all members of a host at once. Blocking.
+"""Rebuilds the files of a cluster's only member, or of all members of a host together. All functions block.
 
-* No member runs meanwhile, and all get the same rows and a new term. So no forgotten vote or entry can matter.
-* A state that is known to lack changes is accepted only if it continues a member's own database, or if the folders
-  are a copy. Otherwise nothing is changed: `trilith recover` may save more.
-* A member or a mirror of another history than most is neither used nor changed (`metaraft.raft.history`).
+* No member runs meanwhile, and all members get the same rows and a new term. So no lost vote or entry can matter.
+* A state that is known to lack changes is accepted only if it continues a member's own database, or if the folders are
+  a copy. Otherwise nothing is changed, because `trilith recover` may be able to save more.
+* A member or a mirror whose history conflicts with most others is neither used nor changed (`metaraft.raft.history`).
 """
 
 import shutil
@@ -32,7 +32,7 @@ _log = get_logger("metaraft")
 
 
 class Examined(NamedTuple):
-    """A member whose journal this process has locked, and the state of its files."""
+    """A member whose journal this process has locked, with the results of examining its database and journal."""
 
     node: MemberConfig
     folder: Path
@@ -41,8 +41,12 @@ class Examined(NamedTuple):
 
 
 def mend(config: Config, members: Sequence[Examined], cause: str, *, only_extends: bool = False) -> None:
-    """Give the members the newest state. With `only_extends` nothing changes unless later entries continue the journal
-    of the first. Raises Corrupt (NotMended), Unavailable, UnknownMeaning, OSError."""
+    """Rebuild the members' files with the newest state that the surviving files can produce.
+
+    With `only_extends`, nothing changes unless there are later entries that continue the first member's journal. Raises
+    Corrupt (NotMended) if no acceptable state exists, Unavailable if a check cannot run, UnknownMeaning if a later
+    release wrote the log, and OSError if a drive fails.
+    """
     remains, members = _gather(config, members)
     first = members[0]
     is_copy = any(one.database.is_copy for one in members)
@@ -56,7 +60,7 @@ def mend(config: Config, members: Sequence[Examined], cause: str, *, only_extend
         route, assigned = best.route, built.membership.assignments
         present = built.membership.voters & {one.node.slot for one in members}
         if len(present) < built.membership.majority or assigned.keys() - local_slots(config, built.membership):
-            raise Corrupt("NotMended", f"{cause}; the metadata names further members, which may have gone on")
+            raise Corrupt("NotMended", f"{cause}; the metadata lists other members, which may have newer changes")
         mended = Mended(_now_ms(), cause, best.sources, _missing_changes(route, built, remains, members), is_copy)
         incarnations = {slot: one.incarnation for slot, one in assigned.items()}
         current = [
@@ -74,7 +78,8 @@ def mend(config: Config, members: Sequence[Examined], cause: str, *, only_extend
 
 
 def rewrite_database(config: Config, member: Examined, cause: str) -> None:
-    """Write the valid rows of a member's database into a new file. Its journal stays. Raises as `mend`."""
+    """Copy the valid rows of a member's database into a new file, and keep its journal. Raises the same errors as
+    `mend`."""
     start = member.database.applied or LogPosition()
     own = Candidate(Database("the rows of its database", start, database_of(member.folder)), Route(start, (), start))
     with _drafts([member], cause):
@@ -83,7 +88,8 @@ def rewrite_database(config: Config, member: Examined, cause: str) -> None:
 
 
 def _gather(config: Config, members: Sequence[Examined]) -> tuple[Remains, list[Examined]]:
-    """Also returns the members that are not from a fork."""
+    """Collect the members' databases, journals and mirrors. Return those files, and the members that are not from a
+    fork."""
     remains, is_lone = Remains(config, [Database("", LogPosition())]), len(members) == 1
     names = {one.node.slot: "its {}" if is_lone else f"the {{}} of {one.node.name}" for one in members}
     traces = {one.node.slot: _trace(config, one, names[one.node.slot], is_lone=is_lone) for one in members}
@@ -95,7 +101,8 @@ def _gather(config: Config, members: Sequence[Examined]) -> tuple[Remains, list[
         name, remains.journals[node.slot] = names[node.slot], traces[node.slot].log
         if database.applied is not None:
             remains.committed.append(database.applied)
-            # Among several members, a quarantined database may have valid rows that differ from the others'.
+            # If there are several members, a quarantined database is not used, because its rows may be valid but differ
+            # from the other members' rows.
             if not database.is_corrupt and (is_lone or not is_quarantined(folder / "store")):
                 remains.databases.append(Database(name.format("database"), database.applied, database_of(folder)))
     remains.add_mirrors([traces[one.node.slot] for one in members])
@@ -103,14 +110,15 @@ def _gather(config: Config, members: Sequence[Examined]) -> tuple[Remains, list[
 
 
 def _trace(config: Config, member: Examined, name: str, *, is_lone: bool) -> Trace:
-    """A lone member commits all that its journal has."""
+    """Collect the evidence of a member's history. For a cluster's only member, all entries in its journal count as
+    committed."""
     (log := Log(name.format("journal"), config.cluster_id)).read_journal(member.folder / "journal")
     committed = None if is_lone and not member.journal.damage else member.database.applied or LogPosition()
     return Trace([*member.database.landmarks, *log.landmarks(committed)], log)
 
 
 def _lacking(end: LogPosition, remains: Remains, members: Sequence[Examined]) -> int:
-    """How many later entries the files are known to have had."""
+    """Return how many entries after `end` are known to have existed."""
     known = [one.entry for one in (*remains.committed, *(one.end for one in remains.spans)) if one > end]
     if len(members) == 1:
         stop = read_stamp(members[0].folder).stop
@@ -119,7 +127,8 @@ def _lacking(end: LogPosition, remains: Remains, members: Sequence[Examined]) ->
 
 
 def _is_proven(end: LogPosition, remains: Remains, members: Sequence[Examined]) -> bool:
-    """Whether the files show that nothing was acknowledged after `end`; in a copy, before the copy began."""
+    """Return whether the files prove that nothing was acknowledged after `end`; for a copy, up to the start of the
+    copying."""
     if len(members) > 1 or members[0].database.is_copy:
         return 2 * sum(log.has_end for log in remains.journals.values()) > len(members)
     log, stop = remains.journals[members[0].node.slot], read_stamp(members[0].folder).stop
@@ -129,23 +138,26 @@ def _is_proven(end: LogPosition, remains: Remains, members: Sequence[Examined]) 
 def _is_acceptable(candidate: Candidate, remains: Remains, members: Sequence[Examined], *, is_copy: bool) -> bool:
     database, route = candidate
     is_newest = not _lacking(route.end, remains, members)
-    if database.file is None:  # the log of a restored cluster has entry 1 too, but not the first rows
+    # Replay from an empty database; risky, as a restored cluster's log lacks its initial rows.
+    if database.file is None:
         return (is_newest and _is_proven(route.end, remains, members)) or (is_copy and route.end.entry > ORIGIN_INDEX)
     return is_newest or is_copy or not database.is_mirror
 
 
 def _missing_changes(route: Route, built: Built, remains: Remains, members: Sequence[Examined]) -> str:
-    """A sentence on the changes that the new state lacks or may lack; empty if it is proven to be complete."""
+    """Return a sentence about the changes that the rebuilt state lacks or may lack. It is empty if none can be
+    missing."""
     last = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(built.state_time_ms / 1000))
     if lacking := _lacking(route.end, remains, members):
-        return f"it has the changes up to {last}, and lacks at least {lacking:,} of the log entries after them"
+        return f"it has the changes up to {last}, but at least {lacking:,} of the later log entries are lost"
     if not _is_proven(route.end, remains, members):
-        return f"it has the changes up to {last}, and cannot prove that there were no later ones"
+        return f"it has the changes up to {last}, but later changes may have been lost"
     return ""
 
 
 def _is_whole(journal: JournalFacts, remains: Remains, slot: int, end: LogPosition) -> bool:
-    """Whether a journal ends at `end`, and each of its entries is valid. Keeping it lets the mirror continue."""
+    """Return whether a journal ends at `end` and all its entries are valid. Keeping such a journal lets the mirror
+    continue."""
     first = LogPosition(0, journal.first_index)
     return journal.end == end and join(remains.journals[slot].spans, first, end) is not None
 
@@ -154,7 +166,7 @@ def _build_best(remains: Remains, found: Sequence[Candidate], folder: Path, caus
     for one in found:
         if (built := remains.build(one, folder / DRAFT / "store")) is not None:
             return one, built
-    raise Corrupt("NotMended", "; ".join([cause, "no copy of the metadata is whole and current", *remains.faults]))
+    raise Corrupt("NotMended", "; ".join([cause, "no copy of the metadata is intact and up to date", *remains.faults]))
 
 
 @contextmanager

@@ -1,9 +1,11 @@
-"""What a member's process does about damage: before it opens its files, when it finds some, and when it stops.
+"""How a member's process handles damage: before it opens its files, when it finds damage, and when it stops.
 
-* A lone member repairs any damage.
-* Several members are repaired only together: if all are on this host, none runs, and their folders are a copy or are
-  from different times. Each running member shares a lock of the host, and a member that repairs holds it alone.
-* Otherwise a member among several only rewrites a database whose rows are valid. For other damage it is replaced.
+* A cluster's only member repairs any damage.
+* Several members are repaired only together. That requires that all are on this host, that none is running, and that
+  their folders are a copy or are from different times. Each running member holds a shared host-wide lock, and a member
+  that repairs holds that lock exclusively.
+* Otherwise, one of several members only rewrites a database whose rows are valid. After other damage, it must be
+  replaced.
 * A folder with neither journal nor database is left alone, because its drive may not be mounted. So are the files of
   another cluster or of a later release.
 
@@ -48,40 +50,45 @@ from metaraft.storage.quarantine import is_quarantined, quarantine, quarantine_r
 from metaraft.storage.stamp import Stop, database_of, digest_of, inode_of, read_stamp, write_stamp
 
 LOOK_S = 5.0
-"""How long an ordinary start waits for other drives than the member's own."""
+"""The timeout for checking drives other than the member's own, such as those with mirrors, during a normal start."""
 
 RESTARTS_MAX, RESTARTS_S = 5, 3600.0
-"""A member that finds damage more often within this time has a drive or a defect that repair cannot cure."""
+"""The limit on repair restarts: at most `RESTARTS_MAX` within `RESTARTS_S`. A member that finds damage more often has a
+bad drive or a bug that a repair cannot fix."""
 
 _HOST_LOCK = "members.lock"
-_COPIED = "its folder was copied while it ran"
-_CHANGED = "the file of its database has changed since its last stop"
+_COPIED = "its folder was copied while it was running"
+_CHANGED = "its database file was modified after it last stopped"
 
 _log = get_logger("metaraft")
 
 
 def is_lone(config: Config) -> bool:
-    """Whether the cluster has one member, as far as this host knows."""
+    """Return whether the cluster has only one member, as far as this host knows."""
     return len(with_members(config, remembered(config)).member) == 1
 
 
 @contextmanager
 def mended_files(config: Config, node: MemberConfig) -> Iterator[None]:
-    """Repair what can be repaired; the member runs inside the context. Raises Corrupt, Unavailable, UnknownMeaning,
-    OSError."""
+    """Repair the member's files if they are damaged and can be repaired. The member then runs inside this context.
+
+    Raises Corrupt if the damage cannot be repaired, Unavailable if a check cannot run or space is lacking,
+    UnknownMeaning if a later release wrote the log, and OSError if the drive fails.
+    """
     folder, is_alone = config.path(node.directory), is_lone(config)
     with ExitStack() as held:
         if _has_member(folder):
             if not is_alone:
                 _join_host(config, folder, held)
-            # The member reports these errors itself, when it opens its files.
+            # These errors are suppressed because the member reports them itself when it opens its files.
             with suppress(Refused, BlockingIOError), _unless_denied(), _locked(folder):
                 (_mend_alone if is_alone else _check_among_others)(config, node, folder)
         yield
 
 
 def note_start(folder: Path) -> Mended | None:
-    """Record that the member has opened its files, and return its last repair."""
+    """Record in the stamp file that the member has opened its files, and return the record of its last repair, if
+    any."""
     stamp = read_stamp(folder)
     with suppress(OSError):
         write_stamp(folder, replace(stamp, inode=inode_of(database_of(folder)), stop=None))
@@ -89,7 +96,8 @@ def note_start(folder: Path) -> Mended | None:
 
 
 def note_stop(folder: Path, *, last_index: int, applied: int, used_bytes: int) -> None:
-    """Record a clean stop, once the files are closed. The journal has synced the entry `last_index`."""
+    """Record a clean stop in the stamp file, after the member's files are closed. `last_index` is the last synced
+    entry."""
     with suppress(OSError), (file := database_of(folder)).open("rb") as opened:
         sync_file(opened)
         stop = Stop(last_index, applied, used_bytes, int(file.stat().st_mtime), digest_of(file, used_bytes))
@@ -97,11 +105,12 @@ def note_stop(folder: Path, *, last_index: int, applied: int, used_bytes: int) -
 
 
 def request_mending(folder: Path, damage: str) -> bool:
-    """Have the next start of a lone member repair it. Returns whether that start is to follow at once."""
+    """Record damage so that the next start of a cluster's only member repairs it. Return whether to restart
+    immediately."""
     stamp, now = read_stamp(folder), time.time()
     recent = [one for one in stamp.restarts_s if abs(now - one) < RESTARTS_S][-RESTARTS_MAX:]
     with suppress(OSError):
-        if not _has_member(folder):  # nothing is written to an empty mount point
+        if not _has_member(folder):  # avoids writing into an empty mount point
             return False
         write_stamp(folder, replace(stamp, damage=damage, restarts_s=(*recent, now)))
         return len(recent) < RESTARTS_MAX
@@ -128,7 +137,7 @@ def _look_at_mirrors(config: Config) -> LogPosition:
         verify_small_mirrors(config)
         return max(mirror_ends(config).values(), default=LogPosition())
 
-    with suppress(TrilithError, OSError):  # the running member reports a mirror that is ahead
+    with suppress(TrilithError, OSError):  # safe to skip: the running member reports a mirror that is ahead
         return isolated(look, LogPosition, LOOK_S)
     return LogPosition()
 
@@ -157,7 +166,7 @@ def _has_member(folder: Path) -> bool:
 
 @contextmanager
 def _locked(folder: Path) -> Iterator[None]:
-    """Lock a member's journal, and finish an interrupted repair. Raises BlockingIOError if the member runs."""
+    """Lock a member's journal, and finish an interrupted repair. Raises BlockingIOError if the member is running."""
     with ExitStack() as held:
         try:
             (folder / "journal").mkdir(mode=0o700, exist_ok=True)
@@ -180,7 +189,8 @@ def _unless_denied() -> Iterator[None]:
 
 @contextmanager
 def _unless_unwritable(config: Config, folder: Path, damage: str) -> Iterator[None]:
-    """On a drive that takes no new files, the member starts with its old ones if they have no damage."""
+    """Handle a repair that fails because the drive rejects new files, by keeping the old files if they are
+    undamaged."""
     try:
         yield
     except OSError as error:
@@ -188,19 +198,26 @@ def _unless_unwritable(config: Config, folder: Path, damage: str) -> Iterator[No
             raise
         if damage := damage or examine_database(folder, config.cluster_id, bytes_max=math.inf).damage:
             if error.errno in FULL:
-                remedy = f"it mends itself once the drive of {folder} has room for a second database"
+                remedy = (
+                    f"the member repairs its files automatically once the drive of {folder} has free space for a "
+                    "second database"
+                )
                 raise Unavailable("NoSpace", f"{damage}; {remedy}") from error
-            remedy = "in a copy on a writable drive" if error.errno == errno.EROFS else f"but for this error: {error}"
-            raise Corrupt("NotMended", f"{damage}; it can mend itself {remedy}") from error
+            remedy = (
+                "if its folder is copied to a writable drive"
+                if error.errno == errno.EROFS
+                else f"once this error is fixed: {error}"
+            )
+            raise Corrupt("NotMended", f"{damage}; the member can repair its files {remedy}") from error
 
 
 # ---- all members of a host
 
 
 def _join_host(config: Config, folder: Path, held: ExitStack) -> None:
-    """Share the lock of the host. The first member to start repairs all, if they need it."""
+    """Acquire the shared host-wide lock of the members. The first member to start repairs all of them, if necessary."""
     stamp, run = read_stamp(folder), config.path(config.run)
-    has_moved = stamp.has_moved(folder)  # before the lock is taken: this drive may hang
+    has_moved = stamp.has_moved(folder)  # checked before taking the lock, because this drive may hang
     try:
         run.mkdir(mode=0o700, exist_ok=True)
         held.callback(os.close, lock := os.open(run / _HOST_LOCK, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600))
@@ -228,11 +245,13 @@ def _mend_together(config: Config, *, is_copy: bool) -> None:
             for node in filter(partial(_responds, config), nodes):
                 locks.enter_context(_locked(folder := config.path(node.directory)))
                 members.append(_examine(config, node, folder, 0))
-            # An absent member may have acknowledged what only a damaged journal had. In a copy, it is of the original.
+            # Require a majority of undamaged journals, because an absent member may have acknowledged entries that only
+            # a damaged journal also had. In a copied folder this does not matter, because the absent member belongs to
+            # the original cluster.
             reliable = [one for one in members if one.database.is_copy or not one.journal.damage]
             if 2 * len(reliable) > len(nodes):
                 mend(config, members, cause)
-    except (Refused, Corrupt, OSError) as error:  # each member then checks its own files
+    except (Refused, Corrupt, OSError) as error:  # each member then falls back to checking its own files
         _log.error("not_mended", reason=str(error))
 
 
@@ -243,7 +262,8 @@ def _responds(config: Config, node: MemberConfig) -> bool:
 
 
 def _why_together(config: Config, nodes: tuple[MemberConfig, ...]) -> str:
-    """Why the members cannot go on as they are; empty if they can."""
+    """Return why the members of this host must be repaired together, or the empty string if they can start as they
+    are."""
     folders = {node: folder for node in nodes if _has_member(folder := config.path(node.directory))}
     if all(read_stamp(folder).stop for folder in folders.values()):
         return ""
@@ -255,5 +275,5 @@ def _why_together(config: Config, nodes: tuple[MemberConfig, ...]) -> str:
     ends = {one.journal.incarnation: one.journal.end for one in members if one.journal.end is not None}
     is_forgotten = 2 * sum(end < committed for end in ends.values()) > len(nodes)
     if is_forgotten or any(end < mirrored.get(incarnation, end) for incarnation, end in ends.items()):
-        return "the folders of this host are from different times"
+        return "the members' folders on this host are from different points in time"
     return ""

@@ -1,4 +1,5 @@
-"""The databases and logs that the members of a host have left, and the states that they reach. Blocking."""
+"""The surviving databases and logs of a host's members, and the states that can be rebuilt from them. Functions
+block."""
 
 import errno
 import shutil
@@ -31,7 +32,10 @@ UNWRITABLE = (*FULL, errno.EROFS)
 
 
 class Database(NamedTuple):
-    """A file with the rows at `start`, which `source` names for the operator. Without a file, the first rows."""
+    """A database file from which a repair can start, with its rows at the log position `start`.
+
+    `source` describes it for the operator. If `file` is None, the repair starts from a new cluster's initial rows.
+    """
 
     source: str
     start: LogPosition
@@ -40,7 +44,7 @@ class Database(NamedTuple):
 
 
 class Candidate(NamedTuple):
-    """A database, and the entries that lead furthest from it."""
+    """One way to rebuild the metadata: a database, and the longest run of log entries that can be applied to it."""
 
     database: Database
     route: Route
@@ -52,7 +56,7 @@ class Candidate(NamedTuple):
 
 
 class Built(msgspec.Struct, frozen=True):
-    """Facts about the new database."""
+    """The membership and the state time of a database that has just been rebuilt."""
 
     membership: Membership
     state_time_ms: int
@@ -60,8 +64,11 @@ class Built(msgspec.Struct, frozen=True):
 
 @dataclass
 class Remains:
-    """What a host has left. `committed` has positions that the cluster is known to have reached. `faults` says why
-    sources are useless."""
+    """The databases, journals and mirrors that have survived on a host.
+
+    `committed` has log positions that the cluster is known to have reached. `faults` has the reasons why sources are
+    unusable.
+    """
 
     config: Config
     databases: list[Database] = field(default_factory=list)
@@ -76,12 +83,15 @@ class Remains:
 
     @property
     def term(self) -> int:
-        """The highest term that any file names."""
+        """The highest Raft term that appears in any of the files."""
         return max([0, *(one.term for one in self.committed), *(log.term for log in self.journals.values())])
 
     def add_mirrors(self, members: Sequence[Trace]) -> None:
-        """Add the mirrors on the drives that respond, unless they are of another history than the members or than most
-        other mirrors. Raises Corrupt (NotMended) if no history has the most."""
+        """Add the mirrors on all responding drives, except those whose history conflicts with the members or most
+        mirrors.
+
+        Raises Corrupt (NotMended) if conflicting histories are tied.
+        """
         found: list[tuple[Mirror, Trace]] = []
         for disk in local_nodes_only(self.config).chunkd:
             with suppress(TrilithError):
@@ -104,10 +114,11 @@ class Remains:
         try:
             log.read(SegmentFile(*mirror.log_place()))
             landmarks = log.landmarks()
-            with suppress(TrilithError, OSError):  # the entries are of use without the base
+            # The mirror's log entries are useful even if its database copy is damaged.
+            with suppress(TrilithError, OSError):
                 landmarks += landmarks_in(mirror.base, mirror.cluster_id)
             if any(map((trace := Trace(landmarks, log)).differs, members)):
-                raise Corrupt("MirrorDamaged", "it has another history than the journal")
+                raise Corrupt("MirrorDamaged", "its history conflicts with the journal")
         except (TrilithError, OSError) as error:
             self.faults.append(f"{log.source}: {reason_of(error)}")
             return None
@@ -124,13 +135,16 @@ class Remains:
             self.faults.append(f"{log.source}: {reason_of(error)}")
 
     def candidates(self) -> list[Candidate]:
-        """One for each database; the best first."""
+        """Return a way to rebuild the metadata for each surviving database, best first."""
         found = (Candidate(one, furthest(self.spans, one.start)) for one in self.databases)
         return sorted(found, key=lambda one: one.route.rank, reverse=True)
 
     def build(self, candidate: Candidate, store: Path) -> Built | None:
-        """Create a database in a new folder, durably. None if the candidate proves damaged. Raises OSError if the drive
-        takes no database; Unavailable, UnknownMeaning."""
+        """Durably build a candidate's database in the new folder `store`. Return None if the candidate is damaged.
+
+        Raises OSError if the drive is full or read-only, Unavailable if the child process is killed, and UnknownMeaning
+        if a later release wrote the log.
+        """
         shutil.rmtree(store, ignore_errors=True)
         try:
             return isolated(partial(_build, self.config, candidate, store), Built)
@@ -142,7 +156,7 @@ class Remains:
 
 
 def undecided(traces: Sequence[Trace]) -> Corrupt:
-    """The error for sources of several histories, none of which has the most."""
+    """Build the error for sources with conflicting histories when no history has more sources than the others."""
     names = " and ".join(one.log.source for one in traces)
     return Corrupt("NotMended", f"{names} have different histories, because a copy of the cluster has run on its own")
 

@@ -535,7 +535,7 @@ class Member:
     def _stall(self, waited_s_min: float) -> Unavailable | None:
         if (waited_s := self.ready_loop.stalled_s) <= waited_s_min:
             return None
-        message = f"the drive of {self._directory} is frozen or hung: a write has been waiting for {waited_s:.0f} s"
+        message = f"the drive of {self._directory} is frozen or hangs: a write has been waiting for {waited_s:.0f} s"
         return Unavailable("DriveHangs", message)
 
     def _tend_files(self) -> None:

@@ -195,7 +195,7 @@ async def _in_child(job: Job, table: int | None, hang_s: float) -> AsyncIterator
             result = await _call(stream, request)
             nursery.cancel_scope.cancel()
         if result is None:
-            raise Unavailable("DriveHangs", f"the drive of {job.file} is not responding")
+            raise Unavailable("DriveHangs", f"the drive of {job.file} hangs: it did not respond in time")
         if isinstance(result, Failed):
             raise from_wire(result.error) if result.error else OSError(result.errno, result.text)
         return result

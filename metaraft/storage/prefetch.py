@@ -124,7 +124,7 @@ def prefetch_batches(readers: Readers, batches: Iterable[DecodedBatch]) -> None:
 
     def probe(rows: Reader, cursor: _Cursor) -> None:
         nonlocal waiting
-        # Prefetching a single key or command is no faster than just executing it.
+        # with fewer than two keys or commands, prefetching saves no time
         if len(jobs := _jobs_of(rows, batches)) < 2:
             return
         stride = len(jobs) // PROBES | 1  # an odd stride samples both version keys and chunk keys, which alternate

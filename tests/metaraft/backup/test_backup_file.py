@@ -105,7 +105,7 @@ def manifest(**changes: object) -> Manifest:
     return msgspec.structs.replace(plain, **changes)
 
 
-@pytest.mark.parametrize(("field", "said"), [("level", "is of level 9"), ("schema", "of schema 9")])
+@pytest.mark.parametrize(("field", "said"), [("level", "has feature level 9"), ("schema", "has database schema 9")])
 def test_a_file_of_a_newer_program_is_refused(tmp_path: Path, field: str, said: str) -> None:
     (tmp_path / "new").write_bytes(bytes(10) + encode_footer(manifest(**{field: 9})))
     with pytest.raises(Refused, match=said):
@@ -116,7 +116,7 @@ def test_another_format_version_is_refused_by_its_number(monkeypatch: pytest.Mon
     with monkeypatch.context() as patch:
         patch.setattr(backup_file, "FORMAT", 2)
         footer = encode_footer(manifest())
-    with pytest.raises(Refused, match="has format 2; this program reads 1"):
+    with pytest.raises(Refused, match="has backup format 2, but this version of Trilith reads only format 1"):
         decode_footer(footer, "file")
 
 

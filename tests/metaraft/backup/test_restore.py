@@ -164,7 +164,7 @@ async def test_an_empty_member_joins_a_restored_cluster_by_a_snapshot(tmp_path: 
 
 def test_without_enough_space_no_member_is_created(tmp_path: Path) -> None:
     config = config_in(tmp_path, msgspec.structs.replace(SMALL, free_bytes_min=1 << 60))
-    with pytest.raises(Refused, match="bytes free; the database has"):
+    with pytest.raises(Refused, match="bytes free, but the database needs"):
         prepare_from(some_snapshot(tmp_path), config, config.member[0])
     assert not store_directory(config, config.member[0]).exists()
 
@@ -175,7 +175,7 @@ def test_from_a_corrupt_file_no_member_is_created(tmp_path: Path) -> None:
     data[5000] ^= 1
     file.write_bytes(data)
     config = config_in(tmp_path)
-    with pytest.raises(Corrupt, match="its BLAKE3 is"):
+    with pytest.raises(Corrupt, match="its BLAKE3 hash is"):
         prepare_from(file, config, config.member[0])
     assert not store_directory(config, config.member[0]).exists()
     assert not journal_directory(config, config.member[0]).exists()

@@ -147,7 +147,7 @@ async def test_all_writes_acknowledged_before_the_save_are_in_it_while_writes_go
                 assert keys_in(file) >= before | {f"k{number:05}" for number in range(20)}
                 assert manifest.cluster_id == config.cluster_id
                 leader = f"meta-{client.leader}"
-                assert f"from {leader}" not in heard.steps
+                assert f"downloading from {leader}" not in heard.steps
                 assert heard.bytes >= 2 * manifest.size
                 assert heard.passed == []
                 assert file.stat().st_mode & 0o777 == 0o600
@@ -171,7 +171,7 @@ async def test_an_existing_file_stays_unless_it_is_to_be_replaced(tmp_path: Path
     (tmp_path / "file").write_text("mine")
     async with running_members(members=1) as (members, client):
         await fill(client, 1)
-        with pytest.raises(Refused, match="--force replaces it") as caught:
+        with pytest.raises(Refused, match="use --force to replace it") as caught:
             await saved(members, tmp_path / "file")
         assert caught.value.code == "FileExists"
         assert (tmp_path / "file").read_text() == "mine"

@@ -128,5 +128,5 @@ def test_a_header_of_another_format_returns_its_version(monkeypatch: pytest.Monk
 
 
 def test_names_that_do_not_fit_are_refused() -> None:
-    with pytest.raises(ValueError, match="fit"):
+    with pytest.raises(ValueError, match="holds at most"):
         Header("x" * 500, 1, "ab" * 16, 1, 1, 0, b"saltsalt").encode()

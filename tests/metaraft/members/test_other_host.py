@@ -29,7 +29,7 @@ pytestmark = [pytest.mark.probe, pytest.mark.long]
 
 MOVED = "meta-3"
 TRILITH = [sys.executable, "-P", "-m", "api.cli.main"]
-PRINTED = re.compile(r"on the new host: trilith (member prepare .+), then start it: python (.+)\n")
+PRINTED = re.compile(r"on the new host, run: trilith (member prepare .+), then start it: python (.+)\n")
 
 
 @pytest.fixture

@@ -77,7 +77,7 @@ async def test_a_replaced_leader_transfers_leadership_and_its_old_disk_no_longer
         old = await leader(cluster)
         name = f"meta-{old}"
         await cluster.replace(name)  # still running: it ends when it finds its slot reassigned
-        assert f"{name} no longer leads" in cluster.messages
+        assert f"{name} is no longer the leader" in cluster.messages
         assert '"event": "retired"' in cluster.processes.log(old)
         assert await leader(cluster) != old
         elsewhere = _with_the_old_disk(cluster, name)
@@ -222,7 +222,7 @@ async def test_members_are_upgraded_one_by_one_and_then_the_level_is_raised() ->
         cluster.start(1)
         assert await cluster.processes.wait(1) == RoleExit.CONFIG
         cluster.start(1, program=NEWER)
-        with pytest.raises(Refused, match="is unknown to some member"):
+        with pytest.raises(Refused, match="a member does not support it"):
             await cluster.operator.client.commit(RaiseLevel(level + 2), deadline=soon())
 
 

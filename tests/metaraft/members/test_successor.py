@@ -115,12 +115,12 @@ def some_member(config: Config) -> tuple[MemberConfig, Path]:
 async def test_a_successor_whose_disk_is_lost_before_it_votes_is_replaced_by_another() -> None:
     async with site() as cluster:
         with pytest.raises(Interrupted):
-            await cluster.replace(interrupted_at("created the successor's", cluster.tell))
+            await cluster.replace(interrupted_at("created the new member's", cluster.tell))
         lost = incarnation_of(cluster.folder)
         assert (await cluster.assignments())[3].incarnation == lost
         shutil.rmtree(cluster.folder)
         await cluster.replace()
-        assert f"the folder of successor {lost} is lost" in " ".join(cluster.messages)
+        assert f"the folder of the replacement member {lost} is lost" in " ".join(cluster.messages)
         assignments = await cluster.assignments()
         assert assignments[3].retired == (cluster.node.incarnation, lost)
         assert assignments[3].voter
@@ -210,12 +210,12 @@ async def test_a_successor_that_crashes_or_has_a_wrong_address_ends_the_command_
         monkeypatch.setattr(replacing, "START_S", 1.0)  # the timeout for silent successors
         silent, operator = [], cluster.operator
         cluster.operator = Killing(operator, cluster.members)
-        with pytest.raises(Unavailable, match="repeat this with --new-successor") as dead:
+        with pytest.raises(Unavailable, match="add --new-successor") as dead:
             await cluster.replace()
         silent.append(dead.value)
         cluster.operator = operator
         wrong = make_note(config, cluster.node, address="unix:nowhere/3", other_host=False)
-        with pytest.raises(Unavailable, match=f"at unix:nowhere/3 as incarnation {wrong.successor}") as lost:
+        with pytest.raises(Unavailable, match=f"id {wrong.successor}. does not respond at unix:nowhere/3") as lost:
             await cluster.replace(cluster.messages.append)
         silent.append(lost.value)
         assert [error.code for error in silent] == ["NotStarted"] * 2

@@ -97,7 +97,7 @@ def test_a_lost_end_of_the_journal_comes_from_the_mirror_and_is_reported_as_unpr
         os.truncate(segment := newest_segment(history), segment.read_bytes().rindex(b"bucket-"))
         hashes, mended = started(history.root)
         assert hashes == {history.hashes[history.index]}
-        assert "cannot prove" in mended.doubt
+        assert "later changes may have been lost" in mended.doubt
 
 
 def test_a_mirror_of_another_history_continues_nothing():
@@ -158,7 +158,7 @@ def test_a_full_drive_delays_only_the_start_that_needs_mending(monkeypatch, tmp_
         monkeypatch.setattr(surviving_files, "copy_rows", fail)
         assert started(shutil.copytree(history.root, tmp_path / "copy")) == ({history.hashes[history.index]}, None)
         newest_segment(history).unlink()
-        with pytest.raises(Unavailable, match="has room"):
+        with pytest.raises(Unavailable, match="has free space"):
             started(history.root)
 
 

@@ -85,7 +85,7 @@ async def test_an_altered_row_is_detected_by_the_other_members_within_seconds_of
         words = last_words(processes, wrong)
         assert (words["level"], words["event"]) == ("critical", "member_differs")
         assert f"trilith member replace meta-{wrong}" in words["reason"]
-        assert f"rows of slot {wrong} differ: at index" in words["reason"]
+        assert f"rows of member {wrong} differ: at log index" in words["reason"]
         statuses = [status for status in await client.status() if status.role != "unreachable"]
         assert len(statuses) == 2
         assert [text for status in statuses for slot, text in status.differing.items() if slot == wrong]

@@ -59,7 +59,7 @@ def test_a_crash_by_a_full_disk_is_waited_for_and_never_counted(
         crash(tmp_path, SIGBUS)
         monkeypatch.setattr(crash_marker, "free_bytes", lambda _: MIB)
         for _ in range(2):
-            with pytest.raises(Unavailable, match="was full and killed this member"):
+            with pytest.raises(Unavailable, match="crashed because the disk of .* was full"):
                 look(tmp_path, "exit 70")
         monkeypatch.setattr(crash_marker, "free_bytes", lambda _: GIB)
         assert look(tmp_path, "exit 0") == RoleExit.DONE
@@ -88,7 +88,7 @@ def test_a_second_crash_long_after_is_tolerated_too(tmp_path: Path) -> None:
 def test_a_database_that_crashes_its_reader_is_quarantined(tmp_path: Path) -> None:
     crash(tmp_path, SIGSEGV)
     assert look(tmp_path, "kill -BUS $$") == RoleExit.DONE
-    with pytest.raises(Corrupt, match="killed by SIGSEGV, and then the process that read all its rows by SIGBUS"):
+    with pytest.raises(Corrupt, match="SIGSEGV, and the process that then checked its database was killed by SIGBUS"):
         refuse_quarantined(tmp_path)
 
 

@@ -17,7 +17,7 @@ from metaraft.server.drive_space import DriveSpace
     [
         (20, 0, "2.0 GiB (limits.free_bytes_min)"),
         (100, 0, "5.0 GiB (limits.free_percent_min)"),
-        (20, 9, "9.0 GiB (to catch up)"),
+        (20, 9, "9.0 GiB (to download a snapshot)"),
     ],
 )
 def test_the_folder_and_the_highest_threshold_are_named(total, snapshot, needs):

@@ -47,7 +47,7 @@ def test_growth_is_refused_only_while_no_majority_has_room() -> None:
     assert code(weighed(short, long)) == code(weighed(short)) == code(weighed(report("2.1"), short=True)) == "NoSpace"
     full = weighed(report("2.0"), long)
     assert code(full) == "LogFull"
-    assert "slot 3" in str(full.refusal)
+    assert "member 3" in str(full.refusal)
 
 
 def test_a_leader_without_room_hands_over_to_a_member_of_a_majority_with_room() -> None:
@@ -75,7 +75,7 @@ def test_every_command_is_refused_while_a_majority_needs_a_full_member() -> None
     assert (spared.refusal_of_all, spared.paused, weighed(*told).paused) == (None, {3}, set())
     refusal = weighed(*told).refusal_of_all
     assert refusal is not None
-    assert (refusal.code, "slot 3" in str(refusal), "even deletes" in str(refusal)) == ("NoSpace", True, True)
+    assert (refusal.code, "member 3" in str(refusal), "even deletes" in str(refusal)) == ("NoSpace", True, True)
     assert weighed(*told, now=AGE_S_MAX + 0.1).refusal_of_all is None
     assert "map_bytes" in str(weighed(told[0], replace(told[1], short_of_map=True)).refusal_of_all)
     retired = report("3.0", used_up=True)

@@ -187,7 +187,7 @@ async def test_members_that_cannot_write_serve_reads_and_restart_when_they_can(m
             await (flag := trio.Path(config.base, "fail")).touch()
             with pytest.raises((Unavailable, OutcomeUnknown)):
                 await client.commit(new_bucket("b"), deadline=soon())
-            with pytest.raises(Unavailable, match="takes no writes") as refused:
+            with pytest.raises(Unavailable, match="is not writable") as refused:
                 await client.commit(new_bucket("c"), deadline=soon())
             assert refused.value.code == refusal
             await client.read(GetBucket("a"), deadline=soon())

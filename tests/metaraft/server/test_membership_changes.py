@@ -90,7 +90,7 @@ def test_only_one_change_or_transfer_is_pending_at_a_time() -> None:
     first, second = leader.retire(2), leader.retire(1)
     assert first.open
     assert failure(second).code == "ChangeUnderWay"
-    replacement = "the replacement of the voter in slot"
+    replacement = "the replacement of member"
     assert str(second.failure) == f"{replacement} 1 was not started: {replacement} 2 is in progress"
     leader.rounds(4, 1)
     assert not first.open
@@ -98,7 +98,7 @@ def test_only_one_change_or_transfer_is_pending_at_a_time() -> None:
     assert moved.open
     assert failure(again).code == "ChangeUnderWay"
     assert failure(retired).code == "ChangeUnderWay"
-    assert str(retired.failure) == f"{replacement} 1 was not started: a transfer of leadership is in progress"
+    assert str(retired.failure) == f"{replacement} 1 was not started: a leadership transfer is in progress"
 
 
 def test_a_change_that_has_become_invalid_is_refused_with_the_reason() -> None:

@@ -115,7 +115,7 @@ async def test_the_set_hash_reveals_a_change_that_the_copy_has_missed(tmp_path, 
     source = Source(tmp_path, monkeypatch)
     source.on_step = source.write
     monkeypatch.setattr(spool.Spool, "add", lambda *_: None)
-    with pytest.raises(Corrupt, match="set hash"):
+    with pytest.raises(Corrupt, match="checksum of all rows"):
         source.check(await source.copy())
 
 
@@ -161,7 +161,7 @@ async def test_a_child_process_that_dies_or_hangs_fails_only_its_copy(tmp_path, 
     monkeypatch.setattr(copier, "_EXIT_S", 0.1)
     steps = itertools.count()
     source.on_step = lambda: next(steps) == 5 and source.children[-1].kill()  # in its second transaction
-    with pytest.raises(Unavailable, match="has ended"):
+    with pytest.raises(Unavailable, match="has exited"):
         await source.copy()
     await source.children[-1].wait()
     assert source.store.release_dead_readers()

@@ -404,4 +404,4 @@ async def test_a_snapshot_whose_log_was_released_is_given_up_with_a_reason(leade
     leader.spoil = release
     await lagging.fetch_in_vain(lambda: leader.asked > 1)
     assert (len(leader.read), any(leader.refused)) == (3, False)
-    assert "no room to keep its log" in lagging.fetcher.progress(0).failure
+    assert "too little space to keep its log" in lagging.fetcher.progress(0).failure

@@ -140,7 +140,7 @@ def test_a_snapshot_that_does_not_go_beyond_the_log_is_not_marked(index: int) ->
     twin = lagging()
     assert twin.journal.last_index == 13
     put(twin.disk, next_file(MEMBER), NEW)
-    with pytest.raises(Refused, match="and this member's log at"):
+    with pytest.raises(Refused, match="but this member's log already reaches"):
         mark(MEMBER, msgspec.structs.replace(COPY, index=index), twin.journal, twin.disk)
     assert MEMBER / MARKER_FILE not in twin.disk.names_cached
 

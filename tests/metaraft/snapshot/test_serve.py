@@ -205,7 +205,7 @@ async def test_only_members_are_served(tmp_path: Path) -> None:
 @pytest.mark.parametrize(("offset", "length"), [(-1, 1), (0, -1), (0, PIECE_BYTES_MAX + 1), (1 << 40, 1)])
 async def test_an_impossible_range_is_refused(tmp_path: Path, offset: int, length: int) -> None:
     async with serving(tmp_path) as world:
-        with pytest.raises(Refused, match="cannot be read"):
+        with pytest.raises(Refused, match="cannot read"):
             await world.read(await world.offer(), offset, length)
 
 

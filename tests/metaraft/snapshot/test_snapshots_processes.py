@@ -292,7 +292,7 @@ async def test_no_client_is_refused_for_a_snapshot_that_outlasts_the_room_for_th
         await world.leave_behind(slot)
         world.processes.start(slot)
         async with loaded(world):  # raises a refusal
-            await until(world.client.status, lambda found: "no room to keep its log" in str(found[slot - 1]))
+            await until(world.client.status, lambda found: "too little space to keep its log" in str(found[slot - 1]))
         await world.comes_back()
         assert world.installed(slot)
 

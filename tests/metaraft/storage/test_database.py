@@ -179,7 +179,7 @@ def test_a_failed_transaction_has_no_effect_and_nothing_is_applied_after_it(stor
         store.apply([put_entry(2, b"1"), LogEntry(3, b"\xc1")])
     assert rows_of(store) == before
     assert store.applied == 1
-    with pytest.raises(OSError, match="failed before"):
+    with pytest.raises(OSError, match="earlier failure"):
         store.apply([put_entry(2, b"1")])
 
 

@@ -63,7 +63,7 @@ def test_the_verdict_has_the_index_both_hashes_and_whether_it_is_certain() -> No
     verdict = certain.verdict()
     assert verdict is not None
     assert verdict.certain
-    assert all(part in verdict.text for part in ("slot 1", "index 41", A.hex(), B.hex(), "slots 2 and 3"))
+    assert all(part in verdict.text for part in ("member 1", "index 41", A.hex(), B.hex(), "members 2 and 3"))
     assert "majority" not in verdict.text
     doubtful = leader_of(3, {1: A, 2: B})
     doubtful.decide(WAIT_S)

@@ -27,7 +27,7 @@ MOUNTS = """\
         ("/var/x", "ext4", ""),
         ("/database", "ext4", ""),
         ("/data/my disk/meta-1", "zfs", "copy-on-write"),
-        ("/net", "nfs4", "is unknown"),
+        ("/net", "nfs4", "does not guarantee"),
         ("/twice/x", "xfs", ""),
     ],
 )

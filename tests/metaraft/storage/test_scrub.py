@@ -99,7 +99,7 @@ def test_an_altered_row_with_a_valid_checksum_is_detected(tmp_path: Path) -> Non
     some_store(tmp_path / "s")
     whole_walk(tmp_path / "s")
     alter_row(tmp_path / "s", bytes([Kind.NAME]) + b"b", lambda value: value[:-1] + bytes([value[-1] ^ 1]))
-    with pytest.raises(Corrupt, match="set hash") as wrong:
+    with pytest.raises(Corrupt, match="checksum of all rows") as wrong:
         whole_walk(tmp_path / "s")
     assert wrong.value.code == "SetHashWrong"
 
@@ -183,7 +183,7 @@ def test_a_continued_scrub_and_the_next_one_prove_the_set_hash(tmp_path, is_pass
         with trio.fail_after(3600):
             await scrub_forever(store.scrub, math.inf, lambda: ended.append(True))
 
-    with pytest.raises(DiskFailed, match="set hash"):
+    with pytest.raises(DiskFailed, match="checksum of all rows"):
         trio.run(scrub)
     store.close()
     assert len(ended) == is_passed
