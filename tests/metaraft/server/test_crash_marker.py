@@ -59,7 +59,7 @@ def test_a_crash_by_a_full_disk_is_waited_for_and_never_counted(
         crash(tmp_path, SIGBUS)
         monkeypatch.setattr(crash_marker, "free_bytes", lambda _: MIB)
         for _ in range(2):
-            with pytest.raises(Unavailable, match="crashed because the disk of .* was full"):
+            with pytest.raises(Unavailable, match=r"crashed because the disk of .* was full"):
                 look(tmp_path, "exit 70")
         monkeypatch.setattr(crash_marker, "free_bytes", lambda _: GIB)
         assert look(tmp_path, "exit 0") == RoleExit.DONE
