@@ -494,7 +494,7 @@ def invalid(config: Config) -> str | None:
     if config.founding_level < 1:
         return f"founding_level is {config.founding_level}; it must be at least 1"
     if config.coded and not CODING.fullmatch(config.coded):
-        return f"coded is {config.coded!r}; it must be auto, or data and parity fragments such as 4+2"
+        return f"`coded` is {config.coded!r}; it must be auto, or data and parity fragments such as 4+2"
     if config.copies < 1:
         return f"copies is {config.copies}; it must be at least 1"
     if config.limits.inline_bytes > config.limits.inline_bytes_max:

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import NoReturn
 
-REPLACED = "another version of Trilith was installed, so this process restarts"
+REPLACED = "another version was installed, so this process restarts"
 
 _OWN = "cluster"  # represents all five Trilith packages, which are installed together
 _INSTALL_S = 120  # how long a restart waits for an installation to finish

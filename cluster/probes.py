@@ -1,4 +1,4 @@
-"""Watches files and drives at rest, without a write. All functions block."""
+"""Watches idle files and probes drives without writing to them. All functions block."""
 
 import errno
 import os
@@ -10,10 +10,10 @@ from cluster.disk import Disk
 
 
 class WatchedFiles:
-    """Notices changes of some files and folders without any access to their drive.
+    """Detects changes to a set of files and folders without accessing their drive.
 
-    An open descriptor keeps the name and the inode of each one in the kernel's memory. It also keeps the file system
-    from being unmounted, until `close`.
+    An open descriptor keeps the name and the inode of each path in the kernel's cache. It also prevents unmounting the
+    file system until `close` is called.
     """
 
     def __init__(self) -> None:
@@ -21,7 +21,7 @@ class WatchedFiles:
         self._versions: dict[Path, object] | None = None
 
     def watch(self, paths: Iterable[Path]) -> None:
-        """Take the present state of those of the paths that exist. Call this before reading them."""
+        """Record the current state of those paths that exist. Call this before reading them."""
         self.close()
         versions = {}
         for path in paths:
@@ -31,7 +31,7 @@ class WatchedFiles:
         self._versions = versions or None
 
     def have_changed(self) -> bool:
-        """Whether one of the paths was written, replaced or hidden since `watch`. True if nothing is watched."""
+        """Return whether a path was written, replaced or mounted over since `watch`. True if nothing is watched."""
         with suppress(OSError):
             return self._versions is None or any(_version(path) != one for path, one in self._versions.items())
         return True
@@ -49,9 +49,10 @@ def _version(path: Path) -> object:
 
 
 def probe_for_writes(file: Path) -> None:
-    """Wait while the file system of a file is frozen. Raises OSError (EROFS, EIO) if it takes no writes.
+    """Check that the file system of a file accepts writes, without writing. Blocks while the file system is frozen.
 
-    The kernel asks the file system for the right to write before it finds that the file is no folder to remove.
+    Raises OSError (EROFS, EIO) otherwise. The probe is an rmdir: the kernel requests write access before it detects
+    that the file is not a directory.
     """
     try:
         os.rmdir(file)
@@ -61,8 +62,11 @@ def probe_for_writes(file: Path) -> None:
 
 
 def probe_by_reading(files: Iterable[Path]) -> None:
-    """Read one of the files from its drive, past the page cache. Raises OSError (EIO) if the drive delivers none of
-    them. A single bad sector or a missing file is no failure of the drive."""
+    """Check that a drive is readable by reading one of the files, bypassing the page cache.
+
+    Raises OSError (EIO) if all of the files fail. A single bad sector or a missing file does not count as a drive
+    failure.
+    """
     disk, errors = Disk(), []
     for file in files:
         try:

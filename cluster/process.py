@@ -1,9 +1,9 @@
-"""Processes: the common start of all roles, children that end with their supervisor, pid files and pidfds.
+"""Process management: the common startup of all nodes, children that exit with their supervisor, pid files and pidfds.
 
 A child gets SIGTERM when the process that started it dies (prctl(2), PR_SET_PDEATHSIG), so a supervisor killed with -9
 leaves nothing running.
 
-A pid file has one number, as `kill $(cat FILE)` and init scripts expect. The file NAME.since beside it has
+A pid file contains one number, as `kill $(cat FILE)` and init scripts expect. The file NAME.since next to it contains
 `pid start-time folder`. The start time (proc(5), stat field 22) distinguishes the process from a later process with the
 same pid. The identity of the folder distinguishes the file from a copy.
 """
@@ -25,31 +25,31 @@ from cluster.log import configure, get_logger
 from cluster.memory import memory_budget
 from cluster.work_folder import identity_of
 
-if TYPE_CHECKING:  # most importers are commands, which use click
+if TYPE_CHECKING:  # not imported at run time: most importers are commands, which use click
     from argparse import ArgumentParser, Namespace
 
 FAULTS = tuple(one for one in signal.Signals if one.name in ("SIGSEGV", "SIGBUS", "SIGABRT", "SIGILL", "SIGFPE"))
-"""Signals that a process gets for its own errors. Windows, where the command imports this module, lacks SIGBUS."""
+"""The signals that indicate a crash. They are selected by name, because Windows lacks SIGBUS."""
 
 _PR_SET_PDEATHSIG = 1
-_PIDFD_OPEN = 434  # the same on all architectures (Linux, scripts/syscall.tbl)
-_M_TRIM_THRESHOLD, _M_TOP_PAD, _M_MMAP_THRESHOLD, _M_ARENA_MAX = -1, -2, -3, -8  # malloc.h
-_MADV_DONTNEED, _MLOCK_ONFAULT = 4, 1  # sys/mman.h
+_PIDFD_OPEN = 434  # syscall number, equal on all architectures (Linux, scripts/syscall.tbl)
+_M_TRIM_THRESHOLD, _M_TOP_PAD, _M_MMAP_THRESHOLD, _M_ARENA_MAX = -1, -2, -3, -8  # mallopt options from malloc.h
+_MADV_DONTNEED, _MLOCK_ONFAULT = 4, 1  # constants from sys/mman.h
 
 READY_VARIABLE = "TRILITH_READY_FD"
-"""Environment variable with the file descriptor to which a role writes one byte when it serves."""
+"""The environment variable with the file descriptor to which a node writes one byte once it is ready."""
 
 CRASHED_VARIABLE = "TRILITH_AFTER_CRASH"
-"""Environment variable that tells a role or the supervisor that its last process did not end in order."""
+"""The environment variable that is set for a node or the supervisor if its previous process exited abnormally."""
 
 EXTRAS_VARIABLE = "TRILITH_EXTRA_PROCESSES"
 """Environment variable in which the supervisor allows its only API process to start extra processes under load."""
 
 
 def start_role(role: str, parser: "ArgumentParser") -> "Namespace":
-    """Parse a role's command line, which always has `config` and `node`; set up its log and its limits."""
+    """Parse a node's command line, which always has `--config` and `--node`, and set up its logging and limits."""
     parser.add_argument("--config", required=True, type=Path, metavar="FILE", help="cluster.toml")
-    parser.add_argument("--node", required=True, metavar="NAME", help="the node's name in it")
+    parser.add_argument("--node", required=True, metavar="NAME", help="the node's name in cluster.toml")
     options = parser.parse_args()
     report_refused_calls_as_missing()
     configure(role, options.node)
@@ -60,13 +60,19 @@ def start_role(role: str, parser: "ArgumentParser") -> "Namespace":
 
 
 def _restart_role() -> NoReturn:
-    """End at once, as every role may. An exception could pass for a failure of the work that needs the module."""
+    """Exit immediately so that the supervisor restarts this node, which is safe for every role.
+
+    Raising an exception instead could be mistaken for a failure of the work that triggered the import.
+    """
     get_logger("process").warning("program_replaced", reason=REPLACED)
     os._exit(RoleExit.AGAIN)
 
 
 def end_with_parent(number: int = signal.SIGTERM) -> Callable[[], None]:
-    """A `preexec_fn` that ends the child when this thread ends. The function it calls is looked up before the fork."""
+    """Return a `preexec_fn` that makes the child receive the signal `number` when this thread exits.
+
+    The C function that it calls is looked up before the fork.
+    """
     prctl = libc.prctl
     parent = os.getpid()
 
@@ -79,20 +85,22 @@ def end_with_parent(number: int = signal.SIGTERM) -> Callable[[], None]:
 
 
 def allow_open_files() -> int:
-    """Raise the limit of open files to the hard limit and return it: the usual 1,024 are too few for a server."""
+    """Raise the open file limit to the hard limit and return it. The usual 1,024 are too few for a server."""
     _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
     return most
 
 
 def reuse_buffers() -> None:
-    """Make glibc reuse freed buffers of some MiB from now on, instead of faulting their pages in each time. It raises
-    its thresholds by itself when a larger block is freed (mallopt(3), M_MMAP_THRESHOLD)."""
+    """Make glibc reuse freed buffers of several MiB from now on, instead of faulting their pages in each time.
+
+    glibc raises its thresholds automatically when a larger block is freed (mallopt(3), M_MMAP_THRESHOLD).
+    """
     bytes(8 << 20)
 
 
 def adopt_memory_limit(role: str) -> None:
-    """Give this process its memory budget. Within a small one, the allocator keeps little freed memory."""
+    """Set this process's memory budget. If the budget is small, also limit how much freed memory malloc retains."""
     memory_budget.adopt(role)
     if memory_budget.host_bytes < GIB:
         use_one_heap()
@@ -100,39 +108,44 @@ def adopt_memory_limit(role: str) -> None:
 
 
 def keep_freed_memory() -> None:
-    """Make malloc keep freed buffers, as far as the budget allows. New pages cost a fault per 4 KiB, which is up to ten
-    times the cost of the copy."""
+    """Make malloc retain freed buffers, as far as the memory budget allows.
+
+    New pages cost a page fault per 4 KiB, which is up to ten times the cost of copying the data.
+    """
     kept = memory_budget.size(1 / 16, 64 * MIB, MIB)
-    with contextlib.suppress(AttributeError):  # another C library than glibc
+    with contextlib.suppress(AttributeError):  # C libraries other than glibc lack mallopt
         mallopt = libc.mallopt
         for option, value in ((_M_MMAP_THRESHOLD, kept // 2), (_M_TRIM_THRESHOLD, kept), (_M_TOP_PAD, kept // 16)):
             mallopt(option, value)
 
 
 def use_one_heap() -> None:
-    """Give new threads no heap of their own, because `release_memory` does not shrink those (mallopt(3))."""
-    with contextlib.suppress(AttributeError):  # another C library than glibc
+    """Make all threads share one malloc arena, because `release_memory` cannot shrink per-thread arenas
+    (mallopt(3))."""
+    with contextlib.suppress(AttributeError):  # C libraries other than glibc lack mallopt
         libc.mallopt(_M_ARENA_MAX, 1)
 
 
 def release_memory() -> None:
-    """Return freed memory to the system. Starting a process leaves some MiB of freed memory behind."""
-    with contextlib.suppress(AttributeError):  # another C library than glibc
+    """Return freed memory to the system. Process startup leaves several MiB of freed memory behind."""
+    with contextlib.suppress(AttributeError):  # C libraries other than glibc lack malloc_trim
         libc.malloc_trim(0)
 
 
 def keep_mapped_pages(keeps: bool) -> None:
-    """Keep in memory each page of the metadata's database that this process reads from now on, or end that. So polls
-    read no drive, even if the kernel reclaims caches. Without CAP_IPC_LOCK that holds only for the file's first
-    bytes, as many as RLIMIT_MEMLOCK allows. The other pages are cached as usual."""
+    """Start or stop locking in memory the metadata database pages that this process reads.
+
+    With the pages locked, polls read no drive even if the kernel reclaims its caches. Without CAP_IPC_LOCK, only the
+    first RLIMIT_MEMLOCK bytes of the file can be locked, and the other pages are cached as usual.
+    """
     with contextlib.suppress(OSError, AttributeError), open("/proc/self/maps", "rb") as maps:
         for span, *_, path in [line.rstrip().split(maxsplit=5) for line in maps if line.endswith(b".mdb\n")]:
             start, stop = (int(one, 16) for one in span.split(b"-"))
             address, length = ctypes.c_void_p(start), ctypes.c_size_t(stop - start)
             if keeps:
                 length.value = min(length.value, os.stat(path).st_size)
-                advise = libc["madvise"]  # `libc.madvise` has the argument types of another module
-                advise(address, length, _MADV_DONTNEED)  # or all pages that were ever read would be kept
+                advise = libc["madvise"]  # another module has set different argument types on `libc.madvise`
+                advise(address, length, _MADV_DONTNEED)  # otherwise every page ever read would be locked
                 if libc.mlock2(address, length, _MLOCK_ONFAULT) != 0:
                     length.value = min(length.value, resource.getrlimit(resource.RLIMIT_MEMLOCK)[0])
                     libc.mlock2(address, length, _MLOCK_ONFAULT)
@@ -141,7 +154,7 @@ def keep_mapped_pages(keeps: bool) -> None:
 
 
 def notify_ready() -> None:
-    """Report to the supervisor, if there is one, that this process serves. Later calls do nothing."""
+    """Notify the supervisor, if there is one, that this process is ready. Later calls do nothing."""
     release_memory()
     descriptor = os.environ.pop(READY_VARIABLE, "")
     if descriptor.isdecimal():
@@ -151,16 +164,16 @@ def notify_ready() -> None:
 
 
 def start_time(pid: int) -> int | None:
-    """When a live process started, in clock ticks since boot; None if there is none, or only a zombie."""
+    """Return a process's start time in clock ticks since boot, or None if it does not exist or is a zombie."""
     fields = _stat_fields(pid)
     return None if not fields or fields[0] in (b"Z", b"X") else int(fields[19])
 
 
 def _stat_fields(pid: int) -> list[bytes]:
-    """The fields after the name; none if there is no such process."""
+    """Return the fields of /proc/PID/stat after the process name, or an empty list if there is no such process."""
     try:
         return Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()
-    # PermissionError: another user's process under hidepid (proc(5)).
+    # PermissionError occurs for another user's process if /proc is mounted with hidepid (proc(5)).
     except (FileNotFoundError, ProcessLookupError, PermissionError):
         return []
 
@@ -174,12 +187,12 @@ def write_pid(file: Path, pid: int) -> None:
 
 
 def read_pid(file: Path) -> int | None:
-    """The pid in a pid file, if that process is still alive and the file is no copy."""
+    """Return the pid in a pid file, or None if that process has exited or the file was copied from another folder."""
     try:
         noted = file.read_text()
-        if " " not in noted:  # a supervisor of an older release, which may still run, writes both into the pid file
+        if " " not in noted:  # older releases wrote the start time into the pid file itself
             pid, noted = noted.strip(), _since(file).read_text()
-            if noted.split()[:1] != [pid]:  # it is being written
+            if noted.split()[:1] != [pid]:  # the two files are being rewritten
                 return None
         words = noted.split()
         number, since = map(int, words[:2])
@@ -192,7 +205,7 @@ def read_pid(file: Path) -> int | None:
 
 
 def _uses_other_folder(pid: int, file: Path) -> bool:
-    """Whether a process of an older release has its log open outside the folder of this pid file."""
+    """Return whether a process of an older release has its log open in another folder than this pid file's."""
     for descriptor in Path(f"/proc/{pid}/fd").glob("*"):
         with contextlib.suppress(OSError):
             if (log := descriptor.readlink()).name == f"{file.stem}.log":
@@ -211,27 +224,29 @@ def _since(file: Path) -> Path:
 
 
 def open_pidfd(pid: int) -> int:
-    """pidfd_open(2). Raises ProcessLookupError, OSError.
+    """Return a pidfd for a process (pidfd_open(2)). Raises ProcessLookupError if it is gone, or another OSError.
 
-    Python builds for old systems, such as some of uv and conda, lack the function although the kernel has the call."""
+    Python builds for old systems, such as some from uv and conda, lack the function although the kernel has the call.
+    """
     if hasattr(os, "pidfd_open"):
         return os.pidfd_open(pid)
     return checked(libc.syscall(_PIDFD_OPEN, pid, 0))
 
 
 class OtherProcess:
-    """A process that is not our child. This needs no pidfd, which Linux has only from 5.3 on."""
+    """A handle for a process that is not a child of this one. It works without pidfds, which need Linux 5.3."""
 
     def __init__(self, pid: int) -> None:
         self._pid, self._since = pid, start_time(pid)
 
     def has_ended(self) -> bool:
-        """Whether its files are closed. A zombie keeps them open until its last thread has ended."""
+        """Return whether the process has exited and closed its files. A zombie keeps them until its last thread
+        exits."""
         fields = _stat_fields(self._pid)
         return not fields or int(fields[19]) != self._since or (fields[0] in (b"Z", b"X") and int(fields[17]) <= 1)
 
     def send_signal(self, number: signal.Signals) -> bool:
-        """False if the process has ended. Raises PermissionError."""
+        """Send a signal, and return False if the process has already exited. Raises PermissionError if not allowed."""
         with contextlib.suppress(ProcessLookupError):
             if not self.has_ended():
                 os.kill(self._pid, number)
@@ -240,6 +255,6 @@ class OtherProcess:
 
 
 def find_process(file: Path) -> OtherProcess | None:
-    """The live process that a pid file names, or None."""
+    """Return a handle for the running process that a pid file refers to, or None."""
     pid = read_pid(file)
     return None if pid is None else OtherProcess(pid)

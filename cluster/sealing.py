@@ -1,12 +1,13 @@
-"""Encryption of users' secrets at rest: AES-256-GCM with the cluster key (NIST SP 800-38D), a random 96-bit nonce each.
+"""Encrypts users' secrets at rest: AES-256-GCM with the cluster key (NIST SP 800-38D) and a random 96-bit nonce.
 
-SigV4 needs the secret itself, so a hash is not enough. A secret can only be decrypted with the cluster key that
-encrypted it and for its own access key, which is the associated data: swapped rows do not decrypt. The format is
+SigV4 needs the secret itself, so a hash is not enough. A secret can be decrypted only with the cluster key that
+encrypted it, and only for its own access key, which is the associated data. Swapped rows therefore do not decrypt. The
+format is
 
     version (1 byte) | id of the cluster key (4) | nonce (12) | ciphertext and tag (16)
 
-The id distinguishes a secret of another cluster key from a corrupt one. It is a hash of the key and does not reveal it.
-No repr and no error shows a secret or a key.
+The id distinguishes a secret of another cluster key from a corrupt secret. It is a hash of the key and does not reveal
+the key. No repr and no error shows a secret or a key.
 
 During a rotation of the cluster key there are several keys (`ClusterKeys`). One key encrypts, and all keys decrypt.
 """
@@ -27,7 +28,7 @@ from cluster.errors import Corrupt
 if TYPE_CHECKING:
     from cryptography import exceptions
     from cryptography.hazmat.primitives.ciphers import aead
-else:  # members and chunk daemons have no secrets
+else:  # imported lazily, because members and chunk daemons have no secrets
     exceptions = import_lazily("cryptography.exceptions")
     aead = import_lazily("cryptography.hazmat.primitives.ciphers.aead")
 
@@ -52,11 +53,11 @@ class FormerKey:
 
 @dataclass(frozen=True, slots=True)
 class ClusterKeys:
-    """The content of the cluster key's file, with one hexadecimal key per line:
+    """The content of `cluster.key`, which has one hexadecimal key per line:
 
-    KEY                                     encrypts
-    KEY next                                will replace it, once all API processes have it
-    KEY previous 2026-12-20T16:40:00+00:00    encrypts nothing since then
+    * `KEY` is the current key, which encrypts.
+    * `KEY next` replaces the current key once all API processes have loaded it.
+    * `KEY former 2026-12-20T16:40:00+00:00` stopped encrypting at that time, and only decrypts.
     """
 
     current: bytes = field(repr=False)
@@ -65,16 +66,16 @@ class ClusterKeys:
 
     @property
     def all(self) -> tuple[bytes, ...]:
-        """All keys, the one that encrypts first."""
+        """All keys, starting with the current key."""
         return (self.current, *(() if self.next is None else (self.next,)), *(former.key for former in self.former))
 
     def switched(self, now: datetime) -> "ClusterKeys":
-        """The keys after the next key has replaced the current key."""
-        assert self.next is not None, "there is a next key"
+        """Return the keys after the next key has replaced the current key."""
+        assert self.next is not None, "there must be a next key to switch to"
         return ClusterKeys(self.next, None, (FormerKey(self.current, now), *self.former))
 
     def encode(self) -> bytes:
-        """The content of the file."""
+        """Return the keys in the format of `cluster.key`."""
         lines = [self.current.hex()]
         if self.next is not None:
             lines.append(f"{self.next.hex()} next")
@@ -83,7 +84,7 @@ class ClusterKeys:
 
     @classmethod
     def decode(cls, text: str) -> "ClusterKeys":
-        """Parse the content of the file. Raises ValueError, which shows no key."""
+        """Parse the content of `cluster.key`. Raises ValueError if it is invalid; the message never includes a key."""
         with contextlib.suppress(ValueError):
             return cls(_key(text))  # a file with a single key may have white space within the key
         first, *others = text.splitlines()
@@ -98,7 +99,7 @@ class ClusterKeys:
                     former = FormerKey(_key(key), datetime.fromisoformat(since).astimezone(UTC))
                     found = replace(found, former=(*found.former, former))
                 case _:
-                    raise ValueError("a line is neither a next nor a former key")
+                    raise ValueError("each additional line of cluster.key must be a key marked `next` or `former`")
         return found
 
 
@@ -108,22 +109,22 @@ def _key(text: str) -> bytes:
     except ValueError:
         key = b""
     if len(key) != CLUSTER_KEY_BYTES:
-        raise ValueError(f"a key has {2 * CLUSTER_KEY_BYTES} hex digits")
+        raise ValueError(f"a cluster key must have {2 * CLUSTER_KEY_BYTES} hex digits")
     return key
 
 
 def sealing_key_id(sealed: bytes) -> bytes:
-    """The `key_id` of the cluster key that has encrypted a secret."""
+    """Return the `key_id` of the cluster key that encrypted a secret."""
     return sealed[len(VERSION) : _NONCE_AT]
 
 
 def key_id(key: bytes) -> bytes:
-    """A short hash that identifies a cluster key."""
+    """Return a short hash that identifies a cluster key."""
     return blake3(key, derive_key_context=_ID_CONTEXT).digest(_ID_BYTES)
 
 
 class DerivedKey:
-    """What is derived from a cluster key."""
+    """The values derived from one cluster key: its cipher, the header of its ciphertexts, and a key for hashing."""
 
     def __init__(self, key: bytes) -> None:
         self._key = key
@@ -132,7 +133,7 @@ class DerivedKey:
 
     @cached_property
     def cipher(self) -> "aead.AESGCM":
-        """Made on first use, so that a cluster without users and encryption does not load the library."""
+        """The AES-GCM cipher. Created on first use, so that a cluster without secrets does not load the library."""
         return aead.AESGCM(self._key)
 
     def mark(self, secret: str) -> bytes:
@@ -146,7 +147,7 @@ class Sealer:
         self.replace(*keys)
 
     def replace(self, *keys: bytes) -> None:
-        """Use other keys from now on."""
+        """Replace the cluster keys. The first key encrypts from now on."""
         self._derived = [DerivedKey(key) for key in keys]
 
     @property
@@ -154,12 +155,15 @@ class Sealer:
         return self._derived
 
     def seal(self, secret: str, access_key: str) -> bytes:
-        """Encrypt the secret of an access key; the result differs at each call."""
+        """Encrypt the secret of an access key. The result differs with each call, because the nonce is random."""
         key, nonce = self._keys[0], os.urandom(NONCE_BYTES)
         return key.head + nonce + key.cipher.encrypt(nonce, secret.encode(), access_key.encode())
 
     def unseal(self, sealed: bytes, access_key: str) -> str:
-        """Decrypt the secret of an access key. Raises Corrupt (BadSeal, WrongClusterKey)."""
+        """Decrypt the secret of an access key.
+
+        Raises Corrupt (WrongClusterKey) if none of the keys encrypted it, and Corrupt (BadSeal) if it is damaged.
+        """
         if len(sealed) < _TEXT_AT + _TAG_BYTES or not sealed.startswith(VERSION):
             raise _bad(access_key, "has an unknown format")
         key = next((key for key in self._keys if sealed.startswith(key.head)), None)
@@ -172,20 +176,21 @@ class Sealer:
         return secret.decode()
 
     def is_current(self, sealed: bytes) -> bool:
-        """Whether a secret was encrypted with the first key."""
+        """Return whether a secret was encrypted with the current cluster key."""
         return sealed.startswith(self._keys[0].head)
 
     def mark(self, secret: str) -> bytes:
-        """A keyed hash, to compare secrets; without the cluster key it does not help to guess the secret."""
+        """Return a keyed hash for comparing secrets. Without the cluster key, the hash does not help to guess the
+        secret."""
         return self._keys[0].mark(secret)
 
     def has_mark(self, secret: str, mark: bytes) -> bool:
-        """Whether this is the mark of a secret, with any of the keys."""
+        """Return whether `mark` is the keyed hash of the secret under any of the cluster keys."""
         return any(hmac.compare_digest(key.mark(secret), mark) for key in self._keys)
 
 
 def wrong_cluster_key(what: str) -> Corrupt:
-    """The error for a secret that is intact, and that another host may be able to decrypt. Clients get 503."""
+    """Return the error for an intact secret whose cluster key this host lacks. Clients get status 503."""
     remedy = "copy the right cluster.key to this host, from another host or from your own copy"
     return Corrupt("WrongClusterKey", f"{what} was encrypted with another cluster key than this host has; {remedy}")
 

@@ -1,4 +1,4 @@
-"""Work beside the calling task: in other tasks, or in a thread."""
+"""Helpers for running work concurrently, in other trio tasks or in threads."""
 
 import contextvars
 import threading
@@ -15,8 +15,7 @@ _STEP_S = 0.5
 
 @asynccontextmanager
 async def open_tasks() -> AsyncIterator[trio.Nursery]:
-    """A nursery whose block may fail. Its TrilithError or OSError cancels the tasks, and is raised as it is, not in a
-    group."""
+    """Open a nursery that re-raises a TrilithError or OSError of its block unwrapped, after cancelling the tasks."""
     failure: TrilithError | OSError | None = None
     async with trio.open_nursery() as nursery:
         try:
@@ -30,9 +29,11 @@ async def open_tasks() -> AsyncIterator[trio.Nursery]:
 
 @asynccontextmanager
 async def open_calls() -> AsyncIterator[trio.Nursery]:
-    """A nursery whose tasks may fail too. The first TrilithError of the block or of a task is raised as it is, unless
-    there are other exceptions. A cancellation from outside goes first, because its scope would leave the errors in a
-    group."""
+    """Open a nursery that re-raises the first TrilithError of its block or tasks, instead of an exception group.
+
+    The group is raised unchanged if it contains other kinds of exceptions. An outside cancellation takes precedence,
+    because its scope would leave the errors in a group.
+    """
     try:
         async with trio.open_nursery() as nursery:
             yield nursery
@@ -44,7 +45,7 @@ async def open_calls() -> AsyncIterator[trio.Nursery]:
 
 @contextmanager
 def repeating(step: Callable[[], object], interval_s: float) -> Iterator[None]:
-    """Call `step` in a thread, after each interval."""
+    """Call `step` every `interval_s` in a background thread, while the context is active."""
     ended = threading.Event()
 
     def repeat() -> None:
@@ -61,7 +62,7 @@ def repeating(step: Callable[[], object], interval_s: float) -> Iterator[None]:
 
 
 def leaves(error: BaseException) -> Iterator[BaseException]:
-    """The exceptions in a group and in groups within it; or the exception itself."""
+    """Yield the individual exceptions in a nested exception group, or the exception itself if it is not a group."""
     if isinstance(error, BaseExceptionGroup):
         for inner in error.exceptions:
             yield from leaves(inner)
@@ -70,16 +71,18 @@ def leaves(error: BaseException) -> Iterator[BaseException]:
 
 
 def running_time(seconds: float, step_s: float = _STEP_S) -> Iterator[float]:
-    """Short waits that add up to a time limit. A frozen process, as in a paused container, loses only one of them.
+    """Yield short wait durations that add up to `seconds`, for a timeout that ignores time spent frozen.
 
-    A single wait would end as soon as the process runs again, before those that were frozen with it can react."""
+    A frozen process, as in a paused container, loses only one step. A single long wait would expire as soon as the
+    process resumes, before the processes that were frozen with it can react.
+    """
     while seconds > 0:
         yield min(seconds, step_s)
         seconds -= step_s
 
 
 async def cancel_after(scope: trio.CancelScope, seconds: float) -> None:
-    """Cancel a scope after this much `running_time`."""
+    """Cancel a scope after `seconds`, not counting time during which this process is frozen."""
     for wait_s in running_time(seconds, min(_STEP_S, seconds / 5)):
         await trio.sleep(wait_s)
     scope.cancel()
@@ -87,7 +90,10 @@ async def cancel_after(scope: trio.CancelScope, seconds: float) -> None:
 
 @contextmanager
 def move_on_after_running(seconds: float, *, shield: bool = False) -> Iterator[trio.CancelScope]:
-    """As `trio.move_on_after`, but in `running_time`. It is for the steps of a stop, which get no second attempt."""
+    """Time out like `trio.move_on_after`, but without counting time during which this process is frozen.
+
+    Use it for shutdown steps, which get no second attempt.
+    """
     scope, timing = trio.CancelScope(shield=shield), trio.CancelScope()
 
     async def count() -> None:
@@ -103,10 +109,10 @@ def move_on_after_running(seconds: float, *, shield: bool = False) -> Iterator[t
 
 
 async def in_thread[*A, T](call: Callable[[*A], T], *arguments: *A) -> T:
-    """As `trio.to_thread.run_sync`: a call that has begun is awaited even after a cancel. The caller limits the number
-    of threads.
+    """Run a function in a thread, like `trio.to_thread.run_sync` but with less overhead.
 
-    Trio's function also renames the thread twice and passes through the event loop once more. That doubles the cost
+    A call that has begun is awaited even after a cancellation. The caller must limit the number of threads. Trio's
+    function also renames the thread twice and passes through the event loop once more, which doubles the cost
     (measured).
     """
     await trio.lowlevel.checkpoint_if_cancelled()
@@ -119,7 +125,7 @@ async def in_thread[*A, T](call: Callable[[*A], T], *arguments: *A) -> T:
 
 
 async def take_token(limiter: trio.CapacityLimiter) -> None:
-    """As `limiter.acquire`, without a pass through the event loop if a token is free."""
+    """Acquire a token of the limiter, without yielding to the event loop if one is free."""
     try:
         limiter.acquire_nowait()
     except trio.WouldBlock:
@@ -127,7 +133,7 @@ async def take_token(limiter: trio.CapacityLimiter) -> None:
 
 
 async def in_limited_thread[*A, T](limiter: trio.CapacityLimiter, call: Callable[[*A], T], *arguments: *A) -> T:
-    """As `in_thread`, with a token of the limiter."""
+    """Run a function with `in_thread` while holding a token of the limiter."""
     await take_token(limiter)
     try:
         return await in_thread(call, *arguments)

@@ -1,7 +1,8 @@
-"""Decodes text files as editors save them: UTF-8, with or without a byte-order mark, and UTF-16 (Notepad, PowerShell).
+"""Text helpers: decoding of files, JSON errors and escaping, plurals, sizes and durations.
 
-Errors in JSON name the line; msgspec gives the offset in bytes. JSON that people read has unprintable characters
-escaped. Counts in messages have the right plural. Sizes and durations are read and written with units.
+Text files are decoded as editors save them: UTF-8, with or without a byte-order mark, or UTF-16 (Notepad, PowerShell).
+JSON errors state the line, instead of msgspec's byte offset. JSON for display has unprintable characters escaped. Sizes
+and durations are parsed and formatted with units.
 """
 
 import codecs
@@ -26,27 +27,27 @@ _SECONDS = {"s": 1, "m": 60, "h": 3600, "d": 86_400, "w": 604_800}
 
 
 class NotJson(ValueError):
-    """The text is not JSON. The message quotes nothing of it."""
+    """The text is not valid JSON. The error message never quotes the text."""
 
 
 def decode_text(raw: bytes) -> str:
-    """The text without its byte-order mark. Raises UnicodeDecodeError."""
+    """Decode UTF-8 or UTF-16 text and remove its byte-order mark. Raises UnicodeDecodeError for other encodings."""
     return raw.decode("utf-16" if raw.startswith(_UTF_16) else "utf-8-sig")
 
 
 def in_utf_8(document: bytes) -> bytes:
-    """JSON or XML in UTF-8, without a byte-order mark. A document in an unknown encoding is returned unchanged."""
+    """Convert JSON or XML to UTF-8 without a byte-order mark. An unknown encoding is returned unchanged."""
     try:
         text = decode_text(document)
     except UnicodeDecodeError:
         return document
-    if text.lstrip().startswith("<?xml"):  # a shell that saves it as UTF-16 leaves the declaration as it was
+    if text.lstrip().startswith("<?xml"):  # the declared encoding may be wrong after a shell saved it as UTF-16
         text = text.partition("?>")[2]
     return document if "\0" in text else text.encode()
 
 
 def encode_like(original: bytes, text: str) -> bytes:
-    """The text with the encoding and the byte-order mark of `original`, and with CRLF if all its lines have that."""
+    """Encode text with the same encoding and byte-order mark as `original`, and with CRLF if `original` uses it."""
     encoding = {codecs.BOM_UTF16_LE: "utf-16-le", codecs.BOM_UTF16_BE: "utf-16-be"}.get(original[:2], "utf-8")
     before = original.decode(encoding)
     if before.count("\r\n") == before.count("\n"):
@@ -55,15 +56,19 @@ def encode_like(original: bytes, text: str) -> bytes:
 
 
 def decode_json[T](raw: bytes, shape: type[T]) -> T:
-    """Decode JSON. Raises NotJson, which names the line; ValueError if the value does not match `shape`, or
-    if an object repeats a field."""
+    """Decode JSON into the type `shape`.
+
+    Raises NotJson, with the line number, for a syntax error. Raises ValueError if the value does not match `shape`, or
+    if an object repeats a field.
+    """
     try:
         text = raw if raw[:1] in (b"{", b"[") else decode_text(raw).encode()
     except UnicodeDecodeError as error:
         raise NotJson(f"it is neither UTF-8 nor UTF-16: {error.reason} at byte {error.start}") from None
     try:
         value = msgspec.json.decode(text, type=shape)
-        json.loads(text, object_pairs_hook=unique_fields, parse_int=str)  # msgspec keeps the last of repeated fields
+        # Msgspec would silently accept repeated fields.
+        json.loads(text, object_pairs_hook=unique_fields, parse_int=str)
     except msgspec.ValidationError as error:
         raise ValueError(str(error)) from None
     except UNDECODABLE as error:
@@ -72,16 +77,16 @@ def decode_json[T](raw: bytes, shape: type[T]) -> T:
 
 
 def unique_fields[T](pairs: list[tuple[str, T]]) -> dict[str, T]:
-    """The `object_pairs_hook` for `json.loads` that raises ValueError for a repeated field."""
+    """Build a dict from JSON fields, raising ValueError for a repeated one. An `object_pairs_hook` for `json.loads`."""
     found = dict(pairs)
     if len(found) < len(pairs):
         [(name, count)] = Counter(name for name, _ in pairs).most_common(1)
-        raise ValueError(f"an object has the field {name[:80]!r} {count} times")
+        raise ValueError(f"a JSON object has the field {name[:80]!r} {count} times")
     return found
 
 
 def printable_json(document: bytes) -> bytes:
-    """The same JSON value, without the characters that control a terminal, end a line or reverse its direction.
+    """Return equivalent JSON in which terminal controls, line breaks and text direction overrides are escaped.
 
     JSON itself requires an escape only below U+0020.
     """
@@ -91,17 +96,18 @@ def printable_json(document: bytes) -> bytes:
 
 
 def plural(count: int, one: str, many: str = "") -> str:
-    """A count with the words that follow it, such as `1 chunk` or `2 chunks have`. By default `many` adds an s."""
+    """Format a count with singular or plural words, such as `1 chunk` or `2 chunks have`. `many` defaults to `one` +
+    s."""
     return f"{count} {one if count == 1 else many or one + 's'}"
 
 
 def counted(count: int, one: str, many: str = "") -> str:
-    """As `plural`, for counts that may be large: `12,500 objects`."""
+    """Format a count with thousands separators and a singular or plural noun, such as `12,500 objects`."""
     return f"{count:,} {one if count == 1 else many or one + 's'}"
 
 
 def human_bytes(count: int) -> str:
-    """A size such as 1.5 MiB."""
+    """Format a number of bytes for people, such as `1.5 MiB`."""
     size = float(count)
     for unit in ("B", "KiB", "MiB", "GiB"):
         if size < 1024:
@@ -111,7 +117,7 @@ def human_bytes(count: int) -> str:
 
 
 def human_seconds(seconds: float) -> str:
-    """A duration such as 3 minutes."""
+    """Format a duration for people, such as `3 minutes`."""
     for unit, size in (("days", 86400), ("hours", 3600), ("minutes", 60)):
         if seconds >= 2 * size:
             return f"{seconds / size:.0f} {unit}"
@@ -119,18 +125,21 @@ def human_seconds(seconds: float) -> str:
 
 
 def parse_size(text: str) -> int | None:
-    """The bytes of a size such as 16777216, 16M or 1.5 GiB, or None. All units are powers of 1024."""
+    """Parse a size such as 16777216, 16M or 1.5 GiB into bytes, or return None. All units are powers of 1024."""
     match = _SIZE.fullmatch(text)
     if match is None:
         return None
-    from fractions import Fraction  # each process would keep it in memory
+    from fractions import Fraction  # imported lazily to save memory in every process
 
     size = Fraction(match[1]) * 1024 ** " kmgt".index((match[2] or " ").lower())
     return int(size) if match[2] or size.is_integer() else None
 
 
 def parse_seconds(text: str) -> float | None:
-    """The seconds of a duration such as 500ms, 90s, 1.5h or 2 weeks, or None. So is `6M`, which may mean months."""
+    """Parse a duration such as 500ms, 90s, 1.5h or 2 weeks into seconds, or return None if it is invalid.
+
+    `6M` is invalid, because it could mean months.
+    """
     match = _DURATION.fullmatch(text)
     if match is None or match[2] == "M":
         return None

@@ -1,8 +1,8 @@
-"""The one-line files of a disk that cannot be derived. Each exists twice, as `NAME` and `NAME.copy`, with a checksum.
+"""A disk's irreplaceable one-line files. Each is stored twice, as `NAME` and `NAME.copy`, with a checksum.
 
-The checksum is a CRC32 in 32 spaces and tabs at the end of the line, because earlier releases refuse any other
-addition. Those releases replace only `NAME`, with a complete line that has no checksum. So `NAME` decides unless it is
-damaged, and a writer replaces it first.
+The checksum is a CRC32, encoded as 32 spaces and tabs at the end of the line, because earlier releases refuse any other
+addition. Those releases replace only `NAME`, with a complete line that has no checksum. So `NAME` takes precedence
+unless it is damaged, and a writer replaces it first.
 """
 
 import os
@@ -16,42 +16,45 @@ import msgspec
 from cluster.errors import UNDECODABLE
 
 FORMAT_NAME = "format"
-"""The file that makes a folder a disk (`chunkd.store.layout`)."""
+"""The name of the file that identifies a folder as a disk (`chunkd.store.layout`)."""
 
 _BLANKS = bytes.maketrans(b"01", b" \t")
 
 
 def twins(path: Path) -> tuple[Path, Path]:
-    """Both copies of a file, in the order in which they are read and written."""
+    """Return the paths of both copies of a file, in the order in which they are read and written."""
     return path, path.with_name(f"{path.name}.copy")
 
 
 def has_format(folder: Path | str) -> bool:
-    """Whether a folder has a copy of a disk's format file, valid or not."""
+    """Return whether a folder contains either copy of a disk's format file, valid or not."""
     return any(map(os.path.exists, twins(Path(folder, FORMAT_NAME))))
 
 
 def disks_below(folder: Path) -> list[Path]:
-    """The subfolders with a format file, in order."""
+    """Return the subfolders that contain a disk's format file, sorted by name."""
     return sorted(filter(has_format, folder.glob("*")))
 
 
 def encode_line(text: bytes) -> bytes:
-    """The content of a file with this text."""
+    """Return the file content for this text: the text, its whitespace-encoded checksum, and a newline."""
     return text + f"{zlib.crc32(text):032b}\n".encode().translate(_BLANKS)
 
 
 def decode_line(content: bytes) -> bytes:
-    """The text of a file. Raises DecodeError if the line is damaged or cut short."""
+    """Verify the checksum in a file's content and return the text. Raises DecodeError if it is damaged or truncated."""
     text = content.rstrip()
     if content not in (encode_line(text), text + b"\n"):
-        raise msgspec.DecodeError("its checksum is wrong")
+        raise msgspec.DecodeError("the file's checksum is wrong")
     return text
 
 
 def read_twins[T](path: Path, parse: Callable[[bytes], T]) -> T:
-    """Parse the first valid copy. Raises FileNotFoundError or NotADirectoryError only if both copies are missing, and
-    otherwise another OSError or one of UNDECODABLE."""
+    """Read and parse the first valid copy of a duplicated file.
+
+    Raises FileNotFoundError or NotADirectoryError only if both copies are missing. For other failures, raises another
+    OSError or one of UNDECODABLE.
+    """
     try:
         return parse(decode_line(path.read_bytes()))
     except (FileNotFoundError, NotADirectoryError):
@@ -63,7 +66,7 @@ def read_twins[T](path: Path, parse: Callable[[bytes], T]) -> T:
 
 
 def differing_twins(path: Path, text: bytes) -> list[Path]:
-    """The copies that lack this text with its checksum."""
+    """Return the paths of the copies that do not contain this text with its checksum."""
     return [one for one in twins(path) if not _has_content(one, encode_line(text))]
 
 

@@ -1,7 +1,7 @@
-"""Reads the files that people type: secrets, certificates, lists and documents.
+"""Reads user-supplied text files: secrets, certificates, lists and documents.
 
-A file is read whole or refused, never cut off. It may have any encoding of `cluster.text.decode_text`. The string `-`
-names standard input. All errors are OSError, and quote nothing of the content.
+A file is read completely or refused, never truncated. It may have any encoding that `cluster.text.decode_text`
+supports. The name `-` means standard input. All errors are OSError, and never quote the content.
 """
 
 import errno
@@ -13,11 +13,11 @@ from cluster.errors import Refused
 from cluster.text import decode_text, human_bytes
 
 BYTES_MAX = 4 * 1024 * 1024
-"""Far more than a typed file has. It stops a command that was given a device or an archive by mistake."""
+"""The size limit of an input file. It stops a command that was given a device or an archive by mistake."""
 
 
 class UnusableFile(OSError):
-    """The file can be read, but its content is not what people type."""
+    """The file is readable, but unsuitable as input: too large, not text, or with too many lines."""
 
     def __init__(self, file: str | Path, reason: str) -> None:
         super().__init__(errno.EINVAL, reason, name_of(file))
@@ -27,39 +27,39 @@ class UnusableFile(OSError):
 
 
 def name_of(file: str | Path) -> str:
-    """The name of a file in messages."""
+    """Return the name by which messages refer to an input file."""
     return "standard input" if file == "-" else str(file)
 
 
 def read_bytes(file: str | Path, bytes_max: int = BYTES_MAX) -> bytes:
-    """The content, for a parser that detects the encoding itself."""
+    """Read an input file as bytes, for a parser that detects the encoding itself."""
     if file == "-":
         content = sys.stdin.buffer.read(bytes_max + 1)
     else:
         with open(file, "rb") as opened:
             content = opened.read(bytes_max + 1)
     if len(content) > bytes_max:
-        raise UnusableFile(file, f"it has more than {human_bytes(bytes_max)}")
+        raise UnusableFile(file, f"the file has more than {human_bytes(bytes_max)}")
     return content
 
 
 def read_text(file: str | Path, bytes_max: int = BYTES_MAX) -> str:
-    """The text, without its byte-order mark."""
+    """Read an input file as text, without its byte-order mark."""
     try:
         text = decode_text(read_bytes(file, bytes_max))
     except UnicodeDecodeError:
         text = None
-    if text is None or "\0" in text:  # UTF-16 without a byte-order mark is valid UTF-8
-        raise UnusableFile(file, "it is not text; save it as UTF-8")
+    if text is None or "\0" in text:  # UTF-16 without a byte-order mark decodes as UTF-8 with NULs
+        raise UnusableFile(file, "the file is not text; save it as UTF-8")
     return text
 
 
 def read_secret(file: str | Path) -> str:
-    """The one line of a password or a token, without the white space around it. It is empty for an empty file."""
-    # At a terminal, Enter ends the secret.
+    """Read a one-line password or token, without surrounding white space. An empty file yields an empty string."""
+    # At a terminal, read only up to the first Enter.
     secret = (sys.stdin.readline() if file == "-" and sys.stdin.isatty() else read_text(file)).strip()
     if "\n" in secret or "\r" in secret:
-        raise UnusableFile(file, "it has several lines, and a secret has one")
+        raise UnusableFile(file, "the file has several lines, but a secret must be a single line")
     return secret
 
 

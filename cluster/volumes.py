@@ -1,11 +1,11 @@
-"""Finds the file system and the drive that hold a folder, so that folders which share them can be recognized.
+"""Finds the file system and the drive of a folder, to detect folders that share them.
 
-Two processes get equal names only if they run under one kernel, as containers of one machine do. The names change when
-the machine restarts, so they are never stored.
+Two processes get equal identifiers only if they run under the same kernel, as the containers of one machine do. The
+identifiers change when the machine restarts, so they are never stored.
 
 Partitions and logical volumes count as the drive below them. A device that spans several drives, such as a RAID or a
-ZFS pool, counts as one drive. What the kernel cannot see is not found: virtual disks or network shares on common
-hardware count as different drives.
+ZFS pool, counts as one drive. Sharing that the kernel cannot see is not detected: virtual disks or network shares on
+common hardware count as different drives.
 
 Sources: proc_pid_mountinfo(5), proc_pid_fdinfo(5), sysfs(5).
 """
@@ -25,13 +25,13 @@ class Volume(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def drive_name(self) -> str:
-        """The drive as its machine calls it, such as `sda`. Empty if the file system has no block device."""
+        """The kernel's name of the drive, such as `sda`. Empty if the file system has no block device."""
         name = self.drive.partition("/")[2]
         return "" if name[:1].isdigit() else name
 
 
 class Capacity(msgspec.Struct, frozen=True):
-    """The space of some disks, with each of their `file_systems` counted once."""
+    """The total and free space of a set of disks, counting each of their `file_systems` once."""
 
     bytes_total: int
     bytes_free: int
@@ -39,7 +39,7 @@ class Capacity(msgspec.Struct, frozen=True):
 
 
 def volume_of(folder: Path) -> Volume:
-    """The volume that holds a folder. Blocking."""
+    """Return the file system and drive that contain a folder. Blocks; call it in a thread."""
     with suppress(OSError, KeyError):
         boot = Path("/proc/sys/kernel/random/boot_id").read_text("ascii").strip()
         found = volume_of_mount(_mounts()[_mount_id(folder)], Path("/sys"))
@@ -48,8 +48,11 @@ def volume_of(folder: Path) -> Volume:
 
 
 def rotates(folder: Path) -> bool | None:
-    """Whether the drive of a folder spins. None if the kernel does not say, as for a pool or a share. The virtual
-    drives of virtio and Xen call themselves rotational, but never stop. Blocking."""
+    """Return whether a folder is on a spinning drive, or None if that is unknown, as for a pool or a network share.
+
+    The virtual drives of virtio and Xen report themselves as rotational, but never spin down. Blocks; call it in a
+    thread.
+    """
     if name := volume_of(folder).drive_name:
         with suppress(OSError):
             is_rotational = Path("/sys/block", name, "queue/rotational").read_bytes().strip() == b"1"
@@ -58,8 +61,10 @@ def rotates(folder: Path) -> bool | None:
 
 
 def depth_of(folder: Path) -> int:
-    """How many folders lie between the root of a file system and this one: 0 for a whole drive, also in a container.
-    Blocking. Raises OSError."""
+    """Return a folder's depth below the root of its file system: 0 for an entire drive, even in a container.
+
+    Raises OSError if the folder cannot be opened. Blocks; call it in a thread.
+    """
     with suppress(KeyError):  # a chroot does not list its own mount
         root, point = _mounts()[_mount_id(folder)].split(" ")[3:5]
         return len(Path(root).parts) - 1 + len(folder.resolve().parts) - len(Path(point).parts)
@@ -67,13 +72,15 @@ def depth_of(folder: Path) -> int:
 
 
 def mount_of(folder: Path) -> str:
-    """Which folder of a file system is mounted where, to hold this folder. Another drive in that place gives the same
-    text. Blocking. Raises OSError."""
+    """Describe the mount that contains a folder, as its root within the file system and its mount point.
+
+    Another drive mounted in the same way yields the same text. Raises OSError if the folder cannot be opened. Blocks.
+    """
     return " ".join(_mounts().get(_mount_id(folder), "").split(" ")[3:5])
 
 
 def has_aborted(folder: Path) -> bool:
-    """Whether the file system has stopped after an error. It may still be mounted `rw`. Blocking."""
+    """Return whether a folder's file system has shut down after an error, even if it is still mounted `rw`. Blocks."""
     with suppress(OSError):
         device = folder.stat().st_dev
         for fields in map(bytes.split, Path("/proc/self/mountinfo").read_bytes().splitlines()):
@@ -83,19 +90,23 @@ def has_aborted(folder: Path) -> bool:
 
 
 def is_in_memory(folder: Path) -> bool:
-    """Whether the files of a folder count against the memory limit. Blocking. Raises OSError."""
+    """Return whether a folder is on tmpfs, whose files count against the memory limit. Blocks, and may raise
+    OSError."""
     return " - tmpfs " in _mounts().get(_mount_id(folder), "")
 
 
 def has_local_cache(folder: Path) -> bool:
-    """Whether the file system is known to open and read cached files without a drive or a server. Blocking."""
+    """Return whether a folder's file system is known to serve cached files without any I/O. Blocks."""
     with suppress(OSError, KeyError):
         return _mounts()[_mount_id(folder)].partition(" - ")[2].startswith(("ext4 ", "xfs ", "btrfs ", "f2fs "))
     return False
 
 
 def is_on_own_drive(folder: Path) -> bool:
-    """Whether the file system is of a kind that only one kernel can have mounted. Blocking. Raises OSError."""
+    """Return whether a folder is on a local file system, which only one kernel can mount at a time.
+
+    Raises OSError if the folder cannot be opened. Blocks; call it in a thread.
+    """
     kind = _mounts().get(_mount_id(folder), "").partition(" - ")[2].partition(" ")[0]
     return kind in (
         "ext2",
@@ -114,14 +125,17 @@ def is_on_own_drive(folder: Path) -> bool:
 
 
 def is_mount_point(folder: Path) -> bool:
-    """Unlike `os.path.ismount`, this knows bind mounts. Blocking. Raises OSError."""
+    """Return whether a folder is a mount point. Unlike `os.path.ismount`, this also detects bind mounts.
+
+    Raises OSError if the folder cannot be opened. Blocks; call it in a thread.
+    """
     return _mount_id(folder) != _mount_id(folder / "..")
 
 
 def volume_of_mount(line: str, sysfs: Path) -> Volume:
-    """The volume in a line of mountinfo, named within this machine.
+    """Return the volume for a line of mountinfo, with names that are unique only within this machine.
 
-    The line's device number is used and not `st_dev`, which differs between the subvolumes of one btrfs.
+    It uses the line's device number instead of `st_dev`, which differs between the subvolumes of one btrfs.
     """
     number = line.split(" ")[2]
     kind, source, *_ = line.partition(" - ")[2].split(" ")
@@ -129,13 +143,13 @@ def volume_of_mount(line: str, sysfs: Path) -> Volume:
         pool = f"zfs:{source.partition('/')[0]}"
         return Volume(pool, pool)
     devices = [sysfs / "dev/block" / number]
-    if source.startswith("/dev/"):  # the number of a btrfs is not that of a device
+    if source.startswith("/dev/"):  # btrfs reports a virtual device number, so also try the source
         devices.append(sysfs / "class/block" / Path(source).resolve().name)
     return Volume(number, next((_drive(device) for device in devices if device.exists()), number))
 
 
 def _drive(device: Path) -> str:
-    """The name of the one drive below a block device. If there are several drives, the name of the device itself."""
+    """Return the name of the single drive below a block device, or the device's own name if it spans several drives."""
     device = device.resolve()
     if (device / "partition").exists():
         return _drive(device.parent)
@@ -158,12 +172,15 @@ def _mount_id(folder: Path) -> str:
 
 
 def _mount_id_by_path(folder: Path) -> str:
-    """For Linux before 3.15, whose fdinfo names no mount. Empty if no mount is listed above the folder."""
+    """Find a folder's mount id by matching its path, for Linux before 3.15, whose fdinfo has no mount id.
+
+    Returns the empty string if no mount is listed above the folder.
+    """
     path, found = folder.resolve(), ""
     mounts = [line.split(" ") for line in _mounts().values() if line]
     for place in (*reversed(path.parents), path):
         point = "".join(f"\\{ord(one):03o}" if one in " \t\n\\" else one for one in str(place))
         for number, parent, _, _, its_point, *_ in mounts:
-            if its_point == point and found in ("", parent):  # with another parent, a later mount hides it
+            if its_point == point and found in ("", parent):  # a mount with another parent is hidden by a later mount
                 found = number
     return found

@@ -1,4 +1,4 @@
-"""Measures what a process waits for: a processor, memory or a drive.
+"""Measures how long a process waits for CPU, memory or a drive.
 
 Source: Documentation/scheduler/sched-stats.rst of Linux.
 """
@@ -17,19 +17,22 @@ from cluster.linux import resource
 from cluster.machine import is_memory_used_up
 
 WINDOW_S = 15.0
-"""The shortest time that a `Pressure` covers."""
+"""The minimum length of the time window over which a `Pressure` is measured."""
 
 FAULTS_PER_S_MIN = 5
-"""Fewer pages than these are read in any process that runs code for the first time."""
+"""The lowest rate of major page faults that indicates memory pressure. Running new code causes fewer."""
 
 _SYNCS = 64
-_EXAMINED_S = 0.01  # reading the kernel's counters would slow a quicker sync
+_EXAMINED_S = 0.01  # faster syncs skip the kernel's CPU counters, which would slow them
 _RECENT_S = 300.0
 
 
 class Pressure(msgspec.Struct, frozen=True, array_like=True):
-    """The shares of the time in which a thread ran and waited for a processor, and the pages a second that its process
-    has read from drives while memory was used up."""
+    """The CPU and memory pressure on a thread.
+
+    `running` and `waiting` are the fractions of time in which the thread ran and waited for a CPU. `faults_per_s` is
+    its process's rate of major page faults while memory was nearly exhausted.
+    """
 
     running: float = 0.0
     waiting: float = 0.0
@@ -37,19 +40,20 @@ class Pressure(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def lacks_processor(self) -> bool:
-        """The processes of a host wake each other, so some waiting is normal."""
+        """Whether the thread is starved of CPU. Some waiting is normal, because the processes of a host wake each
+        other."""
         return self.waiting > max(0.2, self.running)
 
 
 class PressureGauge:
-    """Measures the thread that calls it."""
+    """Measures the CPU and memory pressure on the calling thread."""
 
     def __init__(self) -> None:
         self._last: tuple[float, ...] = ()
         self._pressure = Pressure()
 
     def read(self) -> Pressure:
-        """The pressure in the last complete window. It is zero if the kernel has no such counters."""
+        """Return the pressure in the last complete window. It is zero if the kernel has no scheduler statistics."""
         now, last = time.monotonic(), self._last
         if (not last or now >= last[0] + WINDOW_S) and (times := _processor_times()):
             self._last = now, *times, resource.getrusage(resource.RUSAGE_SELF).ru_majflt
@@ -64,10 +68,11 @@ class PressureGauge:
 
 
 class UsualSync(NamedTuple):
-    """The median duration of a sync, and of the time in which its thread runs or waits for a processor.
+    """The typical duration of a sync, split into CPU time and drive time.
 
-    `drive_s` is the rest. Busy processors also delay the threads of the file system, but not each time. So `drive_s`
-    is taken from the quicker syncs.
+    `whole_s` is the median duration, and `processor_s` is the median time in which the thread runs or waits for a CPU.
+    `drive_s` is the remainder. Busy CPUs sometimes delay the file system's threads too, so `drive_s` is taken from the
+    faster syncs.
     """
 
     whole_s: float = 0.0
@@ -76,7 +81,7 @@ class UsualSync(NamedTuple):
 
 
 class SyncTimes:
-    """The durations of the recent syncs of one kind. Any thread may use it."""
+    """Tracks the durations of recent syncs of one kind. Any thread may use it."""
 
     def __init__(self) -> None:
         self.last_s = 0.0
@@ -84,7 +89,7 @@ class SyncTimes:
         self._recent = deque[tuple[float, float, float]](maxlen=_SYNCS)
 
     def usual(self) -> UsualSync:
-        """All zero unless enough recent syncs were timed."""
+        """Return the typical duration of recent syncs. All values are zero if too few were timed."""
         recent = self._recent.copy()
         if len(recent) < _SYNCS // 2 or time.perf_counter() > self._ended_at + _RECENT_S:
             return UsualSync()
@@ -92,7 +97,7 @@ class SyncTimes:
         return UsualSync(whole[len(recent) // 2], processor[len(recent) // 2], drive[len(recent) // 4])
 
     def timed(self, sync: Callable[[], None], shares: int = 1) -> None:
-        """Call `sync` and measure it. `shares` is the number of single syncs that this call replaces."""
+        """Call `sync` and record its duration. `shares` is the number of individual syncs that this call replaces."""
         before = _processor_times() if self.last_s > _EXAMINED_S else ()
         began = time.perf_counter()
         sync()
@@ -103,7 +108,7 @@ class SyncTimes:
 
 
 class TimedDisk(Disk):
-    """Notes how long the syncs of data take."""
+    """A `Disk` that records the duration of each `fdatasync`."""
 
     def __init__(self, times: SyncTimes) -> None:
         self._times = times
@@ -113,7 +118,7 @@ class TimedDisk(Disk):
 
 
 def _processor_times() -> tuple[float, ...]:
-    """The seconds that this thread has run, and has waited for a processor. Empty if the kernel does not count them."""
+    """Return the seconds that this thread has run and has waited for a CPU. Empty if the kernel does not count them."""
     try:
         return tuple(int(word) / 1e9 for word in Path("/proc/thread-self/schedstat").read_bytes().split()[:2])
     except OSError:

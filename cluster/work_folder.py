@@ -1,13 +1,14 @@
-"""The work folder: a private copy of a cluster's settings and keys, on none of its drives, from which a host runs.
+"""The work folder: a private copy of a cluster's settings and keys, outside its drives, from which a host runs.
 
-It also has the sockets and pid files. So no process depends on one drive, nor on what a volume supports. It exists only
-while its supervisor runs, which stores each change on the drives (`api.host.folders`).
+It also contains the sockets and pid files. No process therefore depends on one drive, or on the features of a volume.
+The folder exists only while its supervisor runs, which saves each change to the drives (`api.host.folders`).
 
     ROOT/trilith-run-UID/RANDOM/        a work folder
     ROOT/trilith-run-UID/RANDOM/home    a link to the folder on a drive that has the logs and all other relative paths
     ROOT/trilith-run-UID/KEY            a link to the work folder, by which commands find it from each given folder
 
-A key has the device and inode of the given folder, so a copy of a folder does not lead to the original's processes.
+KEY consists of the device and inode of the given folder, so a copy of a folder does not lead to the original's
+processes.
 """
 
 import hashlib
@@ -25,9 +26,11 @@ from cluster.host_files import OWN_FILES
 from cluster.linux import fcntl
 
 RUN_NAME = "run"
-"""The folder beside the configuration with the supervisor's lock, pid file, log and request files. It is not
-configurable, because a change would hide a running supervisor. By default the roles' sockets, pid files and logs are
-there too."""
+"""The folder next to the configuration that has the supervisor's lock, pid file, log and request files.
+
+It is not configurable, because a change would hide a running supervisor. By default the nodes' sockets, pid files and
+logs are there too.
+"""
 
 LOCK_FILE = "supervisor.lock"
 PID_FILE = "supervisor.pid"
@@ -38,20 +41,23 @@ INNER_NAME = ".trilith"
 """The name of a cluster's folder inside a folder of MinIO (`cluster.local.takeover`)."""
 
 FINDINGS_FILE = "folders.json"
-"""In `run`: the supervisor's findings about the folders, as a list of `FolderFinding`."""
+"""The file in `run` with the supervisor's findings about the folders, as a list of `FolderFinding`."""
 
 DRIVES_FILE = "drives.json"
-"""In a work folder: the folders of its server, as a list of `ServerFolder`."""
+"""The file in a work folder that lists the server's folders, as a list of `ServerFolder`."""
 
 UNSTORED_FILE = "unstored"
-"""In `run` of a work folder, while no drive takes changes. It has the cause."""
+"""A file in a work folder's `run` that exists while no drive accepts changes. It contains the cause."""
 _PREFIX = "trilith-run-"
 
 
 class FolderFinding(msgspec.Struct, frozen=True, array_like=True):
-    """A finding of the supervisor, with the `words` of its command. A finding that has `nodes` is the cause of their
-    faults. The status adds what the cause means for clients, and then the `remedy`. `progress` needs no operator.
-    `failure` says how the drive of the nodes has failed, if it has."""
+    """A problem with a folder that the supervisor found, for display in the status.
+
+    `words` are the arguments of the command that fixes it. If `nodes` is set, the finding is the cause of their
+    failures. The status adds the consequences for clients, and then the `remedy`. `progress` marks a finding that needs
+    no operator. `failure` describes how the nodes' drive has failed, if it has.
+    """
 
     severity: Literal["degraded", "advice"]
     text: str
@@ -64,7 +70,7 @@ class FolderFinding(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def subject(self) -> str:
-        """The name of the cause. Other hosts know a drive only by its disk."""
+        """The name that identifies the finding: its first node, because other hosts know a drive only by its disk."""
         return min(self.nodes, default="layout")
 
     @property
@@ -73,7 +79,7 @@ class FolderFinding(msgspec.Struct, frozen=True, array_like=True):
 
 
 class ServerFolder(msgspec.Struct, frozen=True):
-    """A folder in which a server has members or disks, also if the folder is missing."""
+    """A folder in which a server has members or disks. It is listed even if it is missing."""
 
     path: str
     nodes: tuple[str, ...]
@@ -81,7 +87,7 @@ class ServerFolder(msgspec.Struct, frozen=True):
 
 
 def server_folders(base: str | Path) -> list[ServerFolder]:
-    """The folders of a server that runs from a work folder; none for any other host. Reads no drive."""
+    """Return the folders of a server that runs from a work folder, or an empty list for other hosts. Reads no drive."""
     with suppress(OSError, *UNDECODABLE):
         if is_work_folder(base):
             return msgspec.json.decode(Path(base, DRIVES_FILE).read_bytes(), type=list[ServerFolder])
@@ -89,28 +95,30 @@ def server_folders(base: str | Path) -> list[ServerFolder]:
 
 
 def roots(uid: int) -> list[Path]:
-    """The folders that may have a user's work folders, the best first.
+    """Return the possible parent folders of a user's work folders, in order of preference.
 
-    systemd may give a service a /tmp that commands do not see, and it empties a user's /dev/shm at the logout.
+    systemd may give a service a private /tmp that commands cannot see, and it empties a user's /dev/shm at logout.
     """
-    shared = ("/dev/shm", "/tmp") if "INVOCATION_ID" in os.environ else ("/tmp", "/dev/shm")  # noqa: S108 - see `is_private`
+    # `is_private` verifies the folder.
+    shared = ("/dev/shm", "/tmp") if "INVOCATION_ID" in os.environ else ("/tmp", "/dev/shm")  # noqa: S108
     return [Path(one, f"{_PREFIX}{uid}") for one in ("/run", *shared)]
 
 
 def is_private(folder: Path, uid: int) -> bool:
-    """Whether only this user can enter the folder. A link is not followed. Raises OSError."""
+    """Return whether only this user can enter the folder. Does not follow a link. Raises OSError if it is missing."""
     facts = folder.lstat()
     return facts.st_uid == uid and not facts.st_mode & 0o077
 
 
 def identity_of(folder: Path) -> str:
-    """A name that the folder keeps when it is renamed, and that no copy has. Raises OSError."""
+    """Return a folder's device and inode as a string, which survives a rename but differs for a copy. Raises
+    OSError."""
     facts = folder.stat()
     return f"{facts.st_dev}-{facts.st_ino}"
 
 
 def path_key(folder: Path) -> str:
-    """The key of a folder that is missing or cannot be read."""
+    """Return a hash of a folder's path, which identifies a folder that is missing or cannot be read."""
     return hashlib.sha256(os.fsencode(os.path.abspath(folder))).hexdigest()[:32]
 
 
@@ -119,7 +127,7 @@ def is_work_folder(folder: str | Path) -> bool:
 
 
 def live_folder(folder: Path) -> Path:
-    """The work folder of the host that runs on this folder. Without one, the folder itself."""
+    """Return the work folder of the host that is running on this folder, or the folder itself if there is none."""
     try:
         key, owner = identity_of(folder), folder.stat().st_uid
     except OSError:
@@ -133,7 +141,10 @@ def live_folder(folder: Path) -> Path:
 
 
 def _users_on(folder: Path) -> Iterator[int]:
-    """For root, the users who may run a host on a volume that is not theirs, as with fsGroup or a mapped NFS user."""
+    """If this process is root, yield the ids of other users who may be running a host on this folder.
+
+    Such a user need not own the volume, as with Kubernetes' fsGroup or a mapped NFS user.
+    """
     if os.geteuid() == 0:
         with suppress(OSError, ValueError):
             yield (folder / RUN_NAME).stat().st_uid
@@ -143,15 +154,15 @@ def _users_on(folder: Path) -> Iterator[int]:
 
 
 def home_of(folder: str) -> str:
-    """The folder by which people know a cluster. It is the given one, unless that is a work folder."""
+    """Return the persistent cluster folder behind a work folder. Any other folder is returned unchanged."""
     if is_work_folder(folder):
-        with suppress(OSError):  # the host has just stopped
+        with suppress(OSError):  # the host may have just stopped
             return os.readlink(Path(folder, HOME_LINK))
     return folder
 
 
 def is_supervised(folder: Path) -> bool:
-    """Whether a process holds the supervisor's lock of this folder."""
+    """Return whether a process holds the supervisor lock of this folder."""
     try:
         with open(folder / RUN_NAME / LOCK_FILE, "rb") as lock:
             fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
@@ -161,14 +172,14 @@ def is_supervised(folder: Path) -> bool:
 
 
 def own_names(folder: Path) -> list[str]:
-    """The relative paths of the small files that a folder may have. Raises OSError."""
+    """Return the relative paths of the small host files that a cluster folder may contain. Raises OSError."""
     with suppress(FileNotFoundError, NotADirectoryError), os.scandir(folder / "tls") as found:
         return [*OWN_FILES, *(f"tls/{one.name}" for one in found if not one.name.endswith((".new", ".lock")))]
     return [*OWN_FILES]
 
 
 def read_findings(run: Path) -> list[FolderFinding]:
-    """The findings in the folder `run` of a host; none if its supervisor has written none."""
+    """Read the supervisor's findings from a host's `run` folder. Returns an empty list if it has written none."""
     with suppress(OSError, *UNDECODABLE):
         return msgspec.json.decode((run / FINDINGS_FILE).read_bytes(), type=list[FolderFinding])
     return []

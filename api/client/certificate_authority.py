@@ -1,4 +1,4 @@
-"""Fetches the authority of a cluster that has issued its own certificate, for a client that does not trust it yet."""
+"""Fetches the CA certificate of a cluster that issues its own certificates, for a client that does not trust it yet."""
 
 import http.client
 import ssl
@@ -15,14 +15,17 @@ _AUTHORITY_BYTES_MAX = 64 * 1024
 
 @dataclass(frozen=True)
 class Offer:
-    """An `authority` as PEM. It is the cluster's if the `pin` of the server that sent it is the cluster's."""
+    """A CA certificate (PEM) that a server offered. It is authentic if the server's key `pin` matches the cluster's."""
 
     authority: bytes
     pin: str
 
 
 def fetch_authority(endpoints: Sequence[str]) -> Offer | None:
-    """The authority that the server offers, or None. Raises Unavailable."""
+    """Download the CA certificate that the server offers, without verifying the server, or return None if it has none.
+
+    Raises Unavailable if the server cannot be reached.
+    """
     with _Unverified(Access(endpoints[0], "", "", fallbacks=tuple(endpoints[1:]))) as client:
         try:
             response = client.call("GET", AUTHORITY_PATH, presigned=True)
@@ -33,7 +36,7 @@ def fetch_authority(endpoints: Sequence[str]) -> Offer | None:
 
 
 class _Unverified(Client):
-    """Accepts any server, and keeps the certificate (DER) of its latest connection."""
+    """A client that accepts any server certificate, and keeps the certificate (DER) of its latest connection."""
 
     certificate = b""
 
@@ -42,6 +45,6 @@ class _Unverified(Client):
 
     def _connected(self) -> http.client.HTTPConnection:
         connection = super()._connected()
-        assert isinstance(connection.sock, ssl.SSLSocket), "only an endpoint with HTTPS has an authority"
+        assert isinstance(connection.sock, ssl.SSLSocket), "a CA certificate can be fetched only from an HTTPS endpoint"
         self.certificate = connection.sock.getpeercert(True) or b""
         return connection

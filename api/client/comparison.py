@@ -18,15 +18,15 @@ from cluster.limits import MIB
 _LONG_BYTES = 64 * MIB
 
 _OTHER_KEY = ("InvalidRequest", "WrongCustomerKey")
-"""The errors for an object that is not encrypted with the client's key."""
+"""The error codes that indicate that an object is not encrypted with the client's SSE-C key."""
 
 
 def finder(client: Client, target: Name) -> Callable[[Name], ObjectEntry | None]:
-    """Return a function that looks up an object below a folder of keys. Raises Refused (NoSuchBucket).
+    """Return a function that looks up an object under the prefix `target`. Raises Refused (NoSuchBucket).
 
-    The function returns None for a missing object. It returns None for every object if the user may not list keys.
+    The function returns None for a missing object, and for every object if the user may not list keys.
 
-    If the folder has up to 1,000 objects, one page of the listing serves all lookups. Otherwise each lookup is a
+    If the prefix has up to 1,000 objects, one page of the listing serves all lookups. Otherwise each lookup is a
     request, because the bucket may have far more objects than the caller looks up.
     """
     try:
@@ -48,14 +48,17 @@ def finder(client: Client, target: Name) -> Callable[[Name], ObjectEntry | None]
 
 
 def has_bytes_of(client: Client, bucket: str, entry: ObjectEntry, file: Path) -> bool:
-    """Whether an object has the bytes of a file. Reads the whole file if it has the object's size. False if the object
-    is unreadable, has no checksum, was replaced since it was listed, or lacks the client's encryption or class."""
+    """Return whether an object has the same content as a file. Reads the entire file if the sizes match.
+
+    Returns False if the object is unreadable, has no checksum, was replaced since it was listed, or lacks the client's
+    encryption or storage class.
+    """
     if entry.unreadable is True or file.stat().st_size != entry.size:
         return False
     if any(name != (entry.storage_class or "STANDARD") for name in client.storage_class.values()):
         return False
     crc: str | None = None
-    if entry.sha256 is None or client.encryption:  # listings lack the CRC, sealed checksums and the encryption
+    if entry.sha256 is None or client.encryption:  # listings omit the CRC, encrypted checksums and encryption
         try:
             facts = objects.stat(client, Name(bucket, entry.key))
         except Refused as error:

@@ -1,4 +1,4 @@
-"""The headers with which the client asks for encryption, and sends its own key."""
+"""Builds the headers with which the client requests server-side encryption, or sends its own key."""
 
 import base64
 import contextlib
@@ -18,12 +18,12 @@ _KEY_BYTES = 32
 
 
 def named_key_headers(name: str | None) -> dict[str, str]:
-    """The headers for SSE-KMS with the key of that name, or for SSE-S3."""
+    """Return the headers for SSE-KMS with the named key, or for SSE-S3 if `name` is None."""
     return {_SSE: "AES256"} if name is None else {_SSE: "aws:kms", f"{_SSE}-aws-kms-key-id": name}
 
 
 def read_customer_key(file: Path) -> bytes:
-    """The key for SSE-C in a file. Raises Refused (InvalidArgument), OSError."""
+    """Read an SSE-C key from a file. Raises Refused (InvalidArgument) if it is not a valid key, and OSError."""
     key = read_bytes(file)
     if len(key) != _KEY_BYTES:
         with contextlib.suppress(ValueError):
@@ -35,7 +35,8 @@ def read_customer_key(file: Path) -> bytes:
 
 
 def customer_key_headers(file: Path, *, of_source: bool = False) -> dict[str, str]:
-    """The headers for SSE-C with the key in a file. Raises as `read_customer_key`."""
+    """Return the SSE-C headers for the key in a file. Raises Refused (InvalidArgument) for an invalid key, and
+    OSError."""
     key = read_customer_key(file)
     prefix, md5 = _SOURCE_SSE if of_source else _SSE, hashlib.md5(key, usedforsecurity=False).digest()
     values = {"algorithm": "AES256", "key": base64.b64encode(key).decode(), "key-md5": base64.b64encode(md5).decode()}
@@ -43,12 +44,12 @@ def customer_key_headers(file: Path, *, of_source: bool = False) -> dict[str, st
 
 
 def without_key(headers: Mapping[str, str]) -> dict[str, str]:
-    """The headers that may be stored. They still tell one key from another."""
+    """Return the headers without the SSE-C key, so that they can be stored. The key's MD5 still identifies the key."""
     return {name: value for name, value in headers.items() if not name.endswith("-customer-key")}
 
 
 def is_as_asked(headers: Mapping[str, str], stored: Mapping[str, str] | None) -> bool:
-    """Whether an object is encrypted as the headers ask. `stored` is the encryption in its metadata."""
+    """Return whether an object's encryption, given as `stored`, matches what the headers request."""
     if _SSE not in headers:
         return f"{_SSE}-customer-key" not in headers or stored == {"mode": "SSE-C"}
     key = headers.get(f"{_SSE}-aws-kms-key-id")
@@ -58,8 +59,10 @@ def is_as_asked(headers: Mapping[str, str], stored: Mapping[str, str] | None) ->
 
 
 def require_encryption(client: Client, bucket: str) -> None:
-    """Raises Refused (NotImplemented) if the client asks for encryption, and the server is of a release that would
-    ignore the headers."""
+    """Check that the server supports encryption, if the client requests it.
+
+    Raises Refused (NotImplemented) if the server's release would ignore the headers.
+    """
     if not client.encryption:
         return
     try:

@@ -1,19 +1,19 @@
 """Finds the endpoint and the keys for a command. The first of these sources that is present is used:
 
-1. `--endpoint`, with the keys of the environment: AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, else AWS_PROFILE.
+1. `--endpoint`, with the keys in the environment: AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, else AWS_PROFILE.
 2. The folder of a local cluster, `--dir`: its `endpoints.json` and root key.
-3. The profile of `trilith login` that `--profile` or TRILITH_PROFILE names.
+3. The `trilith login` profile that `--profile` or TRILITH_PROFILE selects.
 4. The folder TRILITH_DIR, or `./data` if it has a cluster.
-5. AWS_ENDPOINT_URL_S3, AWS_ENDPOINT_URL, or `endpoint_url` of AWS_PROFILE, with the keys of the environment. That
-   endpoint may be another store, so the client first checks that Trilith answers there.
-   Without a default profile, commands that use the operator port prefer 7.
+5. AWS_ENDPOINT_URL_S3, AWS_ENDPOINT_URL, or `endpoint_url` of AWS_PROFILE, with the keys in the environment.
 6. The default profile.
-7. The cluster that this user has started on this host, or that a systemd service runs, if there is only one. The
-   command then prints its folder.
+7. The only cluster that this user has started on this host, or that a systemd service runs. Its folder is printed.
 
-If the endpoint of 5 is that of the cluster of TRILITH_DIR or `./data`, the keys of the environment replace the root
-key. Whoever exported them expects to have that user's permissions, as with any S3 client. If a key is exported without
-an endpoint, the command warns that it uses the root key.
+The endpoint of source 5 may be another store, so the client first checks that it is Trilith. Without a default profile,
+commands that use the operator port prefer source 7 to source 5.
+
+If the endpoint of source 5 belongs to the cluster in TRILITH_DIR or `./data`, the keys in the environment replace the
+root key. Whoever exported them expects to have that user's permissions, as with any S3 client. If a key is exported
+without an endpoint, the command warns that it uses the root key.
 """
 
 import os
@@ -43,8 +43,9 @@ from cluster.work_folder import home_of, is_work_folder, live_folder, own_names
 
 DEFAULT_DIRECTORY = "./data"
 
-_KEY = re.compile(r"[!-9;-~]+")  # printable ASCII without space; the colon divides access key and secret
-_SECRET = re.compile(r"(?! )[^\x00-\x1f\x7f\ud800-\udfff]+(?<! )")  # root may have any password of MinIO
+_KEY = re.compile(r"[!-9;-~]+")  # printable ASCII except space and the colon, which separates key and secret
+# Lenient, because root's secret may be any MinIO password.
+_SECRET = re.compile(r"(?! )[^\x00-\x1f\x7f\ud800-\udfff]+(?<! )")
 _KEY_VARIABLES = ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY")
 _ENDPOINT_VARIABLES = ("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL")
 _WHERE_KEYS_ARE = (
@@ -54,10 +55,10 @@ _WHERE_KEYS_ARE = (
 
 @dataclass(frozen=True)
 class Access:
-    """An endpoint and its keys.
+    """The connection settings of a client: an endpoint and its keys.
 
-    `ca_file` replaces the system's certificate authorities for HTTPS. `certificate` (DER) is the certificate of a local
-    cluster, read from the cluster's folder, `directory`. If `certificate` is set, the client accepts only this
+    `ca_file` replaces the system's CA certificates for HTTPS. `certificate` (DER) is the certificate of a local
+    cluster, read from the cluster folder `directory`. If `certificate` is set, the client accepts only this
     certificate's key, whatever its host name. Unless `confirmed` is set, the client checks that the endpoint is Trilith
     before it sends the keys.
     """
@@ -71,13 +72,14 @@ class Access:
     confirmed: bool = True
     session_token: str = ""
     encryption: tuple[tuple[str, str], ...] = ()
-    """Headers of each request, from `api.client.encryption`."""
+    """The encryption headers that are sent with each request, from `api.client.encryption`."""
     storage_class: str = ""
-    """The class of the objects that the client writes."""
+    """The storage class of the objects that the client writes."""
     fallbacks: tuple[str, ...] = ()
-    """Additional endpoints of the same cluster, for the time in which `endpoint` fails."""
+    """Additional endpoints of the same cluster, which are used while `endpoint` fails."""
     is_internal: bool = False
-    """Set for a host's own processes, which do not load the library that encrypts bodies."""
+    """Whether the client is one of the host's own processes, which skip body encryption to avoid loading its
+    library."""
 
     @property
     def endpoints(self) -> tuple[str, ...]:
@@ -89,7 +91,10 @@ class Access:
 
 
 def directory_of(option: str | None) -> Path:
-    """The folder of the local cluster. Raises Refused: NeedsShell if the user asks for a profile, NeedsLinux."""
+    """Return the local cluster folder that `--dir`, TRILITH_DIR or the default specifies.
+
+    Raises Refused (NeedsShell) if the user has selected a profile, and Refused (NeedsLinux) on other systems.
+    """
     if name := profiles.by_option() if option else profiles.requested():
         raise _needs_shell(name)
     require_linux()
@@ -97,14 +102,17 @@ def directory_of(option: str | None) -> Path:
 
 
 def existing_directory(option: str | None) -> Path:
-    """As `directory_of`, for a command that needs a cluster. If nothing names one, this is the only cluster that the
-    user has started or a service runs, or the only one of these that is running. If the cluster runs from a work
-    folder, this is that folder, and the command ends only when the drives have its changes.
+    """Return the folder of an existing local cluster, for a command that needs one.
 
-    Raises Refused: WhichCluster if there are several, NeedsShell if there is a profile, and WrongOwner.
+    If no folder is specified, this is the only cluster that the user has started or that a service runs, or the only
+    running one among them. If the cluster runs from a work folder, that folder is returned, and the command exits only
+    once its changes are saved to the drives.
+
+    Raises Refused with WhichCluster if there are several clusters, NeedsShell if a profile is in use, or WrongOwner.
     """
     context = click.get_current_context(silent=True)
-    chosen = context.meta.setdefault("folders", {}) if context else {}  # the command may become another user
+    # Cached, because the command may switch to another user.
+    chosen = context.meta.setdefault("folders", {}) if context else {}
     chosen[option] = chosen.get(option) or _chosen_directory(option)
     folder = live_folder(chosen[option])
     _require_access(folder)
@@ -123,20 +131,20 @@ def _require_access(folder: Path) -> None:
         refuse_files_of_root(folder)
         raise wrong_user(folder) from None
     except OSError:
-        return  # the command reports it, if it needs the file
+        return  # the command reports this error itself if it needs the file
 
 
 def _versions(folder: Path) -> list[tuple[int, int] | None]:
-    from cluster.identity import file_version  # not needed with --endpoint
+    from cluster.identity import file_version  # imported lazily, because --endpoint does not need it
 
     return [file_version(folder / name) for name in own_names(folder)]
 
 
 def _store_changes(folder: Path, before: object) -> None:
     if _versions(folder) != before and folder.exists() and not isinstance(sys.exception(), TrilithError | OSError):
-        from cluster.local.supervisor import wait_until_stored  # slow to import, and seldom needed
+        from cluster.local.supervisor import wait_until_stored  # imported lazily: slow to import, and seldom needed
 
-        if folder.stat().st_uid == os.geteuid():  # otherwise another process has made the changes
+        if folder.stat().st_uid == os.geteuid():  # for another user's folder, the changes are not this command's
             wait_until_stored(folder)
 
 
@@ -153,13 +161,13 @@ def _chosen_directory(option: str | None) -> Path:
         choices = " or ".join(f"--dir {shlex.quote(str(each))}" for each in started)
         raise Refused("WhichCluster", f"you have started several clusters; add {choices}, or set TRILITH_DIR")
     if started:
-        say_once(f"using the cluster in {shown(str(started[0]))} (--dir or TRILITH_DIR names another)")
+        say_once(f"using the cluster in {shown(str(started[0]))} (use --dir or TRILITH_DIR to select another)")
     return started[0] if started else folder
 
 
 def _is_running(folder: Path) -> bool:
-    """A cluster whose folder cannot be read counts as running."""
-    from cluster.local.supervisor import PID_FILE, RUN_NAME  # slow to import, and seldom needed
+    """Return whether a supervisor is running on the folder. An unreadable folder counts as running."""
+    from cluster.local.supervisor import PID_FILE, RUN_NAME  # imported lazily: slow to import, and seldom needed
     from cluster.process import read_pid
 
     try:
@@ -169,19 +177,23 @@ def _is_running(folder: Path) -> bool:
 
 
 def _has_folder() -> bool:
-    """On another system than Linux, `./data` can only be the volume of a container."""
+    """Return whether TRILITH_DIR is set or `./data` has a cluster.
+
+    Outside Linux, `./data` is ignored, because it can only be a container's volume.
+    """
     default = cluster_folder(Path(DEFAULT_DIRECTORY))
     return bool(os.environ.get("TRILITH_DIR")) or (IS_LINUX and os.path.exists(default / FILE_NAME))
 
 
 def _needs_shell(profile: str) -> Refused:
     return Refused(
-        "NeedsShell", f"this command needs a shell on a host and the cluster's folder, not the profile {profile}"
+        "NeedsShell",
+        f"this command needs a shell on a cluster host and the cluster's folder; it cannot use the profile {profile}",
     )
 
 
 def say_once(text: str) -> None:
-    """Print a line on standard error, once for each command."""
+    """Print a line on standard error, at most once per command."""
     context = click.get_current_context(silent=True)
     if context is not None and text not in (said := context.meta.setdefault(__name__, set())):
         said.add(text)
@@ -189,14 +201,16 @@ def say_once(text: str) -> None:
 
 
 def find(directory: str | None, endpoint: str | None, *, operator: bool = False) -> Access:
-    """The access for a command. Raises Refused (TwoClusters, BadEndpoint, NoKeys, ...) or Unavailable (NotRunning).
+    """Return the endpoint and keys that a command should use.
 
-    This sends no request, so a URL stays as it was given. `api.client.ports` finds the operator port from it.
+    This sends no request, so a URL stays as it was given; `api.client.ports` derives the operator port from it. Raises
+    Refused (TwoClusters, BadEndpoint, NoKeys, ...) for bad options, and Unavailable (NotRunning) if the local cluster
+    is down.
     """
     if (remote := find_remote(directory, endpoint, operator=operator)) is not None:
         return remote
     if not (IS_LINUX or directory or _has_folder()):
-        raise Refused("NoProfile", "no cluster is named; run `trilith login URL`, or give --endpoint")
+        raise Refused("NoProfile", "no cluster is specified; run `trilith login URL`, or use --endpoint")
     may_be_exported = not (directory or operator)
     folder = existing_directory(directory)
     try:
@@ -220,12 +234,12 @@ def find(directory: str | None, endpoint: str | None, *, operator: bool = False)
 
 
 def find_remote(directory: str | None, endpoint: str | None, *, operator: bool = False) -> Access | None:
-    """As `find`, but None if the command is to use the folder of a cluster on this host."""
+    """Return the endpoint and keys of a remote cluster, or None if the command should use a local cluster folder."""
     if (context := click.get_current_context(silent=True)) and isinstance(context.obj, Access):
-        return context.obj  # the alias of `mc`
+        return context.obj  # set from an `mc` alias
     options = {"--dir": directory, "--endpoint": endpoint, "--profile": profiles.by_option() or None}
     if len(given := [name for name, value in options.items() if value is not None]) > 1:
-        raise Refused("TwoClusters", f"{' and '.join(given)} name a cluster each; give one of them")
+        raise Refused("TwoClusters", f"{' and '.join(given)} each select a cluster; give only one of them")
     if directory:
         return None
     if endpoint is not None:
@@ -239,7 +253,7 @@ def find_remote(directory: str | None, endpoint: str | None, *, operator: bool =
 
 
 def profile_in_use() -> str:
-    """The name of the profile for a command without --dir and --endpoint, or an empty string."""
+    """Return the name of the profile that a command without --dir and --endpoint uses, or the empty string."""
     if name := profiles.requested():
         return name
     name = "" if _has_folder() else profiles.default()
@@ -252,7 +266,7 @@ def _of_profile(name: str, *, operator: bool) -> Access:
         if os.environ.get("AWS_ACCESS_KEY_ID", "") not in ("", profile.access_key):
             say_once(f"warning: using the key of the profile {name}, not AWS_ACCESS_KEY_ID")
         elif len(profiles.names()) > 1 or known_clusters.known():
-            say_once(f"using the profile {name} (--profile or --dir names another cluster)")
+            say_once(f"using the profile {name} (use --profile or --dir to select another cluster)")
     first, *others = require_endpoints(",".join((operator and profile.operator_endpoints) or profile.endpoints))
     ca_file = str(profiles.authority_file(name)) if profile.has_authority else None
     access = Access(first, profile.access_key, profile.secret_key, ca_file, session_token=profile.session_token)
@@ -260,15 +274,16 @@ def _of_profile(name: str, *, operator: bool) -> Access:
 
 
 def how_to_start(folder: Path) -> str:
-    """What to do if the API of the cluster in `folder` does not respond."""
+    """Return advice for the case that the API of the cluster in `folder` does not respond."""
     return _advice_while_supervised(folder) or f"{start(Path(home_of(str(folder))))} starts it"
 
 
 def _advice_while_supervised(folder: Path) -> str | None:
-    """What to do if a supervisor runs in `folder`, so that `trilith up` would be refused. None if none runs."""
+    """Return advice if a supervisor is running in `folder`, where `trilith up` would be refused. Otherwise None."""
     if not (folder / FILE_NAME).exists():
         return None
-    from cluster.local.supervisor import PID_FILE, RUN_NAME, STOPPED_SUFFIX  # slow to import, and seldom needed
+    # Imported lazily: slow to import, and seldom needed.
+    from cluster.local.supervisor import PID_FILE, RUN_NAME, STOPPED_SUFFIX
     from cluster.process import read_pid
 
     with suppress(OSError, Refused):
@@ -282,8 +297,10 @@ def _advice_while_supervised(folder: Path) -> str | None:
 
 
 def _exported_endpoint(*, must_exist: bool = True) -> tuple[str, str]:
-    """The endpoint that the environment gives to S3 clients, or an empty string, and the name of its source. Raises
-    Refused (NoProfile) if the profile cannot be read and `must_exist` is set."""
+    """Return the S3 endpoint that the environment specifies, or the empty string, and the name of its source.
+
+    Raises Refused (NoProfile) if the AWS profile cannot be read and `must_exist` is set.
+    """
     for source in _ENDPOINT_VARIABLES:
         if url := os.environ.get(source):
             return url, source
@@ -296,7 +313,7 @@ def _exported_endpoint(*, must_exist: bool = True) -> tuple[str, str]:
 
 
 def _leads_to(url: str, endpoint: str, config: Config) -> bool:
-    """Whether a URL names the cluster whose object port on this host is `endpoint`, by any of its hosts or names."""
+    """Return whether a URL refers to the local cluster at `endpoint`, through any of its hosts or domain names."""
     try:
         given = urlsplit(require_endpoint(url))
     except Refused:
@@ -317,8 +334,11 @@ def _place(url: str) -> tuple[str | None, int]:
 
 
 def local(config: Config, endpoint: str) -> Access:
-    """Root access to a cluster on this machine. Raises Refused (NoKeys, BadCertificate)."""
-    from cluster import identity  # not needed with --endpoint
+    """Return the settings for connecting to a cluster on this machine with the root key.
+
+    Raises Refused (NoKeys) if the root key is unusable, and Refused (BadCertificate) if the TLS certificate is.
+    """
+    from cluster import identity  # imported lazily, because --endpoint does not need it
 
     keys = identity.read_credentials(config.path(config.identity.credentials))
     certificate = None
@@ -329,14 +349,15 @@ def local(config: Config, endpoint: str) -> Access:
             first = pem[pem.index(ssl.PEM_HEADER) : pem.index(ssl.PEM_FOOTER)] + ssl.PEM_FOOTER
             certificate = ssl.PEM_cert_to_DER_cert(first)
         except (OSError, ValueError) as error:
-            raise Refused("BadCertificate", f"{file} holds no certificate: {error}") from error
+            raise Refused("BadCertificate", f"{file} does not contain a certificate: {error}") from error
     return checked_keys(
         Access(endpoint, keys.access_key, keys.secret_key, certificate=certificate, is_internal=True), "the root key"
     )
 
 
 def require_endpoint(endpoint: str) -> str:
-    """An endpoint without the slash at its end. Raises Refused (BadEndpoint)."""
+    """Validate an endpoint URL and return it without a trailing slash. Raises Refused (BadEndpoint) if it is
+    invalid."""
     try:
         url = urlsplit(endpoint)
         port_is_good = url.port != 0
@@ -345,22 +366,23 @@ def require_endpoint(endpoint: str) -> str:
     if url.scheme not in ("http", "https") or not url.hostname or not port_is_good:
         raise Refused("BadEndpoint", f"endpoint {endpoint!r} is not http://HOST:PORT or https://HOST:PORT")
     if url.username is not None or url.path not in ("", "/") or url.query or url.fragment:
-        raise Refused("BadEndpoint", "an endpoint is only http(s)://HOST:PORT: no user, path or query in it")
+        raise Refused("BadEndpoint", "an endpoint must have the form http(s)://HOST:PORT, with no user, path or query")
     return endpoint.rstrip("/")
 
 
 def require_endpoints(text: str) -> list[str]:
-    """The endpoints in a list with commas. Raises Refused (BadEndpoint)."""
+    """Validate and split a comma-separated list of endpoints. Raises Refused (BadEndpoint) if it is invalid."""
     endpoints = [*dict.fromkeys(require_endpoint(one.strip()) for one in text.split(","))]
-    if len({urlsplit(one).scheme for one in endpoints}) > 1:  # a failure must not lead to keys in clear text
+    if len({urlsplit(one).scheme for one in endpoints}) > 1:  # a failover must not send the keys in clear text
         raise Refused("BadEndpoint", "all endpoints must begin with https://, or all with http://")
     return endpoints
 
 
 def with_environment_keys(endpoint: str, source: str) -> Access:
-    """Access to one endpoint or several, with the keys from the environment. `source` names their origin, for messages.
+    """Return the settings for one or several endpoints, with the keys from the environment.
 
-    A profile is used only if AWS_PROFILE names it, because the default profile seldom has the keys of this store.
+    `source` says where the endpoint came from, for messages. An AWS profile is used only if AWS_PROFILE selects it,
+    because the default profile seldom has the keys of this store.
     """
     endpoint, *fallbacks = require_endpoints(endpoint)
     values = {name: os.environ.get(name, "") for name in _KEY_VARIABLES}
@@ -379,14 +401,16 @@ def with_environment_keys(endpoint: str, source: str) -> Access:
     access_key, secret_key = values.values()
     token = profile.get("aws_session_token", "") if profile else os.environ.get("AWS_SESSION_TOKEN", "")
     if not (access_key.startswith("ASIA") and token.isascii() and token.isprintable()):
-        token = ""  # it was left over from other credentials
+        token = ""  # the token was left over from other credentials
     access = Access(endpoint, access_key, secret_key, ca_file, session_token=token, fallbacks=(*fallbacks,))
     return checked_keys(access, " or ".join(_KEY_VARIABLES))
 
 
 def _read_profile() -> dict[str, str]:
-    """The settings of the profile AWS_PROFILE in the files of the AWS CLI; none if it is not set. Raises Refused
-    (NoProfile)."""
+    """Return the settings of the profile AWS_PROFILE from the AWS CLI's files. Empty if that variable is not set.
+
+    Raises Refused (NoProfile) if a file is invalid or the profile does not exist.
+    """
     name = os.environ.get("AWS_PROFILE")
     if not name:
         return {}
@@ -403,7 +427,7 @@ def _read_profile() -> dict[str, str]:
         try:
             parser.read_string(read_text(os.path.expanduser(file)))
         except (Error, UnusableFile) as error:  # the error's text may quote a secret
-            raise Refused("NoProfile", f"{file} is not a file of profiles ({type(error).__name__})") from None
+            raise Refused("NoProfile", f"{file} is not a valid AWS profile file ({type(error).__name__})") from None
         except OSError:  # either file may be missing
             continue
         if parser.has_section(section):
@@ -414,7 +438,12 @@ def _read_profile() -> dict[str, str]:
 
 
 def checked_keys(access: Access, source: str) -> Access:
-    """The access, if its keys can be sent. Raises Refused (NoKeys), which names their `source`."""
+    """Check that the keys can be sent in a request, and return `access`.
+
+    Raises Refused (NoKeys) otherwise, with their `source` in the message.
+    """
     if not _KEY.fullmatch(access.access_key) or not _SECRET.fullmatch(access.secret_key):
-        raise Refused("NoKeys", f"{source} has characters that no key has (perhaps a space or a line end)")
+        raise Refused(
+            "NoKeys", f"{source} has characters that are not allowed in a key (perhaps a space or a line break)"
+        )
     return access

@@ -1,6 +1,6 @@
 """Chooses the server for a new connection, among several endpoints and among the addresses of each.
 
-Servers are tried in the given order, except that a server goes to the end when it fails. All clients of a process
+Servers are tried in the given order, except that a server moves to the end when it fails. All clients of a process
 share that order, so the threads of one command do not each wait for a host that is down.
 """
 
@@ -10,10 +10,10 @@ from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
 CONNECT_S = 2.0
-"""How long a server has for the connection and the TLS handshake, before the next server is tried."""
+"""The timeout for connecting to a server, including the TLS handshake, before the next server is tried."""
 
 LOST_S = 15
-"""A client with several servers gives up a connection after this long without a TCP acknowledgement."""
+"""How long a client with several servers waits for a TCP acknowledgement before it abandons a connection."""
 
 
 class Server(NamedTuple):
@@ -28,15 +28,18 @@ _failed_at: dict[Server, float] = {}
 
 
 def note_failure(server: Server) -> None:
-    """Prefer all other servers to this one."""
+    """Record that a server has failed, so that all other servers are tried before it."""
     _failed_at[server] = time.monotonic()
 
 
 def connect_any(
     named: Iterable[Server], connect: Callable[[Server, float], socket.socket], timeout_s: float
 ) -> tuple[Server, socket.socket]:
-    """Connect to the first server that accepts. The addresses in `named` may be host names. `connect` gets a server and
-    a timeout. Raises OSError with the reason of each server."""
+    """Connect to the first server that accepts, and return it with the socket.
+
+    The addresses in `named` may be host names. `connect` is called with a server and a timeout. If all fail, raises
+    OSError with the reason for each server.
+    """
     servers, errors = list[Server](), dict[Server, OSError]()
     for one in named:
         try:
@@ -50,7 +53,7 @@ def connect_any(
     for wait_s in (CONNECT_S, share_s) if len(servers) > 1 and share_s > CONNECT_S else (share_s,):
         for server in servers:
             if server in errors and not isinstance(errors[server], TimeoutError):
-                continue  # the second round is for a slow link
+                continue  # the second round retries only timeouts, in case the link is slow
             try:
                 connected = connect(server, wait_s)
             except OSError as error:
@@ -68,17 +71,17 @@ def connect_any(
 
 
 def _explained(error: OSError) -> OSError:
-    """OpenSSL has two names for a response that is not TLS, depending on its version."""
+    """Replace OpenSSL's errors for a non-TLS response, which vary by version, with a clear message."""
     if getattr(error, "reason", "") in ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE"):
-        return OSError("the port does not serve TLS; if it serves plain HTTP, its URL begins with http://")
+        return OSError("the port does not serve TLS; if it serves plain HTTP, use a URL that begins with http://")
     return error
 
 
 def limit_sending(connected: socket.socket | None, *, is_patient: bool) -> None:
-    """Let a connection to one of several servers end when its bytes are not taken for `LOST_S`, unless `is_patient`.
+    """Set a timeout of `LOST_S` for unacknowledged data on a connection to one of several servers, unless `is_patient`.
 
-    Keepalive does not work while bytes wait. But this limit also ends an upload that a healthy server holds back, for
-    example for a rate limit.
+    Keepalive does not work while data is waiting to be sent. However, this timeout also aborts an upload that a healthy
+    server is delaying, for example for a rate limit.
     """
     if connected is None:  # another thread has closed the client
         return
@@ -87,10 +90,10 @@ def limit_sending(connected: socket.socket | None, *, is_patient: bool) -> None:
 
 
 def _detect_lost_host(connected: socket.socket) -> None:
-    """A host without power sends no reset. Keepalive tells it from a server that only takes long to respond."""
+    """Enable TCP keepalive, which distinguishes a host that lost power from a server that is only slow to respond."""
     connected.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     options = {"TCP_KEEPIDLE": LOST_S // 3, "TCP_KEEPINTVL": LOST_S // 3, "TCP_KEEPCNT": 2}
-    options["TCP_KEEPALIVE"] = options["TCP_KEEPIDLE"]  # its name on macOS
+    options["TCP_KEEPALIVE"] = options["TCP_KEEPIDLE"]  # the name of TCP_KEEPIDLE on macOS
     for name, value in options.items():
         if hasattr(socket, name):
             connected.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)

@@ -4,8 +4,8 @@ Each error response becomes Refused, Unavailable, OutcomeUnknown or Corrupt. Una
 if the call is repeatable. All attempts of a write carry the same Idempotency-Key. The cluster keeps that key in its
 metadata, so a retry may go to another host (`api.client.failover`).
 
-Once an attempt of a write may have taken effect, a later Unavailable is raised as OutcomeUnknown. So is a later refusal
-with status 404, 409 or 412, because the earlier attempt may have caused it.
+Once an attempt of a write may have taken effect, a later Unavailable is raised as OutcomeUnknown. The same applies to a
+later refusal with status 404, 409 or 412, because the earlier attempt may have caused it.
 """
 
 import contextlib
@@ -40,9 +40,9 @@ from cluster.ports import is_loopback
 
 PIECE_BYTES = 1024 * 1024
 ATTEMPTS = 4
-_TIMEOUT_S = 90.0  # the longest silence on a connection; the server's own timeouts are shorter
+_TIMEOUT_S = 90.0  # idle timeout of a connection; the server's own timeouts are shorter
 _BACKOFF = Backoff(0.25, 10.0)
-_ADAPTATIONS_MAX = 3  # behind one URL, hosts may differ in their clocks and releases
+_ADAPTATIONS_MAX = 3  # re-signing attempts; hosts behind one URL may differ in clock and release
 _ERROR_BYTES_MAX = 64 * 1024
 _DEFAULT_PORTS = {"http": 80, "https": 443}
 
@@ -53,7 +53,7 @@ class UploadSource(Protocol):
     """The source of an upload: a binary file."""
 
     def read(self, size: int, /) -> bytes:
-        """Up to `size` bytes, empty at the end."""
+        """Return up to `size` bytes, or no bytes at the end of the file."""
         ...
 
 
@@ -70,11 +70,11 @@ class Response:
 
     @property
     def retry_after_s(self) -> float | None:
-        """The wait that the header Retry-After asks for."""
+        """The delay in seconds that the Retry-After header requests, or None."""
         return retry_after_s(self.headers.get("Retry-After", ""))
 
     def pieces(self) -> Iterator[bytes]:
-        """The body in pieces. Raises Unavailable (BrokenBody) if it ends early."""
+        """Yield the body in pieces. Raises Unavailable (BrokenBody) if it is truncated."""
         while True:
             try:
                 piece = self._response.read(PIECE_BYTES)
@@ -83,12 +83,15 @@ class Response:
             if not piece:
                 break
             yield piece
-        left = self._response.length  # missing bytes of Content-Length
+        left = self._response.length  # bytes of Content-Length that were not received
         if left:
             raise Unavailable("BrokenBody", f"the download was interrupted {left} bytes before its end")
 
     def body(self) -> bytes:
-        """The whole body of a document. Raises Unavailable (BadAnswer) if it exceeds `body_bytes_max`, Corrupt."""
+        """Read and return the entire body, decrypting it if needed.
+
+        Raises Unavailable (BadAnswer) if it exceeds `body_bytes_max`, and Corrupt (BadAnswer) if decryption fails.
+        """
         pieces, size = [], 0
         for piece in self.pieces():
             pieces.append(piece)
@@ -100,14 +103,14 @@ class Response:
             raise Corrupt("BadAnswer", "the response was changed on its way from the server") from None
 
     def arrived(self) -> bytes:
-        """The next bytes of a stream, as soon as there are any. Empty if the stream has ended or broken."""
+        """Return the next bytes of a streamed body as soon as any arrive. Empty if the stream has ended or broken."""
         try:
             return self._response.read1(PIECE_BYTES)
         except (http.client.HTTPException, OSError):
             return b""
 
     def beginning(self, bytes_max: int) -> bytes:
-        """The first bytes of the body, or as many as there were."""
+        """Return up to `bytes_max` bytes from the start of the body, or no bytes if reading fails."""
         try:
             return self._response.read(bytes_max)
         except (http.client.HTTPException, OSError):
@@ -115,7 +118,7 @@ class Response:
 
 
 class Client:
-    """Calls one cluster. `endpoint` is the URL of the last connection. Not thread-safe, except `interrupt`."""
+    """An HTTP client for one cluster. `endpoint` is the URL of the last connection. Only `interrupt` is thread-safe."""
 
     retry_after_s_max = _BACKOFF.longest_s
 
@@ -153,11 +156,11 @@ class Client:
             self._connection = None
 
     def interrupt(self) -> None:
-        """Shut the connection down from another thread, so that a pending call fails at once."""
+        """Shut the connection down from another thread, so that a pending call fails immediately."""
         connection = self._connection
         sock = None if connection is None else connection.sock
         if sock is not None:
-            with contextlib.suppress(OSError):  # closed meanwhile
+            with contextlib.suppress(OSError):  # the socket may have been closed meanwhile
                 # Shut down the plain socket even under TLS, because the TLS shutdown is not thread-safe.
                 socket.socket.shutdown(sock, socket.SHUT_RDWR)
 
@@ -171,7 +174,7 @@ class Client:
         *,
         idempotent: bool = True,
     ) -> Response:
-        """Send a request whose body is a value as JSON, or a document in bytes. Raises as `call`."""
+        """Send a request with a JSON body: `value` is encoded unless it is already bytes. See `call` for errors."""
         document = value if isinstance(value, bytes) else msgspec.json.encode(value)
         sent = {"Content-Type": "application/json", **(headers or {})}
         return self.call(
@@ -199,9 +202,10 @@ class Client:
     ) -> Response:
         """Send a request, with retries if `repeatable`. Raises Refused, Unavailable, OutcomeUnknown or Corrupt.
 
-        `body` opens the source again for each attempt. If `size` is None, the body is sent with chunked encoding.
-        `presigned` means that `path` already contains a signature, for the first endpoint. A route that ignores the
-        Idempotency-Key may not be `idempotent`: its request is repeated only if it has certainly had no effect.
+        `body` reopens the source for each attempt. If `size` is None, the body is sent with chunked encoding.
+        `presigned` means that `path` already contains a signature, which is valid for the first endpoint. Pass
+        `idempotent=False` for a route that ignores the Idempotency-Key: its request is then retried only if it
+        certainly had no effect.
         """
         sent = self._headers_for(method, headers or {}, presigned=presigned)
         target = path + ("?" + urlencode(query, quote_via=quote) if query else "")
@@ -223,9 +227,9 @@ class Client:
                     raise unknown or error from None
                 self.pause(attempt, error.retry_after_s)
             except Refused as error:
-                if not status_of(error):  # after a response, `_once` has decided
+                if not status_of(error):  # after a response, `_once` has already decided whether to close
                     self.close()
-                if unknown is not None:  # the refusal says nothing of the earlier attempt, which may even be its cause
+                if unknown is not None:  # the earlier attempt may have succeeded, and even caused this refusal
                     raise OutcomeUnknown(
                         error.code,
                         f"{error.message}; but an earlier attempt may have happened ({unknown.message})",
@@ -235,10 +239,11 @@ class Client:
             except BaseException:
                 self.close()
                 raise
-        raise AssertionError("the last attempt returns or raises")
+        raise AssertionError("the last attempt must return or raise")
 
     def learn_server(self) -> None:
-        """Adapt to the clock and the release of the object port, before a request that cannot be sent twice."""
+        """Send a harmless request to adapt signing to the server's clock and release, before a non-repeatable
+        request."""
         with suppress_refused("AccessDenied"):
             self.call("GET", "/buckets", query={"limit": "1"}).body()
 
@@ -253,7 +258,7 @@ class Client:
             raise adapted.args[0] from None
 
     def _headers_for(self, method: str, given: dict[str, str], *, presigned: bool) -> dict[str, str]:
-        """The headers that all attempts of a request have."""
+        """Return the headers that are the same in all attempts of a request."""
         sent = {**self.encryption, **self.storage_class, **given}
         _refuse_bad_headers(sent)
         if method not in ("GET", "HEAD"):
@@ -261,8 +266,11 @@ class Client:
         return sent | {"Host": _host_of(self._access.endpoint)} if presigned else sent
 
     def attempts_for(self, error: TrilithError) -> int:
-        """How often a request is tried if it ends with this error. Another machine that refuses connections gets one
-        more retry, which outlasts the move of a floating address."""
+        """Return the maximum number of attempts for a request that fails with this error.
+
+        A remote machine that refuses connections gets one more retry, which outlasts the failover of a floating IP
+        address.
+        """
         may_move = isinstance(error.__cause__, ConnectionRefusedError) and not is_loopback(_place_of(self.endpoint)[0])
         return self._attempts + (may_move and self._attempts > 1)
 
@@ -277,7 +285,8 @@ class Client:
         return _host_of(self.endpoint)
 
     def _scheme_advice(self) -> str:
-        """A port with TLS closes a plain connection without a response."""
+        """Return a hint to try https:// for a remote http:// endpoint. A TLS port drops plain requests without a
+        response."""
         if urlsplit(self.endpoint).scheme != "http" or is_loopback(_place_of(self.endpoint)[0]):
             return ""
         return f"; if {self.host} serves TLS, its URL must begin with https://"
@@ -298,7 +307,8 @@ class Client:
             limit_sending(connection.sock, is_patient=is_patient)
             line, has_body = target, body is not None and size != 0
             sent, key = (headers, None) if presigned else self._authenticate(method, target, headers, has_body=has_body)
-            if self._proxy is not None and urlsplit(self.endpoint).scheme == "http":  # HTTPS goes through a tunnel
+            # Only plain HTTP is rewritten; HTTPS goes through a CONNECT tunnel.
+            if self._proxy is not None and urlsplit(self.endpoint).scheme == "http":
                 line, sent = f"http://{self.host}{target}", sent | self._proxy.headers
             connection.putrequest(method, line, skip_host=True, skip_accept_encoding=True)
             for name, value in (
@@ -318,10 +328,10 @@ class Client:
                 whole = _send(connection, body(), size, key)
             except _Lost as error:
                 whole, lost = False, error.__cause__
-            except Refused:  # of the source, which may be another server
+            except Refused:  # raised by the upload source, which may be another server
                 self.close()
                 raise
-        # A server may refuse and close before it has read the body: its response is still readable then.
+        # A server may refuse and close before it has read the body. Its response can still be read in that case.
         try:
             received = connection.getresponse()
         except (OSError, http.client.HTTPException) as error:
@@ -342,31 +352,32 @@ class Client:
     def _authenticate(
         self, method: str, target: str, headers: dict[str, str], *, has_body: bool
     ) -> tuple[dict[str, str], RequestKey | None]:
-        """The headers for one attempt, and the key if the body must be encrypted."""
+        """Return the signed headers for one attempt, and the encryption key if the body must be encrypted."""
         return self._signer.sign(self.endpoint, method, target, headers, has_body=has_body)
 
     def tls_context(self) -> ssl.SSLContext:
-        """The context for a new connection by HTTPS."""
+        """Return the TLS context for a new HTTPS connection."""
         if self._access.certificate is not None:
             return unverified_context()
         try:
             return outside_context(self._access.ca_file)
         except OSError as error:
             raise Refused(
-                "BadAuthorities", f"the authorities in {self._access.ca_file!r} cannot be used: {error}"
+                "BadAuthorities", f"the CA certificates in {self._access.ca_file!r} cannot be used: {error}"
             ) from error
 
     def error_of(self, method: str, target: str, response: Response) -> TrilithError:
-        """Convert an error response to an error. A response in none of Trilith's formats comes from a proxy or
-        another server."""
+        """Convert an error response to an exception. A body in none of Trilith's formats comes from a proxy or other
+        server."""
         raw = response.beginning(_ERROR_BYTES_MAX)
         body: ErrorBody | None
         try:
             body = msgspec.json.decode(raw, type=ErrorBody)
-        except (msgspec.DecodeError, UnicodeDecodeError):  # errors before a request was parsed are XML, as in S3
+        # Errors that occur before a request is parsed are XML, as in S3.
+        except (msgspec.DecodeError, UnicodeDecodeError):
             code = response.headers.get("X-Error-Code")
             found = _XML_MESSAGE.search(raw)
-            from html import unescape  # each process would keep its tables
+            from html import unescape  # imported lazily to save memory in every process
 
             message = unescape(found[1].decode("utf-8", "replace")) if found else ""
             body = None if code is None else ErrorBody(code, message, response.headers.get("X-Request-Id", ""))
@@ -384,7 +395,7 @@ class Client:
             kind = OutcomeUnknown
         elif status in (503, 507):
             kind = Unavailable
-        elif status >= 500 and status != 501:  # 501: LevelTooLow, NotImplemented
+        elif status >= 500 and status != 501:  # 501 is a refusal: LevelTooLow or NotImplemented
             kind = _by_status(method, status) if body.code == "InternalError" else Corrupt
         message = body.message or f"{method} {path} was answered with {status}"
         return kind(body.code, message, detail=detail, retry_after_s=response.retry_after_s)
@@ -395,7 +406,7 @@ class Client:
         proxy = None if self._proxy is None else (self._proxy.host, self._proxy.port)
         named = [Server(url, *(proxy or _place_of(url))) for url in self._access.endpoints]
         self._connection = connection = http.client.HTTPConnection("")
-        connection.auto_open = 0  # only `_connect` checks the server
+        connection.auto_open = 0  # no automatic reconnect, because only `_connect` verifies the server
         self._server, connection.sock = connect_any(named, self._connect, self._timeout_s)
         self.endpoint = self._server.endpoint
         if self._connection is not connection:
@@ -407,7 +418,11 @@ class Client:
         return connection
 
     def _connect(self, server: Server, timeout_s: float) -> socket.socket:
-        """Raises OSError, Refused (WrongCertificate, BadAuthorities)."""
+        """Open a socket to one server, through the proxy and with TLS if needed.
+
+        Raises OSError if that fails, Refused (WrongCertificate) for an unexpected key, and Refused (BadAuthorities) for
+        a bad CA file.
+        """
         host, port = _place_of(server.endpoint)
         context = self.tls_context() if urlsplit(server.endpoint).scheme == "https" else None
         plain = http.client.HTTPConnection(server.address, server.port, timeout=timeout_s)
@@ -424,25 +439,28 @@ class Client:
             known, secure.getpeercert(True) or b""
         ):
             secure.close()
-            raise Refused("WrongCertificate", f"{server.endpoint} has another certificate than the cluster")
+            raise Refused(
+                "WrongCertificate",
+                f"{server.endpoint} presented a different certificate than the one in the cluster's folder",
+            )
         return secure
 
     def _confirm(self, connection: http.client.HTTPConnection) -> None:
-        """Raises Refused (NotTrilith) if the answer to a request without a key is not that of Trilith."""
+        """Check with an unauthenticated request that the server is Trilith. Raises Refused (NotTrilith) otherwise."""
         connection.request("GET", "/", headers={"Host": self.host})
         response = connection.getresponse()
         response.read(_ERROR_BYTES_MAX)
         if "X-Error-Code" not in response.headers:
             raise Refused(
                 "NotTrilith",
-                f"{self.endpoint} is not Trilith, so it did not get the key; set "
-                "AWS_ENDPOINT_URL to the endpoint of a cluster, or name one by --endpoint or --dir",
+                f"{self.endpoint} is not Trilith, so the key was not sent to it; "
+                "set AWS_ENDPOINT_URL to the endpoint of a cluster, or specify one with --endpoint or --dir",
             )
         self._confirmed.add(self.endpoint)
 
 
 def unverified_context() -> ssl.SSLContext:
-    """A context that accepts any certificate, for a caller that compares the certificate itself."""
+    """Return a TLS context that accepts any certificate, for a caller that verifies the certificate itself."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
@@ -450,10 +468,10 @@ def unverified_context() -> ssl.SSLContext:
 
 
 def _has_same_key(known: bytes, shown: bytes) -> bool:
-    """Whether two certificates (DER) have one key. The cluster may renew its certificate while a command runs."""
+    """Return whether two DER certificates have the same public key, as they do after a renewal during a command."""
     if known == shown:
         return True
-    from cryptography.x509 import load_der_x509_certificate  # slow to import
+    from cryptography.x509 import load_der_x509_certificate  # imported lazily, because the import is slow
 
     try:
         return load_der_x509_certificate(known).public_key() == load_der_x509_certificate(shown).public_key()
@@ -473,11 +491,11 @@ def _host_of(endpoint: str) -> str:
 
 
 class _Adapted(Exception):
-    """The server has refused a signature, and the signer has adapted to that server. The argument is the refusal."""
+    """The server refused a signature, and the signer has adjusted, so a retry may work. The argument is the refusal."""
 
 
 class _Lost(Exception):
-    """The connection failed while a body was sent, as opposed to an unreadable source."""
+    """The connection failed while a body was being sent, as opposed to a failure to read the source."""
 
 
 def _framing(method: str, size: int | None, key: RequestKey | None) -> dict[str, str]:
@@ -489,7 +507,10 @@ def _framing(method: str, size: int | None, key: RequestKey | None) -> dict[str,
 def _send(
     connection: http.client.HTTPConnection, source: UploadSource, size: int | None, key: RequestKey | None
 ) -> bool:
-    """Send a body; False if the server responded before its end. Raises _Lost, Refused."""
+    """Send a request body, and return False if the server responded before it was complete.
+
+    Raises `_Lost` if the connection fails, and Refused if the source is unreadable or has shrunk.
+    """
     left, encryptor = size, None if key is None else key.cipher().encryptor()
 
     def send(piece: bytes) -> None:
@@ -502,7 +523,7 @@ def _send(
         try:
             piece = source.read(PIECE_BYTES if left is None else min(PIECE_BYTES, left))
         except OSError as error:
-            raise Refused("CannotRead", f"the source cannot be read: {error}") from error
+            raise Refused("CannotRead", f"the source of the upload cannot be read: {error}") from error
         if not piece:
             break
         if _has_response(connection):
@@ -514,15 +535,15 @@ def _send(
     if encryptor is not None:
         send(encryptor.finalize() + encryptor.tag)
     if size is None:
-        send(b"")  # the last chunk
+        send(b"")  # the empty chunk that terminates chunked encoding
     return True
 
 
 def _has_response(connection: http.client.HTTPConnection) -> bool:
-    """Whether the server has responded already. Always False for TLS, where readable bytes may be a session ticket."""
+    """Return whether the server has already responded. Always False with TLS, where data may be a session ticket."""
     if connection.sock is None or isinstance(connection.sock, ssl.SSLSocket):
         return False
-    if not hasattr(select, "poll"):  # Windows, and some builds for macOS
+    if not hasattr(select, "poll"):  # Windows and some macOS builds lack poll
         return bool(select.select([connection.sock], [], [], 0)[0])
     poll = select.poll()
     poll.register(connection.sock, select.POLLIN)
@@ -530,7 +551,7 @@ def _has_response(connection: http.client.HTTPConnection) -> bool:
 
 
 def decode[T](response: Response, shape: type[T]) -> T:
-    """Decode a JSON response. Raises Corrupt (BadAnswer)."""
+    """Decode a JSON response into the type `shape`. Raises Corrupt (BadAnswer) if it does not match."""
     try:
         return msgspec.json.decode(response.body(), type=shape)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
@@ -544,7 +565,7 @@ def _refuse_bad_headers(headers: dict[str, str]) -> None:
 
 
 def status_of(error: TrilithError) -> str:
-    """The HTTP status of the response that caused an error, empty if there was no response."""
+    """Return the HTTP status of the response that caused an error, or the empty string if there was no response."""
     return (error.detail or {}).get("status", "")
 
 
@@ -553,7 +574,7 @@ _STATUS_CODES = {401: "Unauthorized", 403: "AccessDenied", 404: "NotFound"}
 
 
 def _by_status(method: str, status: int) -> type[TrilithError]:
-    """The kind of an error response that has only a status."""
+    """Return the error class for a response of which only the HTTP status is known."""
     if status < 500:
         return Refused
     return Unavailable if method in ("GET", "HEAD") else OutcomeUnknown

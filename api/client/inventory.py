@@ -17,18 +17,21 @@ def inventory_path(bucket: str, name: str) -> str:
 
 
 def inventories(client: Client, bucket: str) -> list[InventoryEntry]:
-    """All inventories of a bucket."""
+    """Return all inventory configurations of a bucket."""
     return decode(client.call("GET", f"{bucket_path(bucket)}/inventories"), InventoryList).inventories
 
 
 def find_inventory(client: Client, bucket: str, name: str) -> InventoryEntry:
-    """Raises Refused (NoSuchInventory)."""
+    """Return a bucket's inventory with this name. Raises Refused (NoSuchInventory) if there is none."""
     return decode(client.call("GET", inventory_path(bucket, name)), InventoryEntry)
 
 
 def make_report(client: Client, bucket: str, name: str, note: Callable[[InventoryEntry], None]) -> ReportEntry:
-    """Start a report, and wait for it. A report that is running already has an older state, so this waits for its end
-    first. `note` gets each state. Raises Refused (ReportFailed)."""
+    """Start an inventory report, wait for it, and return it. `note` is called with each progress update.
+
+    A report that is already running reflects an older state, so this first waits for that report to finish. Raises
+    Refused (ReportFailed) if the report fails.
+    """
     started: ReportStarted | None = None
     while True:
         entry = find_inventory(client, bucket, name)

@@ -1,7 +1,7 @@
-"""The folders in which this user has started a cluster, so that a command finds one without `--dir`.
+"""Remembers the folders in which this user has started a cluster, so that a command can find one without `--dir`.
 
-Each is a link in `$XDG_STATE_HOME/trilith/clusters/`. The links are a convenience: an error in writing or reading them
-is ignored, and a link counts only while its folder has a cluster.
+Each folder is a symbolic link in `$XDG_STATE_HOME/trilith/clusters/`. The links are only a convenience: errors in
+writing or reading them are ignored, and a link counts only while its folder has a cluster.
 """
 
 import hashlib
@@ -15,8 +15,10 @@ from cluster.config import FILE_NAME
 
 
 def remember(folder: Path, same: Collection[Path] = ()) -> None:
-    """Add a folder, and forget those that are gone or have the `same` cluster. An account without a home, such as a
-    service's, keeps none."""
+    """Remember a cluster folder, and forget the folders that are gone or that belong to the `same` cluster.
+
+    Does nothing for an account without a home folder, such as a service account.
+    """
     if not (os.environ.get("XDG_STATE_HOME") or os.environ.get("HOME")):
         return
     with suppress(OSError):
@@ -29,17 +31,19 @@ def remember(folder: Path, same: Collection[Path] = ()) -> None:
 
 
 def known() -> list[Path]:
-    """The remembered folders that still have a cluster."""
-    with suppress(OSError, RuntimeError):  # RuntimeError: there is no home
+    """Return the remembered folders that still contain a cluster."""
+    with suppress(OSError, RuntimeError):  # RuntimeError means that there is no home folder
         links = (state_folder() / "clusters").iterdir()
         return sorted({link.resolve() for link in links if (link / FILE_NAME).exists()})
     return []
 
 
 def with_services() -> list[Path]:
-    """The remembered folders, and the clusters of systemd's services. A service whose folder is closed to this user
-    counts only if there is no other cluster."""
-    from cluster.local.services import services  # a supervisor would keep it in memory
+    """Return the remembered cluster folders together with those of systemd services.
+
+    A service whose folder this user cannot access is included only if there is no other cluster.
+    """
+    from cluster.local.services import services  # imported lazily to save memory in the supervisor
 
     folders = {one.folder.resolve() for one in services()}
     usable = {*known(), *(one for one in folders if os.access(one / FILE_NAME, os.R_OK))}

@@ -21,42 +21,43 @@ LIST_PAGE = 1000
 
 
 def buckets(client: Client) -> Iterator[BucketEntry]:
-    """All buckets by name."""
+    """Yield all buckets in order of name."""
     for page in pages(client, "/buckets", BucketPage, {"limit": str(LIST_PAGE)}):
         yield from page.buckets
 
 
 def objects(client: Client, name: Name, delimiter: str = "", *, checked: bool = False) -> Iterator[ObjectPage]:
-    """All pages of the objects whose key begins with the name's key. If `checked`, they say what is unreadable."""
+    """Yield the listing pages of the objects under the prefix `name`. With `checked`, unreadable objects are
+    flagged."""
     headers = CHECK_CONTENT if checked else None
     return pages(client, bucket_path(name.bucket) + "/objects", ObjectPage, _query(name, delimiter), headers)
 
 
 def keys(client: Client, name: Name, *, checked: bool = False) -> Iterator[ObjectEntry]:
-    """All objects whose key begins with the name's key."""
+    """Yield all objects under the prefix `name`."""
     for page in objects(client, name, checked=checked):
         yield from page.objects
 
 
 def first_key(client: Client, name: Name) -> str | None:
-    """The first key that begins with the name's key, None if there is none."""
+    """Return the first key under the prefix `name`, or None if there is none."""
     found = pages(client, bucket_path(name.bucket) + "/objects", ObjectPage, _query(name) | {"limit": "1"})
     return next((entry.key for page in found for entry in page.objects), None)
 
 
 def versions(client: Client, name: Name, delimiter: str = "") -> Iterator[VersionPage]:
-    """All pages of the versions of keys that begin with the name's key, the newest of a key first."""
+    """Yield the listing pages of the object versions under the prefix `name`, with each key's newest version first."""
     return pages(client, bucket_path(name.bucket) + "/versions", VersionPage, _query(name, delimiter))
 
 
 def uploads(client: Client, name: Name) -> Iterator[UploadEntry]:
-    """All uploads in progress of keys that begin with the name's key."""
+    """Yield all multipart uploads in progress under the prefix `name`."""
     for page in pages(client, uploads_path(name.bucket), UploadPage, _query(name)):
         yield from page.uploads
 
 
 class Paged(Protocol):
-    """The common part of all pages."""
+    """Any page of a listing. `cursor` leads to the next page, and is None on the last page."""
 
     cursor: str | None
 
@@ -64,7 +65,7 @@ class Paged(Protocol):
 def pages[P: Paged](
     client: Client, path: str, shape: type[P], query: dict[str, str], headers: dict[str, str] | None = None
 ) -> Iterator[P]:
-    """All pages of a listing; empty parameters are omitted."""
+    """Yield all pages of a listing, following the cursor. Empty query parameters are omitted."""
     cursor: str | None = ""
     while cursor is not None:
         given = {name: value for name, value in {**query, "cursor": cursor}.items() if value}

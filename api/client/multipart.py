@@ -1,6 +1,6 @@
-"""Stores a large file in parts, and resumes an interrupted upload.
+"""Uploads a large file in parts, and resumes an interrupted upload.
 
-The stored state of an upload (`api.client.resume_state`) describes the file. If the file has changed or the upload is
+The saved state of an upload (`api.client.resume_state`) describes the file. If the file has changed or the upload is
 gone, the upload starts from scratch. The object becomes visible when all parts are stored. The client completes the
 upload with the ETags of the parts that it has verified, and checks the server's response against them.
 """
@@ -29,16 +29,21 @@ from cluster.errors import Corrupt, OutcomeUnknown, Refused, TrilithError, suppr
 from cluster.limits import MIB
 
 LARGE_BYTES = 64 * MIB
-"""Files larger than this are stored in parts. A smaller file needs fewer requests when it is sent whole, and can be
-sent again within seconds."""
+"""The file size above which multipart upload is used.
+
+A smaller file needs fewer requests as a single PUT, and can be sent again within seconds.
+"""
 
 _GONE = ("NoSuchUpload", "NoSuchBucket")
 
 
 @dataclass(frozen=True, slots=True)
 class UploadOptions:
-    """Options of the command line. If `part_bytes` is None, it is derived from the file's size. Without `resume`, an
-    interrupted upload is aborted and a new upload begins."""
+    """The command-line options of a multipart upload.
+
+    If `part_bytes` is None, it is derived from the file's size. Without `resume`, an interrupted upload is aborted and
+    a new upload begins.
+    """
 
     part_bytes: int | None = None
     jobs: int = JOBS
@@ -55,18 +60,18 @@ def put_file(
     options: UploadOptions,
     note: Callable[[str], None],
 ) -> dict[str, Any]:
-    """Store a file: in parts if it is larger than LARGE_BYTES, else by one request of `client`."""
+    """Upload a file: in parts if it is larger than LARGE_BYTES, and otherwise with a single request."""
     if file.is_file() and file.stat().st_size > LARGE_BYTES:
         stored = put_parts(access, file, target, meter, headers, options, note)
         if stored["resumed_parts"] and _is_unreadable(access, target):
-            note(f"the cluster has lost parts that were stored before, so {file} was stored again")
+            note(f"the cluster has lost parts from the interrupted upload, so {file} was stored again")
             return put_parts(access, file, target, meter, headers, options, note)
         return stored
     return objects.put_file(client, file, target, meter, headers)
 
 
 def _is_unreadable(access: Access, target: Name) -> bool:
-    with Client(access) as client, contextlib.suppress(Refused):  # a writer may lack the right to read
+    with Client(access) as client, contextlib.suppress(Refused):  # the user may be allowed to write but not to read
         return "unreadable" in objects.stat(client, target, checked=True)
     return False
 
@@ -80,7 +85,7 @@ def put_parts(
     options: UploadOptions,
     note: Callable[[str], None],
 ) -> dict[str, Any]:
-    """Store a regular file in parts. Returns the server's description of the object, with `parts` and `resumed_parts`.
+    """Upload a regular file in parts. Returns the server's description of the object, with `parts` and `resumed_parts`.
 
     Raises Refused (FileChanged, QuotaExceeded) and the errors of `Client.call`, after calling `note` with advice for
     the user. The upload then remains and can be resumed. It is aborted instead if the file has changed, if resuming is
@@ -133,7 +138,7 @@ def put_parts(
 
 @contextlib.contextmanager
 def _open_state(endpoint: str, target: Name, file: Path, note: Callable[[str], None]) -> Iterator[ResumeFile | None]:
-    """The resume file of the upload; None if none can be created."""
+    """Open the file that stores the upload's resume state. Yields None if that file cannot be created."""
     with contextlib.ExitStack() as stack:
         try:
             kept = stack.enter_context(resume_state.open_state(endpoint, target, file))
@@ -144,8 +149,8 @@ def _open_state(endpoint: str, target: Name, file: Path, note: Callable[[str], N
 
 
 def _resumed(client: Client, kept: ResumeFile, target: Name, now: State, options: UploadOptions) -> Upload | None:
-    """Return the interrupted upload if it still exists and the file is unchanged. An upload that cannot be resumed is
-    aborted."""
+    """Return the interrupted upload if it still exists and the file is unchanged. Otherwise abort it and return
+    None."""
     before = kept.read()
     if before is None:
         return None
@@ -162,7 +167,7 @@ def _resumed(client: Client, kept: ResumeFile, target: Name, now: State, options
 
 
 def _parts(client: Client, target: Name, upload_id: str) -> dict[int, PartEntry] | None:
-    """The parts of an upload on the server, None if the upload is gone."""
+    """Return the parts that the server has for an upload, by number, or None if the upload is gone."""
     query = {"key": target.key, "limit": str(LIST_PAGE)}
     with suppress_refused(*_GONE):
         found = pages(client, upload_path(target.bucket, upload_id), UploadMetadata, query)
@@ -171,10 +176,10 @@ def _parts(client: Client, target: Name, upload_id: str) -> dict[int, PartEntry]
 
 
 def _require_room(client: Client, target: Name, size: int) -> None:
-    """Raises Refused (QuotaExceeded) if a quota has no room for all parts."""
+    """Check that the file fits within all quotas. Raises Refused (QuotaExceeded) otherwise."""
     try:
         quotas = decode(client.call("GET", f"{bucket_path(target.bucket)}/quota"), QuotaList).quotas
-    except Refused:  # the user may not read the quotas, or the server is of an older release
+    except Refused:  # the user may not read the quotas, or the server runs an older release
         return
     for quota in quotas:
         if quota.bytes_max is not None and quota.bytes + size > quota.bytes_max:
@@ -196,7 +201,7 @@ def _complete(client: Client, upload: Upload, etags: Mapping[int, str]) -> dict[
 
 
 def _verify(stored: dict[str, Any], upload: Upload, etags: Mapping[int, str], size: int) -> None:
-    """Raises Corrupt (BadDigest) if the object is not made of these parts."""
+    """Check that the stored object's size and ETag match the uploaded parts. Raises Corrupt (BadDigest) otherwise."""
     etag = etag_of_parts([etags[number] for number in sorted(etags)])
     if (stored.get("size"), stored.get("etag")) != (size, etag):
         raise Corrupt("BadDigest", f"{upload.target}: the stored bytes differ from those sent; delete the object")
@@ -205,7 +210,7 @@ def _verify(stored: dict[str, Any], upload: Upload, etags: Mapping[int, str], si
 def _refuse_changed(file: Path, opened: BinaryIO, before: os.stat_result) -> None:
     now = os.fstat(opened.fileno())
     if (now.st_size, now.st_mtime_ns) != (before.st_size, before.st_mtime_ns):
-        raise Refused("FileChanged", f"{file} changed while it was stored")
+        raise Refused("FileChanged", f"{file} changed while it was being uploaded")
 
 
 def _is_final(error: BaseException) -> bool:
@@ -223,7 +228,7 @@ def _abandon(client: Client, kept: ResumeFile | None, upload: Upload, note: Call
 
 
 def abort(client: Client, target: Name, upload_id: str) -> bool:
-    """Abort an upload. Returns False if it did not exist."""
+    """Abort a multipart upload. Returns False if it did not exist."""
     try:
         client.call("DELETE", upload_path(target.bucket, upload_id), query={"key": target.key}).body()
     # OutcomeUnknown with a code in `_GONE` means that an earlier attempt may have aborted the upload.

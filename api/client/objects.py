@@ -1,4 +1,4 @@
-"""Calls on objects over `http.Client`: put, get, copy, remove, stat.
+"""Object operations on top of `http.Client`: put, get, copy, remove and stat.
 
 A download is checked against the object's SHA-256 before the file gets its final name. An object that was stored in
 parts is checked against its CRC-64/NVME instead. An upload is checked against the SHA-256 of the bytes sent.
@@ -26,7 +26,7 @@ from cluster.errors import Corrupt, Refused, Unavailable
 
 
 def put_file(client: Client, file: Path, target: Name, meter: Meter, headers: dict[str, str]) -> dict[str, Any]:
-    """Store a regular file with the size it has when it is opened."""
+    """Upload a regular file in one request, using the size that it has when it is opened."""
     if file.is_dir():
         raise Refused("NotAFile", f"{file} is a folder; add -r to store all files in it")
     if not file.is_file():
@@ -47,22 +47,26 @@ def put_file(client: Client, file: Path, target: Name, meter: Meter, headers: di
 
 
 def content_type(name: str) -> str:
-    """The content type guessed from a file's name."""
+    """Guess the content type from a file's name."""
     kind, encoding = _guesser()(name)
-    return kind if kind is not None and encoding is None else "application/octet-stream"  # .tar.gz is not a tar file
+    # A .tar.gz file must not get the type of tar.
+    return kind if kind is not None and encoding is None else "application/octet-stream"
 
 
 @cache
 def _guesser() -> Callable[[str], tuple[str | None, str | None]]:
-    """Windows' registry is left out, because programs put types there such as text/plain for `.js`."""
+    """Return the function that guesses content types from file names.
+
+    It ignores the Windows registry, where programs store wrong types such as text/plain for `.js`.
+    """
     return mimetypes.MimeTypes().guess_file_type if sys.platform == "win32" else mimetypes.guess_file_type
 
 
 def put_stream(client: Client, target: Name, meter: Meter, headers: dict[str, str]) -> dict[str, Any]:
-    """Store standard input, whose length is unknown; without retries."""
+    """Upload standard input, whose length is unknown. The request is not retried."""
     client.learn_server()
     meter.start(target.key, None)
-    # read1 does not wait until a slow pipe has filled the buffer.
+    # Use read1, which does not wait until a slow pipe has filled the buffer.
     source = _Metered(cast(BufferedReader, sys.stdin.buffer).read1, meter)
     sent = {"Content-Type": "application/octet-stream", **headers}
     response = client.call("PUT", object_path(target), headers=sent, body=lambda: source, repeatable=False)
@@ -70,14 +74,14 @@ def put_stream(client: Client, target: Name, meter: Meter, headers: dict[str, st
 
 
 def _verified(stored: dict[str, Any], sent: "_Metered", target: Name) -> dict[str, Any]:
-    """Raises Corrupt (BadDigest) if the stored bytes differ from those read here."""
+    """Check the stored object's SHA-256 against the bytes sent, and return `stored`. Raises Corrupt (BadDigest)."""
     if stored.get("sha256") not in (None, sent.sha256.hexdigest()):
         raise Corrupt("BadDigest", f"{target}: the bytes stored are not those that were sent; delete the object")
     return stored
 
 
 class _Metered:
-    """Counts and hashes the bytes read."""
+    """An upload source that hashes the bytes read and reports them to a progress meter."""
 
     def __init__(self, read: Callable[[int], bytes], meter: Meter) -> None:
         self._read = read
@@ -97,13 +101,13 @@ def get_file(client: Client, source: Name, file: Path, meter: Meter) -> int:
     Symbolic links are followed; a special file (/dev/null, a named pipe) is written to and not replaced.
     """
     if file.is_dir():
-        raise Refused("NotAFile", f"{file} is a folder; name a file")
+        raise Refused("NotAFile", f"{file} is a folder; specify the path of a file")
     if file.exists() and not file.is_file():
         with file.open("wb") as special:
             return _fetch(client, source, special, meter)
     file = Path(os.path.realpath(file))
     file.parent.mkdir(parents=True, exist_ok=True)
-    # Not `mkstemp`, which on Windows tries names almost without end in a folder that it may not write.
+    # Avoid `mkstemp`, which on Windows retries almost endlessly in a folder that it may not write to.
     temporary, mode = file.with_name(f".trilith-{os.urandom(8).hex()}"), 0o600 if file.exists() else 0o666
     try:
         with open(temporary, "xb", opener=partial(os.open, mode=mode)) as opened:
@@ -121,14 +125,14 @@ def get_file(client: Client, source: Name, file: Path, meter: Meter) -> int:
 
 
 def get_stream(client: Client, source: Name, meter: Meter) -> int:
-    """Download an object to standard output; a wrong checksum raises Corrupt after the bytes were written."""
+    """Download an object to standard output. A wrong checksum raises Corrupt only after the bytes were written."""
     size = _fetch(client, source, sys.stdout.buffer, meter)
     sys.stdout.buffer.flush()
     return size
 
 
 def _fetch_again(client: Client, source: Name, sink: BinaryIO, meter: Meter) -> int:
-    """Download; start again if the connection fails midway."""
+    """Download an object to `sink`, restarting from the beginning if the connection fails midway."""
     for attempt in range(1, ATTEMPTS):
         try:
             return _fetch(client, source, sink, meter)
@@ -154,12 +158,12 @@ def _fetch(client: Client, source: Name, sink: BinaryIO, meter: Meter) -> int:
         size += len(piece)
         meter.add(len(piece))
     if not check.holds():
-        raise Corrupt("BadDigest", f"{source}: the bytes received are not those of its checksum")
+        raise Corrupt("BadDigest", f"{source}: the bytes received do not match the object's checksum")
     return size
 
 
 class _Check:
-    """Computes the checksum that the response declares: SHA-256 or CRC-64/NVME."""
+    """Verifies a download against the checksum that the response declares: SHA-256 or CRC-64/NVME."""
 
     def __init__(self, response: Response) -> None:
         declared = response.headers.get("Repr-Digest", "")
@@ -173,17 +177,18 @@ class _Check:
             self._add: Callable[[bytes, int], int] = crc64nvme
 
     def update(self, piece: bytes) -> None:
-        """Add bytes."""
+        """Add the next piece of the body to the checksum."""
         if self._crc:
             self._value = self._add(piece, self._value)
         elif self._sha256:
             self._hasher.update(piece)
 
     def holds(self) -> bool:
-        """Whether the bytes match the declared checksum, if there is one."""
+        """Return whether the bytes match the declared checksum. True if none was declared."""
         if self._crc:
             return self._crc == f"{self._value:016x}"
-        return not self._sha256 or self._sha256 == f"sha-256=:{b64encode(self._hasher.digest()).decode()}:"  # RFC 9530
+        # Format of RFC 9530.
+        return not self._sha256 or self._sha256 == f"sha-256=:{b64encode(self._hasher.digest()).decode()}:"
 
 
 def copy(client: Client, source: Name, target: Name, headers: dict[str, str] | None = None) -> dict[str, Any]:
@@ -193,13 +198,15 @@ def copy(client: Client, source: Name, target: Name, headers: dict[str, str] | N
 
 
 def remove(client: Client, name: Name, *, bypass: bool = False) -> None:
-    """Delete an object, or a version permanently; a missing one is not an error. `bypass` overrides a retention of
-    the mode GOVERNANCE."""
+    """Delete an object, or permanently delete a version. A missing object is not an error.
+
+    `bypass` overrides a retention in GOVERNANCE mode.
+    """
     client.call("DELETE", object_path(name), query=version_query(name) | ({"bypass": "true"} if bypass else {})).body()
 
 
 def is_missing(client: Client, name: Name) -> bool:
-    """Whether it is certain that there is no such object or version. A caller who may only delete cannot know."""
+    """Return whether the object or version certainly does not exist. False if the user may not read it."""
     try:
         stat(client, name)
     except (Refused, Corrupt) as error:
@@ -208,7 +215,8 @@ def is_missing(client: Client, name: Name) -> bool:
 
 
 def stat(client: Client, name: Name, *, checked: bool = False) -> dict[str, Any]:
-    """An object's metadata, or its bucket's if there is no key. `checked` is as for a listing."""
+    """Return an object's metadata, or the bucket's if the name has no key. `checked` also reports unreadable
+    content."""
     if not name.key:
         return decode(client.call("GET", bucket_path(name.bucket)), dict[str, Any])
     query = {"metadata": "", **version_query(name)}

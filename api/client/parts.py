@@ -1,7 +1,7 @@
-"""Cuts a large file into parts, and stores them with several threads.
+"""Splits a large file into parts, and uploads them with several threads.
 
 Each thread has its own connection and takes the next part when it has finished one. A part that the server already has
-is compared by its digest and not sent. If a thread fails, or on an interrupt, all threads stop at once.
+is compared by its digest and not sent again. If a thread fails, or on an interrupt, all threads stop immediately.
 """
 
 import hashlib
@@ -23,22 +23,24 @@ from cluster.errors import Corrupt, Refused
 from cluster.limits import GIB, MIB, UPLOAD_PARTS_MAX
 
 PART_BYTES = 16 * MIB
-"""Two whole chunks. After a crash at most one part per thread is sent again (not measured)."""
+"""The default part size, which is two full chunks. After a crash, at most one part per thread is sent again."""
 
 PART_BYTES_MIN = 5 * MIB
 PART_BYTES_MAX = 5 * GIB
-"""S3: Amazon S3 multipart upload limits."""
+"""The largest size of a part (S3: Amazon S3 multipart upload limits)."""
 
 JOBS = 4
 """The default number of threads. While one part is committed, other parts are transferred."""
 
 ATTEMPTS = 8
-"""Attempts per request. They span about 35 s, which is enough for a killed server to restart, because the restart
-backoff is at most 10 s."""
+"""The number of attempts per request of a multipart upload.
+
+They span about 35 s, which is enough for a killed server to restart, because the restart backoff is at most 10 s.
+"""
 
 
 class Piece(NamedTuple):
-    """The range of a file that makes one part."""
+    """The byte range of a file that forms one part of an upload."""
 
     number: int
     offset: int
@@ -47,7 +49,7 @@ class Piece(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Upload:
-    """An upload in progress, with the parts that the server already has (`there`)."""
+    """A multipart upload in progress. `there` holds the parts that the server already has, by number."""
 
     target: Name
     upload_id: str
@@ -56,7 +58,10 @@ class Upload:
 
 
 def part_bytes_for(size: int, asked: int | None) -> int:
-    """The size of a file's parts. Raises Refused (InvalidArgument) if `asked` is outside the limits."""
+    """Return the part size for a file of `size` bytes: `asked` if given, or else a default that suits the size.
+
+    Raises Refused (InvalidArgument) if `asked` is outside the limits.
+    """
     least = -(-size // UPLOAD_PARTS_MAX)
     if asked is None:
         return max(PART_BYTES, -(-least // MIB) * MIB)
@@ -64,25 +69,26 @@ def part_bytes_for(size: int, asked: int | None) -> int:
     if not least <= asked <= PART_BYTES_MAX:
         raise Refused(
             "InvalidArgument",
-            f"parts of {asked} bytes are not possible for {size} bytes: {least} to {PART_BYTES_MAX} are",
+            f"parts of {asked} bytes are not possible for a file of {size} bytes; "
+            f"the part size must be {least} to {PART_BYTES_MAX}",
             limit={"part_bytes_min": least, "part_bytes_max": PART_BYTES_MAX},
         )
     return asked
 
 
 def pieces(size: int, part_bytes: int) -> list[Piece]:
-    """A file's parts in order; the last may be smaller."""
+    """Split a file into the byte ranges of its parts. The last part may be smaller."""
     starts = range(0, size, part_bytes)
     return [Piece(number, start, min(part_bytes, size - start)) for number, start in enumerate(starts, 1)]
 
 
 def etag_of_parts(etags: Sequence[str]) -> str:
-    """S3's ETag of an object with these parts: the MD5 of their ETags, and their number."""
+    """Return the S3 ETag of a multipart object: the MD5 of its parts' ETags, followed by the number of parts."""
     return f"{hashlib.md5(bytes.fromhex(''.join(etags)), usedforsecurity=False).hexdigest()}-{len(etags)}"
 
 
 class Sender:
-    """Stores the parts of one upload from an open file.
+    """Uploads the parts of one multipart upload from an open file.
 
     `etags` has the ETag of each stored part. `resumed` counts the parts that the server already had. Both are also
     valid after a failure.
@@ -102,13 +108,14 @@ class Sender:
         self.resumed = 0
 
     def run(self, wanted: Sequence[Piece], jobs: int) -> None:
-        """Store all parts. Raises the first error; all threads have ended when this returns."""
+        """Upload all parts with `jobs` threads, and raise the first error. All threads have exited when this
+        returns."""
         self._waiting = iter(wanted)
         threads = min(jobs, len(wanted))
         with ThreadPoolExecutor(threads, thread_name_prefix="part") as pool:
             try:
                 running = {pool.submit(self._work) for _ in range(threads)}
-                while running and self._failure is None:  # on Windows, Ctrl-C takes effect only between two waits
+                while running and self._failure is None:  # short waits, because Windows delays Ctrl-C
                     running = wait(running, 0.5, FIRST_EXCEPTION).not_done
             finally:
                 self._stop()
@@ -144,7 +151,7 @@ class Sender:
                 client.interrupt()
 
     def _store(self, client: Client, piece: Piece) -> str:
-        """Store a part unless the server has it. Returns its ETag."""
+        """Upload a part unless the server already has it, and return its ETag."""
         known = self._upload.there.get(piece.number)
         if known is not None and known.size == piece.size:
             reading = self._reading(piece)
@@ -171,7 +178,7 @@ class Sender:
         response = client.call("PUT", path, query={"key": target.key}, body=source, size=piece.size)
         stored, sent = decode(response, PartEntry), readings[0]
         if stored.size != piece.size or not sent.is_stored_as(stored, has_md5=_has_md5(response)):
-            raise Corrupt("BadDigest", f"part {piece.number} of {target} is not stored as it was sent")
+            raise Corrupt("BadDigest", f"part {piece.number} of {target} was not stored as it was sent")
         return stored.etag
 
     def _reading(self, piece: Piece) -> "_Reading":
@@ -179,7 +186,7 @@ class Sender:
 
 
 def _has_md5(response: Response) -> bool:
-    """Whether the ETag in a response is an MD5. With SSE-KMS and SSE-C it is not."""
+    """Return whether the ETag in a response is an MD5, which is not the case with SSE-KMS and SSE-C."""
     headers, name = response.headers, "x-amz-server-side-encryption"
     return headers.get(name) != "aws:kms" and f"{name}-customer-algorithm" not in headers
 
@@ -188,7 +195,7 @@ _seeking = threading.Lock()
 
 
 def _read_at(descriptor: int, size: int, offset: int) -> bytes:
-    if sys.platform == "win32":  # it has no pread
+    if sys.platform == "win32":  # Windows has no pread
         with _seeking:
             os.lseek(descriptor, offset, os.SEEK_SET)
             return os.read(descriptor, size)
@@ -196,11 +203,11 @@ def _read_at(descriptor: int, size: int, offset: int) -> bytes:
 
 
 class _Stopped(Exception):
-    """The upload is being stopped."""
+    """Raised in a worker thread to abort it when the upload is being stopped."""
 
 
 class _Reading:
-    """Reads, counts and hashes the bytes of a part."""
+    """Reads the bytes of one part from the file, hashing them and reporting progress."""
 
     def __init__(self, descriptor: int, piece: Piece, meter: Meter, stopping: threading.Event) -> None:
         self._descriptor = descriptor
@@ -212,7 +219,7 @@ class _Reading:
         self.sha256 = hashlib.sha256()
 
     def read(self, size: int, /) -> bytes:
-        """The next bytes, empty at the end of the part or of the file."""
+        """Return the next bytes, or no bytes at the end of the part or of the file."""
         if self._stopping.is_set():
             raise _Stopped
         data = _read_at(self._descriptor, min(size, self._stop - self._at), self._at)
@@ -224,11 +231,14 @@ class _Reading:
         return data
 
     def is_stored_as(self, part: PartEntry, *, has_md5: bool = False) -> bool:
-        """Whether a part has the bytes read. Unless it `has_md5`, its ETag counts only if it has no SHA-256."""
+        """Return whether a part on the server matches the bytes that were read.
+
+        The ETag is compared only if the part has no SHA-256, or if `has_md5` says that the ETag is an MD5.
+        """
         is_md5 = part.etag == self.md5.hexdigest()
         return is_md5 if part.sha256 is None else part.sha256 == self.sha256.hexdigest() and (is_md5 or not has_md5)
 
     def take_back(self) -> None:
-        """Subtract the bytes read from the progress."""
+        """Subtract the bytes read from the progress meter, because they will be read again."""
         self._meter.add(-self._counted)
         self._counted = 0

@@ -1,7 +1,7 @@
-"""Finds one port of a cluster from the URL of either port. No request of this module carries a key.
+"""Finds a cluster's object or operator port from the URL of either port. No request of this module carries a key.
 
-A proxy or a container may publish the ports under other numbers, and another program may then have the number that the
-cluster names. So a port is used only after it has responded as the same cluster.
+A proxy or a container may publish the ports under other numbers, and another program may then be using the number that
+the cluster reports. A port is therefore used only after it has identified itself as the same cluster.
 """
 
 from dataclasses import replace
@@ -14,7 +14,7 @@ from cluster.errors import Corrupt, Refused, TrilithError, Unavailable
 from cluster.ports import join_listen
 
 _TIMEOUT_S = 20.0
-"""A firewall may drop the packets to a port."""
+"""The timeout for probing a port. It is needed because a firewall may silently drop the packets."""
 
 _DOCUMENT_BYTES_MAX = 64 * 1024
 
@@ -26,19 +26,26 @@ _ADVICE = {
 
 
 def find_operator(directory: str | None, endpoint: str | None) -> Access:
-    """The access to the operator port, for a command with these options. Raises as `find` and `find_port`."""
+    """Return the connection settings for the operator port, given a command's `--dir` and `--endpoint`.
+
+    Raises the errors of `find` and `find_port`.
+    """
     return find_remote_operator(directory, endpoint) or find(directory, None, operator=True)
 
 
 def find_remote_operator(directory: str | None, endpoint: str | None) -> Access | None:
-    """As `find_operator`, but None if the command is to use the folder of a cluster on this host."""
+    """Return the connection settings for a remote operator port, or None if the command should use a local folder."""
     remote = find_remote(directory, endpoint, operator=True)
     return None if remote is None else find_port(remote, "operator")
 
 
 def find_port(access: Access, wanted: PortName) -> Access:
-    """The access to a port. A server that does not name its ports, as one of an earlier release, is assumed to be the
-    wanted port. Raises Unavailable (CannotConnect, PortClosed)."""
+    """Return the connection settings for the `wanted` port of the cluster that `access` reaches.
+
+    A server that does not report its ports, such as an earlier release, is assumed to be the wanted port. Raises
+    Unavailable (CannotConnect) if the given URL is down, and Unavailable (PortClosed) if the wanted port is
+    unreachable.
+    """
     given = read_ports(access)
     if given is None:
         return access
@@ -58,7 +65,10 @@ def find_port(access: Access, wanted: PortName) -> Access:
 
 
 def read_ports(access: Access, attempts: int = ATTEMPTS) -> PortsDocument | None:
-    """What the server says about its ports, or None if it has no such document. Raises Unavailable."""
+    """Fetch the document in which a server describes its ports, or return None if it has none.
+
+    Raises Unavailable if the server cannot be reached.
+    """
     try:
         with Client(replace(access, confirmed=True), timeout_s=_TIMEOUT_S, attempts=attempts) as client:
             response = client.call("GET", PORTS_PATH, presigned=True)

@@ -1,4 +1,4 @@
-"""Presigned links: each is one S3 request that works without a key until it expires. Pure."""
+"""Builds presigned links, each of which allows one S3 request without a key until it expires. Does no I/O."""
 
 from collections.abc import Mapping
 from urllib.parse import quote, urlsplit
@@ -31,7 +31,7 @@ def presigned_link(
     if not host.isascii():
         raise Refused("BadEndpoint", f"endpoint {access.endpoint!r} must have the ASCII form of its host, xn--...")
     if url.port == _DEFAULT_PORTS[url.scheme]:
-        host = host.rpartition(":")[0]  # clients leave a default port out of the Host header, which is signed
+        host = host.rpartition(":")[0]  # the signed Host header must match that of clients, which omit a default port
     parameters = dict(more or {})
     if setting:
         parameters[setting] = ""
@@ -42,8 +42,10 @@ def presigned_link(
 
 
 def _sent_path(name: Name) -> str:
-    """The path in a form that browsers do not change. They remove the segments `.` and `..`, unless the slashes around
-    these segments are encoded."""
+    """Return an object's URL path in a form that browsers do not normalize.
+
+    Browsers remove the segments `.` and `..`, unless the slashes around these segments are encoded.
+    """
     segments = name.key.split("/")
     if name.key in (".", ".."):
         raise Refused("InvalidKey", f"browsers cannot open a link to the key {name.key!r}; copy it to another key")

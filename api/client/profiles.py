@@ -1,6 +1,7 @@
-"""The profiles of `trilith login`: each has the URLs of a cluster, a key, and the authority of its certificate.
+"""The profiles of `trilith login`. Each has the URLs of a cluster, a key, and optionally a CA certificate.
 
-`$XDG_CONFIG_HOME/trilith/profiles/` has `NAME.json` and `NAME.pem` for each, and the name of the default in `default`.
+`$XDG_CONFIG_HOME/trilith/profiles/` has `NAME.json` and `NAME.pem` for each profile. The file `default` has the name of
+the default profile.
 """
 
 import os
@@ -21,7 +22,11 @@ _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,199}")
 
 
 class Profile(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The URLs of the object port and a key. Without `operator_endpoints`, each command looks for the operator port."""
+    """A saved login: the URLs of the object port, and a key.
+
+    Without `operator_endpoints`, each command discovers the operator port. `has_authority` is set if the profile has
+    its own CA certificate.
+    """
 
     endpoints: Annotated[tuple[str, ...], msgspec.Meta(min_length=1)]
     access_key: str
@@ -35,46 +40,51 @@ class Profile(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 def names() -> list[str]:
-    """The names of all profiles."""
+    """Return the names of all profiles."""
     return sorted(file.stem for file in _folder().glob("*.json") if _NAME.fullmatch(file.stem))
 
 
 def by_option() -> str:
-    """The name in `trilith --profile NAME`, or an empty string."""
+    """Return the profile name given with `trilith --profile NAME`, or the empty string."""
     context = click.get_current_context(silent=True)
     return "" if context is None else context.find_root().params.get("profile") or ""
 
 
 def requested() -> str:
-    """The name that --profile or TRILITH_PROFILE gives, or an empty string."""
+    """Return the profile name that --profile or TRILITH_PROFILE selects, or the empty string."""
     return by_option() or os.environ.get("TRILITH_PROFILE", "")
 
 
 def default() -> str:
-    """The name of the profile for commands that name no cluster, or an empty string."""
-    with suppress(OSError, RuntimeError):  # a service's account may have no home
+    """Return the name of the default profile, for commands that specify no cluster, or the empty string."""
+    with suppress(OSError, RuntimeError):  # a service account may have no home folder
         return (_folder() / "default").read_text("ascii", "replace").strip()
     return ""
 
 
 def set_default(name: str) -> None:
-    """Make a profile the default. Raises as `read`."""
+    """Make a profile the default. Raises Refused (BadName, NoProfile) if it cannot be read."""
     read(name)
     write_file(_folder() / "default", f"{name}\n".encode())
 
 
 def read(name: str) -> Profile:
-    """The profile of this name. Raises Refused (BadName, NoProfile)."""
+    """Read a profile. Raises Refused (BadName) for an invalid name, and Refused (NoProfile) if missing or damaged."""
     try:
         return decode_json(file_of(name).read_bytes(), Profile)
     except FileNotFoundError:
         raise _missing(name) from None
     except ValueError:  # the error's text may quote the secret
-        raise Refused("NoProfile", f"{file_of(name)} is damaged; `trilith login URL --name {name}` renews it") from None
+        raise Refused(
+            "NoProfile", f"{file_of(name)} is damaged; run `trilith login URL --name {name}` to recreate it"
+        ) from None
 
 
 def save(name: str, profile: Profile, authority: bytes) -> None:
-    """Add or replace a profile. `authority` is PEM, or empty for the system's authorities. Raises Refused (BadName)."""
+    """Add or replace a profile. `authority` is a PEM CA certificate, or empty to use the system's CAs.
+
+    Raises Refused (BadName) for an invalid name.
+    """
     _folder().mkdir(mode=0o700, parents=True, exist_ok=True)  # on Windows, only this mode protects the files
     if authority:
         write_file(authority_file(name), authority)
@@ -83,7 +93,10 @@ def save(name: str, profile: Profile, authority: bytes) -> None:
 
 
 def remove(name: str) -> None:
-    """Delete a profile. No other profile becomes the default in its place. Raises Refused (BadName, NoProfile)."""
+    """Delete a profile. If it was the default, there is no default afterwards.
+
+    Raises Refused (BadName) for an invalid name, and Refused (NoProfile) if it does not exist.
+    """
     if not file_of(name).exists():
         raise _missing(name)
     if default() == name:
@@ -93,25 +106,29 @@ def remove(name: str) -> None:
 
 
 def file_of(name: str) -> Path:
-    """The file with the URLs and the key. Raises Refused (BadName)."""
+    """Return the path of a profile's JSON file. Raises Refused (BadName) for an invalid name."""
     if not _NAME.fullmatch(name):
-        raise Refused("BadName", f"{name!r} cannot name a profile; use letters, digits, dots, hyphens and underscores")
+        raise Refused(
+            "BadName", f"{name!r} is not a valid profile name; use letters, digits, dots, hyphens and underscores"
+        )
     file = _folder() / f"{name}.json"
     if not is_file_name(file.name) or (file.exists() and name not in names()):
-        raise Refused("BadName", f"this system takes {name!r} for a device or for another profile; use another name")
+        raise Refused(
+            "BadName", f"this system treats {name!r} as the name of a device or of another profile; use another name"
+        )
     return file
 
 
 def authority_file(name: str) -> Path:
-    """The file with the authority, if the profile has one."""
+    """Return the path of a profile's CA certificate, which may not exist."""
     return file_of(name).with_suffix(".pem")
 
 
 def _missing(name: str) -> Refused:
-    others = f"there are: {', '.join(found)}" if (found := names()) else "`trilith login URL` makes one"
+    others = f"the profiles are: {', '.join(found)}" if (found := names()) else "`trilith login URL` creates a profile"
     return Refused("NoProfile", f"there is no profile {name!r}; {others}")
 
 
 def _folder() -> Path:
-    base = os.environ.get("XDG_CONFIG_HOME", "")  # the specification ignores relative paths
+    base = os.environ.get("XDG_CONFIG_HOME", "")  # the XDG specification says to ignore relative paths
     return (Path(base) if os.path.isabs(base) else Path.home() / ".config") / "trilith" / "profiles"

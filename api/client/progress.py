@@ -1,20 +1,20 @@
-"""Progress of a transfer, and text shown on a terminal."""
+"""The progress meter of transfers, and escaping of text for a terminal."""
 
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from rich.progress import Progress  # 40 ms to import, and seldom needed
+    from rich.progress import Progress  # takes 40 ms to import, and is seldom needed
 
 
 def shown(text: str) -> str:
-    """Text for one line of a terminal, with unprintable characters escaped."""
+    """Escape unprintable characters, so that the text is safe to show on one line of a terminal."""
     if text.isprintable():
         return text
     return "".join(sign if sign.isprintable() else sign.encode("unicode_escape").decode() for sign in text)
 
 
 class Meter:
-    """Counts transferred bytes, or other things, on a progress bar, if there is one."""
+    """Reports transferred bytes, or another count, to a progress bar. Does nothing if there is no bar."""
 
     def __init__(self, progress: "Progress | None") -> None:
         self._progress = progress
@@ -26,11 +26,11 @@ class Meter:
         return self._progress is not None
 
     def start(self, name: str, total: int | None) -> None:
-        """Reset for a new file or a new attempt."""
+        """Reset the progress bar for a new file or a new attempt."""
         if self._progress is not None and self._task is not None:
             self._progress.reset(self._task, description=shown(name), total=total)
 
     def add(self, count: int) -> None:
-        """Add to the count."""
+        """Advance the progress bar by `count`."""
         if self._progress is not None and self._task is not None:
             self._progress.advance(self._task, count)

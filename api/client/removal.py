@@ -1,4 +1,4 @@
-"""Deletes many objects, a transaction at a time."""
+"""Deletes many objects in batches, with one transaction per batch."""
 
 from collections.abc import Callable, Iterable, Iterator
 from itertools import batched
@@ -20,8 +20,10 @@ def removing(
     bypass: bool = False,
     on_locked: Callable[[Name, Refused], None] | None = None,
 ) -> Iterator[Name]:
-    """As `objects.remove` for each name in turn; yields the names that were removed. With `on_locked`, a locked version
-    does not stop the others."""
+    """Delete the objects or versions in batches, and yield each name once it is deleted.
+
+    With `on_locked`, a locked version is reported to that callback and does not stop the others.
+    """
     for batch in batched(names, OPERATIONS_MAX, strict=False):
         if len(batch) > 1 and _remove_together(client, batch, bypass=bypass):
             yield from batch
@@ -38,7 +40,10 @@ def removing(
 
 
 def _remove_together(client: Client, names: Iterable[Name], *, bypass: bool) -> bool:
-    """Returns False if nothing was deleted, because one name is refused or the cluster is too old for transactions."""
+    """Delete all names in one transaction.
+
+    Returns False, and deletes nothing, if one name is refused or the cluster is too old for transactions.
+    """
     operations: list[AnyOperation] = [
         DeleteOperation(bucket=name.bucket, key=name.key, version_id=name.version, bypass=bypass) for name in names
     ]

@@ -23,7 +23,8 @@ _BYTES_MAX = 1 << 20
 
 
 class State(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """An upload in progress, with the file's size and time at the start of the upload, and the new object's headers."""
+    """The saved state of an unfinished upload: its id, the file's size and time at the start, and the object's
+    headers."""
 
     endpoint: str
     bucket: str
@@ -43,7 +44,7 @@ class ResumeFile:
         self._descriptor = descriptor
 
     def read(self) -> State | None:
-        """The stored state, or None."""
+        """Return the stored state, or None if the file is empty or invalid."""
         os.lseek(self._descriptor, 0, os.SEEK_SET)
         raw = os.read(self._descriptor, _BYTES_MAX)
         try:
@@ -64,31 +65,33 @@ class ResumeFile:
 
 
 def state_folder() -> Path:
-    """The folder of all that commands remember for this user."""
-    base = os.environ.get("XDG_STATE_HOME", "")  # the specification ignores relative paths
+    """Return the folder in which commands keep their state for this user."""
+    base = os.environ.get("XDG_STATE_HOME", "")  # the XDG specification says to ignore relative paths
     return (Path(base) if os.path.isabs(base) else Path.home() / ".local" / "state") / "trilith"
 
 
 def folder() -> Path:
-    """The folder of all states."""
+    """Return the folder with the resume files of all unfinished uploads."""
     return state_folder() / "uploads"
 
 
 @contextlib.contextmanager
 def open_state(endpoint: str, target: Name, file: Path) -> Iterator[ResumeFile]:
-    """Open the state of the upload of `file` to `target`. Raises Refused (UploadUnderWay) if another process uses it,
-    and OSError if it cannot be stored."""
+    """Open and lock the resume file for the upload of `file` to `target`.
+
+    Raises Refused (UploadUnderWay) if another process is using it, and OSError if it cannot be created.
+    """
     facts = (endpoint, target.bucket, target.key, os.fsencode(os.path.realpath(file)))
     name = hashlib.sha256(msgspec.msgpack.encode(facts)).hexdigest()[:32]
     path = folder() / f"{name}.json"
     path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-    message = f"{file} is being stored as {target} by another process, which holds {path}"
+    message = f"{file} is being stored as {target} by another process, which has locked {path}"
     descriptor = lock_file(path, busy=Refused("UploadUnderWay", message))
     try:
         yield ResumeFile(descriptor)
     finally:
         is_empty = os.fstat(descriptor).st_size == 0
-        if sys.platform == "win32":  # it removes no file that this process or the next one has open
+        if sys.platform == "win32":  # Windows cannot remove a file that any process has open
             os.close(descriptor)
         if is_empty:
             with contextlib.suppress(FileNotFoundError, PermissionError):

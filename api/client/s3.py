@@ -1,6 +1,6 @@
 """A blocking S3 client, which adds Signature Version 4 and S3's XML errors to `api.client.http.Client`.
 
-The signature covers all `x-amz-` headers and Content-Type, as Ceph demands. It covers the body through the body's
+The signature covers all `x-amz-` headers and Content-Type, as Ceph requires. It covers the body through the body's
 Content-MD5 or SHA-256.
 """
 
@@ -24,15 +24,17 @@ from cluster.errors import Corrupt, OutcomeUnknown, Refused, TrilithError, Unava
 _ERROR_BYTES_MAX = 64 * 1024
 _REGION = re.compile(r"[\w.-]{1,64}", re.ASCII)
 _TRANSIENT = frozenset({"RequestTimeout", "SlowDown", "SlowDownRead", "SlowDownWrite", "TooManyRequests"})
-"""Codes of errors with a status of 4xx or 503 that are worth another attempt."""
+"""The S3 error codes that are worth retrying, although their status may be 4xx."""
 _SIGNED = ("x-trilith-batch", "x-trilith-original", "x-trilith-quiet", "host", "x-amz-", "content-md5", "content-type")
 _QUOTED = "quoted:"
-"""Prefix for the name of a header whose value is percent-encoded, because `Client` accepts only ASCII. `sign` removes
-the prefix and decodes the value."""
+"""A prefix for header names that marks the value as percent-encoded, because `Client` accepts only ASCII.
+
+`sign` removes the prefix and decodes the value.
+"""
 
 
 class S3Client(Client):
-    """Calls one S3 endpoint in path style. Not thread-safe, except `interrupt`."""
+    """A client for one S3 endpoint, using path-style URLs. Only `interrupt` is thread-safe."""
 
     server = ""
     """The Server header of the last successful response."""
@@ -48,11 +50,11 @@ class S3Client(Client):
         return self._access.access_key
 
     def rest(self) -> Client:
-        """A client of the REST API with the same keys."""
+        """Return a client for Trilith's REST API at the same endpoint, with the same keys."""
         return Client(self._access)
 
     def call(self, method: str, path: str, **options: Any) -> Response:
-        """As `Client.call`."""
+        """Send a request as `Client.call` does, and record the response's Server header."""
         response = super().call(method, path, **options)
         self.server = response.headers.get("Server", "")
         return response
@@ -64,7 +66,8 @@ class S3Client(Client):
         return self.sign(method, target, headers), None
 
     def sign(self, method: str, target: str, headers: dict[str, str]) -> dict[str, str]:
-        """The headers of a request, signed. The idempotency key has the name that AWS's SDKs use."""
+        """Return a request's headers with a SigV4 signature. The idempotency key is renamed to the header of the AWS
+        SDKs."""
         sent = {name.lower(): value for name, value in headers.items()}
         for name in [name for name in sent if name.startswith(_QUOTED)]:
             sent[name.removeprefix(_QUOTED)] = unquote(sent.pop(name))
@@ -79,8 +82,10 @@ class S3Client(Client):
         return {name: value.encode().decode("latin-1") for name, value in sent.items()}  # http.client writes Latin-1
 
     def error_of(self, method: str, target: str, response: Response) -> TrilithError:
-        """The error that an error response means. Its detail has the `method`, and the `reason`, `lock`, `region` and
-        `endpoint` that the response names."""
+        """Convert an S3 error response to an exception.
+
+        The error's detail has the `method`, and any `reason`, `lock`, `region` and `endpoint` from the response.
+        """
         raw = response.beginning(_ERROR_BYTES_MAX)
         try:
             node = xml.parse(raw, root_of(raw))
@@ -92,24 +97,24 @@ class S3Client(Client):
         reason = node.value("Message") or f"status {response.status}"
         message = f"{method} {path}: {reason}"
         detail = {"status": str(response.status), "method": method, "reason": reason}
-        if code == "AccessDenied" and reason.startswith(LOCKED):  # S3 has no code for a lock
+        if code == "AccessDenied" and reason.startswith(LOCKED):  # S3 has no separate error code for an object lock
             detail["lock"] = reason.removeprefix(LOCKED)
         if _REGION.fullmatch(region := response.headers.get("x-amz-bucket-region") or node.value("Region") or ""):
             detail["region"] = region
         location = response.headers.get("Location", "").partition("//")[2].partition("/")[0]
         if endpoint := node.value("Endpoint") or location:
             detail["endpoint"] = endpoint
-            message += f" (it names the endpoint {endpoint})"
+            message += f" (the response refers to the endpoint {endpoint})"
         return _kind(method, response.status, code)(code, message, detail=detail, retry_after_s=response.retry_after_s)
 
     def headers(self, method: str, path: str, **options: Any) -> Message:
-        """As `call`, for a response whose body is not needed."""
+        """Send a request, discard the response's body, and return its headers."""
         response = self.call(method, path, **options)
         response.body()
         return response.headers
 
     def document(self, path: str, query: dict[str, str]) -> xml.Node:
-        """The XML document that a GET returns. Raises Corrupt (BadAnswer) if it is none."""
+        """Send a GET and parse its XML response. Raises Corrupt (BadAnswer) if the response is not valid XML."""
         raw = self.call("GET", path, query=query).body()
         try:
             return xml.parse(raw, root_of(raw))
@@ -119,18 +124,18 @@ class S3Client(Client):
     def send(
         self, method: str, path: str, body: bytes, query: dict[str, str], headers: Mapping[str, str] | None = None
     ) -> Response:
-        """Send a small body, covered by the signature."""
+        """Send a request with a small in-memory body, whose SHA-256 is included in the signature."""
         sent = {"x-amz-content-sha256": hashlib.sha256(body).hexdigest(), **(headers or {})}
         return self.call(method, path, query=query, headers=sent, body=lambda: io.BytesIO(body), size=len(body))
 
 
 def reason_of(error: TrilithError) -> str:
-    """The message of an error, without the request that it names."""
+    """Return the server's reason for an error, without the method and path that the error's message begins with."""
     return (error.detail or {}).get("reason", error.message)
 
 
 def path_of(bucket: str, key: str = "") -> str:
-    """The path of a bucket or an object, encoded as it is signed."""
+    """Return the S3 path of a bucket or an object, percent-encoded as the signature requires."""
     return f"/{quote(bucket, safe='')}" + (f"/{quote(key, safe='/')}" if key else "")
 
 
@@ -143,7 +148,7 @@ def forwarded_header(name: str, value: str) -> tuple[str, str]:
 
 
 def root_of(document: bytes) -> str:
-    """Guess the name of the root element by a simple search. `xml.parse` then checks the name."""
+    """Guess the name of an XML document's root element by a simple search. `xml.parse` then verifies the name."""
     start = 0
     while (start := document.find(b"<", start)) >= 0:
         name = document[start + 1 : start + 100].split(b">")[0].split()
@@ -164,7 +169,7 @@ def _kind(method: str, status: int, code: str) -> type[TrilithError]:
 
 
 def call_iam(client: S3Client, action: str, **parameters: str) -> xml.Node:
-    """Call an action of the IAM API, and return the whole response."""
+    """Call an action of the IAM API, and return the parsed XML response."""
     body = urlencode({"Action": action, "Version": "2010-05-08", **parameters}).encode()
     answer = client.send("POST", "/", body, {}, {"content-type": "application/x-www-form-urlencoded"}).body()
     return xml.parse(answer, root_of(answer))

@@ -1,4 +1,4 @@
-"""The requests of S3 that both the import and replication send: multipart uploads, tags and locks."""
+"""The S3 requests that both the import and replication send: multipart uploads, tags and object locks."""
 
 import hashlib
 import time
@@ -22,22 +22,26 @@ SINGLE_BYTES_MAX = 5 * GIB
 LARGE_PART_BYTES = 512 * MIB
 
 _RETENTION_MS_MIN = 60_000
-"""A retention that ends sooner is not copied, because a store refuses a date that has passed by its clock."""
+"""The shortest remaining retention that is copied. A store refuses a date that has passed by its own clock."""
 
 
 def why_no_originals(client: S3Client, bucket: str) -> str:
-    """Why a Trilith would refuse or ignore `ORIGINAL` and `QUIET` from this client; empty if it accepts them."""
+    """Return the reason why a Trilith target would refuse or ignore the `ORIGINAL` and `QUIET` headers from this
+    client.
+
+    Returns the empty string if it accepts them.
+    """
     return lack_in(client.headers("HEAD", path_of(bucket), headers={KEEPS_ORIGINALS: "?"}).get(KEEPS_ORIGINALS))
 
 
 def begin_upload(client: S3Client, path: str, headers: dict[str, str]) -> str:
-    """Create an upload, and return its id."""
+    """Create a multipart upload, and return its id."""
     response = client.call("POST", path, query={"uploads": ""}, headers=headers).body()
     return xml.parse(response, "InitiateMultipartUploadResult").value("UploadId") or ""
 
 
 def stored_parts(client: S3Client, path: str, upload: str) -> Iterator[tuple[int, str, int]]:
-    """The number, ETag and size of each part of an upload."""
+    """Yield the number, ETag and size of each stored part of a multipart upload."""
     after = "0"
     while True:
         page = client.document(path, {"uploadId": upload, "part-number-marker": after})
@@ -48,11 +52,15 @@ def stored_parts(client: S3Client, path: str, upload: str) -> Iterator[tuple[int
             return
         before, after = after, page.value("NextPartNumberMarker") or ""
         if not (after.isdecimal() and len(after) < 10 and int(before) < int(after) <= UPLOAD_PARTS_MAX):
-            raise Unavailable("BadAnswer", f"the list of the parts of {path} does not end")
+            raise Unavailable(
+                "BadAnswer",
+                f"the listing of the parts of {path} does not end: its pagination marker is invalid or does not "
+                "advance",
+            )
 
 
 def part_element(number: int, etag: str, checksum: str = "") -> str:
-    """A part in the request that completes an upload. `checksum` is an element."""
+    """Return the XML `Part` element for CompleteMultipartUpload. `checksum` is an optional XML element to include."""
     return xml.group("Part", xml.element("PartNumber", number), xml.element("ETag", f'"{etag}"'), checksum)
 
 
@@ -62,38 +70,45 @@ def complete_upload(
     """Complete an upload from `part_element`s. Returns the response and the object's ETag."""
     response = client.send("POST", path, xml.document("CompleteMultipartUpload", parts), {"uploadId": upload}, headers)
     answer = response.body()
-    if b"<Error>" in answer:  # after a slow completion the status is 200 even for an error
-        raise Unavailable("NotCompleted", f"{path} was not completed: {answer[:500].decode(errors='replace')}")
+    if b"<Error>" in answer:  # a slow completion reports its error with status 200
+        raise Unavailable(
+            "NotCompleted", f"the multipart upload of {path} was not completed: {answer[:500].decode(errors='replace')}"
+        )
     return response, (xml.parse(answer, "CompleteMultipartUploadResult").value("ETag") or "").strip('"')
 
 
 def tagging_header(tags: Mapping[str, str]) -> str:
-    """The value of `x-amz-tagging`."""
+    """Return the value of the `x-amz-tagging` header for these tags."""
     return urlencode(tags, quote_via=quote)
 
 
 def tagging_document(tags: Mapping[str, str]) -> bytes:
-    """The body of PutObjectTagging."""
+    """Return the XML body of PutObjectTagging for these tags."""
     elements = [xml.group("Tag", xml.element("Key", key), xml.element("Value", value)) for key, value in tags.items()]
     return xml.document("Tagging", [xml.group("TagSet", *elements)])
 
 
 def md5_header(md5: bytes) -> dict[str, str]:
-    """The header with which a store verifies a body."""
+    """Return the Content-MD5 header, with which a store verifies a request body."""
     return {"content-md5": b64encode(md5).decode()}
 
 
 def put_document(
     client: S3Client, path: str, query: dict[str, str], document: bytes, more: Mapping[str, str] = {}
 ) -> None:
-    """Set the tags, the retention or the hold that `query` names, with `more` headers. S3 requires a Content-MD5 for
-    each."""
+    """PUT the XML document of an object's tags, retention or legal hold, whichever `query` selects.
+
+    `more` has additional headers. A Content-MD5 is added, because S3 requires it for each of these requests.
+    """
     headers = md5_header(hashlib.md5(document, usedforsecurity=False).digest()) | dict(more)
     client.send("PUT", path, document, query, headers).body()
 
 
 def lock_in(headers: Message) -> Lock:
-    """The lock that a GET or HEAD shows. A lifted hold counts as none. Raises Corrupt (BadAnswer)."""
+    """Parse the object lock in the headers of a GET or HEAD response. A legal hold that is OFF counts as none.
+
+    Raises Corrupt (BadAnswer) if the retention headers are invalid.
+    """
     hold = headers.get(HOLD, "").upper() == "ON" or None
     mode, until_ms = headers.get(MODE, "").upper(), parse_iso_ms(headers.get(UNTIL, ""))
     if not mode:
@@ -104,7 +119,7 @@ def lock_in(headers: Message) -> Lock:
 
 
 def lasting_lock(lock: Lock, now_ms: float) -> Lock:
-    """The parts of a lock that a new copy gets."""
+    """Return the parts of an object lock that still apply to a new copy: an unexpired retention, and an active hold."""
     lasts = lock.retention is not None and lock.retention.until_ms > now_ms + _RETENTION_MS_MIN
     return Lock(lock.retention if lasts else None, lock.hold or None)
 
@@ -112,10 +127,11 @@ def lasting_lock(lock: Lock, now_ms: float) -> Lock:
 def raise_lock(
     client: S3Client, path: str, which: dict[str, str], present: Lock, wanted: Lock, more: Mapping[str, str] = {}
 ) -> bool:
-    """Raise the `present` lock of the copy that the query `which` names, and return whether it has changed.
+    """Strengthen the object lock of the copy that the query `which` selects, and return whether the lock changed.
 
-    The copy gets the later date and the stricter mode of the retentions that still last. Its hold is lifted only if
-    `wanted.hold` is False. A hold is set first and lifted last, so that a refused retention leaves the copy protected.
+    `present` is the copy's current lock. The copy gets the later date and the stricter mode of the unexpired
+    retentions. Its legal hold is lifted only if `wanted.hold` is False. A hold is set first and lifted last, so that a
+    refused retention leaves the copy protected.
     """
     now_ms = time.time() * 1000
     old, new = (lasting_lock(lock, now_ms).retention for lock in (present, wanted))
@@ -125,7 +141,8 @@ def raise_lock(
     if changes_hold and wanted.hold:
         put_document(client, path, which | {"legal-hold": ""}, write_hold(hold=True), more)
     if new is not None and new != old:
-        # No other change gets a bypass, because a bypass could shorten a retention that the key may not read.
+        # Send the bypass header only for a change from GOVERNANCE to COMPLIANCE. For other changes, it could shorten a
+        # retention that this key may not read.
         shown = present.retention
         bypass = shown is not None and shown.until_ms > now_ms and shown.mode == "GOVERNANCE" != new.mode
         try:
@@ -139,7 +156,9 @@ def raise_lock(
         except Refused as error:
             if not bypass or status_of(error) not in ("400", "403"):
                 raise
-            need = "a change from GOVERNANCE to COMPLIANCE needs the right s3:BypassGovernanceRetention at the target"
+            need = (
+                "a change from GOVERNANCE to COMPLIANCE needs the permission s3:BypassGovernanceRetention at the target"
+            )
             raise Refused(error.code, f"{need}: {error.message}", detail=error.detail) from error
     if changes_hold and not wanted.hold:
         put_document(client, path, which | {"legal-hold": ""}, write_hold(hold=False), more)

@@ -14,14 +14,14 @@ from metaraft.protocol.search import Filter, Matcher
 
 
 def search(client: Client, name: Name, wanted: Filter) -> Iterator[SearchPage]:
-    """All pages of the objects whose key begins with the name's key, and that meet a filter.
+    """Yield the result pages of a search for the objects under the prefix `name` that match a filter.
 
-    If a process of an older release responds, this function filters the rest of a listing. A listing has neither tags
-    nor metadata, so it raises Refused (LevelTooLow) if the filter names these.
+    If the server runs an older release, this function lists the remaining objects and filters them itself. A listing
+    has neither tags nor metadata, so a filter on those then raises Refused (LevelTooLow).
     """
     path, query, last = bucket_path(name.bucket) + "/search", _query(name, wanted), ""
     try:
-        while True:  # `listings.pages` would omit an empty pattern, which is a condition too
+        while True:  # not `listings.pages`, which would drop an empty pattern from the query
             yield (page := decode(client.call("GET", path, query=query), SearchPage))
             if page.cursor is None:
                 return

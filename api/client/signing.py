@@ -1,7 +1,7 @@
 """Signs the requests of one client (`api.runtime.http.signatures`), and adapts to each server's clock and release.
 
-A server of release 0.2.0 or earlier needs the secret key itself. Without TLS, anybody on the way can claim to be such a
-server. So the secret key then goes only to the cluster of a folder on this host, or where the user has allowed it.
+A server of release 0.2.0 or earlier needs the secret key itself. Without TLS, anyone on the network path can claim to
+be such a server. The secret key is then sent only to the cluster of a local folder, or if the user has allowed it.
 """
 
 import os
@@ -13,22 +13,22 @@ from api.client.endpoint import Access, say_once
 from api.runtime.http.signatures import CHALLENGE, SECRET_SUFFIX, SERVER_TIME, Claim, Content, RequestKey
 from cluster.errors import Refused
 
-SEND_SECRET = "TRILITH_SEND_SECRET"  # noqa: S105 - the name of a variable
+SEND_SECRET = "TRILITH_SEND_SECRET"  # noqa: S105 - a variable name, not a secret
 
 
 class Signer:
-    """Authenticates requests with the keys of an access."""
+    """Signs REST requests with a client's keys, adapting to the server's clock and release."""
 
     def __init__(self, access: Access) -> None:
         self._access = access
-        self._has_tls = access.endpoint.lower().startswith("https:")  # all endpoints have one scheme
+        self._has_tls = access.endpoint.lower().startswith("https:")  # all endpoints use the same scheme
         self._ahead_s = 0.0
         self._earlier_releases: set[str] = set()
 
     def sign(
         self, endpoint: str, method: str, target: str, headers: dict[str, str], *, has_body: bool
     ) -> tuple[dict[str, str], RequestKey | None]:
-        """The headers for one attempt, and the key if the body must be encrypted."""
+        """Return the signed headers for one attempt, and the encryption key if the body must be encrypted."""
         access, sent = self._access, {name.lower(): value for name, value in headers.items()}
         if access.session_token:
             sent["x-amz-security-token"] = access.session_token
@@ -43,9 +43,9 @@ class Signer:
         return sent, key if content == "encrypted" else None
 
     def adapt(self, endpoint: str, refusal: Message) -> bool:
-        """Learn from the headers of a refusal. Returns whether the request may pass when it is signed again.
+        """Adjust the clock offset or the authentication scheme from a refusal's headers. Return whether to retry.
 
-        Raises Refused (EarlierRelease).
+        Raises Refused (EarlierRelease) if the server needs the secret key itself, and sending it would be unsafe.
         """
         if (server_time := refusal.get(SERVER_TIME, "")[:12]).isdecimal():
             self._ahead_s = int(server_time) - time.time()

@@ -1,8 +1,8 @@
-"""Keeps a download from replacing a file of another name.
+"""Prevents a download from overwriting a file whose name is spelled differently.
 
-The file systems of macOS and Windows, and shares and memory cards on Linux, take several names for one file: names that
-differ in case or in Unicode form, and short names such as `PROGRA~1`. Their rules differ, so this module asks the file
-system: a name that exists, but that its folder does not list, belongs to another file.
+The file systems of macOS and Windows, and network shares and memory cards on Linux, accept several names for one file:
+names that differ in case or in Unicode form, and short names such as `PROGRA~1`. Their rules differ, so this module
+checks the file system itself: a name that exists, but that its folder does not list, belongs to another file.
 """
 
 import os
@@ -14,7 +14,7 @@ from cluster.errors import Refused
 
 
 class Spellings:
-    """Records the paths that one command writes below a folder."""
+    """Detects name collisions among the paths that one command writes below a folder."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
@@ -23,23 +23,29 @@ class Spellings:
         self._claimed: dict[str, str] = {}
 
     def claim(self, file: Path) -> None:
-        """Raises Refused (UnsafeKey) if the file, or a folder above it, exists under another name."""
+        """Reserve a path for a download.
+
+        Raises Refused (UnsafeKey) if the file, or a folder above it, already exists under another spelling.
+        """
         path = self._folder
         for name in file.relative_to(self._folder).parts:
             path /= name
             first = self._claimed.get(composed := _composed(str(path)))
-            with suppress(PermissionError):  # a folder may allow writing, but no listing
+            with suppress(PermissionError):  # a folder may be writable but not listable
                 if first != name and os.path.lexists(path) and not self._is_own(path, first):
                     raise Refused(
                         "UnsafeKey",
-                        f"{path} exists in another spelling, which this file system takes for the same name; move "
-                        "that file or folder, or get the object by itself: trilith get BUCKET/KEY FILE",
+                        f"{path} exists in another spelling, which this file system treats as the same name; "
+                        "move that file or folder, or download the object separately: trilith get BUCKET/KEY FILE",
                     )
             self._claimed.setdefault(composed, name)
 
     def _is_own(self, path: Path, first: str | None) -> bool:
-        """`first` is the name in another Unicode form, if an earlier key has claimed that. Without such a key, any form
-        counts, because HFS+ changes the form of each new name."""
+        """Return whether an existing path is listed under its own name, as opposed to being an alias of another file.
+
+        `first` is the same name in another Unicode form, if an earlier key has claimed it. Without such a key, any
+        Unicode form counts, because HFS+ changes the form of each new name.
+        """
         folder = str(path.parent)
         if first is not None:
             return {first, path.name} <= {*os.listdir(folder)}
@@ -49,7 +55,7 @@ class Spellings:
 
 
 def folded(path: Path) -> str:
-    """A text that is equal for paths that differ only in case or in Unicode form."""
+    """Return a string that is equal for paths that differ only in case or in Unicode form."""
     return _composed(str(path)).casefold()
 
 

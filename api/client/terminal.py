@@ -1,7 +1,7 @@
-"""What a process writes for a person: messages, progress and errors on standard error, and results on standard output.
+"""Terminal output: messages, progress and errors on standard error, and results on standard output.
 
-The commands use this module, and so do the host and the other processes that a person watches. A progress bar appears
-only on a terminal. An error ends the process with a code of `CommandExit` and a one-line message.
+Commands use this module, and so do the host and other processes that a person watches. A progress bar appears only on a
+terminal. An error exits the process with a `CommandExit` code and a one-line message.
 """
 
 import contextlib
@@ -22,20 +22,20 @@ from cluster.text import printable_json
 
 
 def say(text: str) -> None:
-    """Print a message to standard error, which may be closed."""
+    """Print a message to standard error, ignoring the error if that stream is closed."""
     with contextlib.suppress(OSError):
         click.echo(text, err=True)
 
 
 def print_result(text: str) -> None:
-    """Print the result of a step to standard output, which may be closed."""
+    """Print the result of a step to standard output, ignoring the error if that stream is closed."""
     with contextlib.suppress(OSError):
         click.echo(text)
 
 
 @contextlib.contextmanager
 def meter(*, quiet: bool = False, in_bytes: bool = True) -> Iterator[Meter]:
-    """A progress bar on standard error, if that is a terminal. Without `in_bytes` it shows a plain number."""
+    """Show a progress bar on standard error, if that is a terminal. Without `in_bytes` it shows a plain number."""
     if quiet or sys.stderr is None or not sys.stderr.isatty():
         yield Meter(None)
         return
@@ -45,7 +45,7 @@ def meter(*, quiet: bool = False, in_bytes: bool = True) -> Iterator[Meter]:
     sizes = (DownloadColumn(), TransferSpeedColumn(), TimeRemainingColumn())
     figures = sizes if in_bytes else (TextColumn("{task.completed:,.0f}"),)
     columns = (TextColumn("{task.description}", markup=False), BarColumn(), *figures)
-    # Not redirected: rich would print standard output on the terminal of standard error.
+    # Redirection is off, because rich would otherwise send standard output to the terminal of standard error.
     with Progress(
         *columns, console=Console(stderr=True), transient=True, redirect_stdout=False, redirect_stderr=False
     ) as progress:
@@ -53,8 +53,7 @@ def meter(*, quiet: bool = False, in_bytes: bool = True) -> Iterator[Meter]:
 
 
 def print_json(value: Any) -> None:
-    """Print a JSON document, in UTF-8 whatever the terminal's encoding. Bytes of a file name that are not UTF-8 are
-    written as `\\xff`."""
+    """Print a JSON document in UTF-8, whatever the terminal's encoding. Non-UTF-8 bytes of file names are escaped."""
     try:
         document = msgspec.json.encode(value)
     except UnicodeEncodeError:
@@ -76,7 +75,7 @@ def _as_utf8(value: Any) -> Any:
 
 @contextlib.contextmanager
 def unwrap_interrupt() -> Iterator[None]:
-    """Unwraps KeyboardInterrupt and click.Abort from exception groups, in which a trio nursery wraps them."""
+    """Unwrap KeyboardInterrupt and click.Abort from the exception groups in which a trio nursery wraps them."""
     try:
         yield
     except BaseExceptionGroup as group:
@@ -87,7 +86,7 @@ def unwrap_interrupt() -> Iterator[None]:
 
 
 def exit_code(error: TrilithError | OSError) -> CommandExit:
-    """The exit code for an error."""
+    """Return the command's exit code for an error."""
     if isinstance(error, OSError):
         return CommandExit.NOT_FOUND if isinstance(error, FileNotFoundError) else CommandExit.REFUSED
     status = (error.detail or {}).get("status", "")
@@ -98,7 +97,7 @@ def exit_code(error: TrilithError | OSError) -> CommandExit:
             return CommandExit.UNAVAILABLE
         case Corrupt():
             return CommandExit.CORRUPT
-        case _ if error.code in ("QuotaExceeded", "InvalidObjectState"):  # 403, although the key has the right
+        case _ if error.code in ("QuotaExceeded", "InvalidObjectState"):  # status 403, but not a permission problem
             return CommandExit.REFUSED
         case _ if status in ("401", "403") or error.code == "NoKeys":
             return CommandExit.UNAUTHORISED
@@ -123,7 +122,7 @@ def reporting_errors(*, as_json: bool = False) -> Iterator[None]:
             context = click.get_current_context(silent=True)
             print_error(error, as_json=as_json or (context is not None and context.meta.get("as_json", False)))
             sys.exit(exit_code(error))
-    except BrokenPipeError:  # the reader has exited; redirect the output, so that the flush at exit cannot fail
+    except BrokenPipeError:  # the reader has exited; redirect so that the final flush cannot fail
         with open(os.devnull, "wb") as nowhere:
             os.dup2(nowhere.fileno(), 1)
         sys.exit(CommandExit.BROKEN_PIPE)
@@ -132,18 +131,18 @@ def reporting_errors(*, as_json: bool = False) -> Iterator[None]:
 
 
 def _is_closed_pipe(error: Exception) -> bool:
-    """Windows reports a write to a closed pipe as EINVAL."""
+    """Return whether a Windows error means a write to a closed pipe, which Windows reports as EINVAL."""
     is_invalid = isinstance(error, OSError) and error.errno == errno.EINVAL and error.filename is None
     return is_invalid and stat.S_ISFIFO(os.fstat(1).st_mode)
 
 
 _WAYS_OUT = {
-    "CursorExpired": "`--since start` begins with the oldest change that the feed has",
-    "FeedOff": "`trilith bucket set NAME --feed` switches it on",
-    "NoSuchBucket": "`trilith ls` lists your buckets, and `trilith bucket add NAME` makes one",
+    "CursorExpired": "use `--since start` to begin with the oldest change that the feed still has",
+    "FeedOff": "run `trilith bucket set NAME --feed` to enable the change feed",
+    "NoSuchBucket": "`trilith ls` lists your buckets, and `trilith bucket add NAME` creates one",
     "InvalidCredentials": "`trilith user add NAME` on a host of the cluster creates a key and prints its secret",
 }
-"""Advice for errors of the server, by code. It is added here, because the server does not know the commands."""
+"""Advice that is appended to server errors, by error code. The server cannot add it, as it is unaware of the CLI."""
 
 
 def print_error(error: TrilithError | OSError, *, as_json: bool = False) -> None:

@@ -1,6 +1,7 @@
-"""Finds typed values that are valid, but that a person has probably meant otherwise. Pure.
+"""Warns about user input that is valid but was probably meant differently. Does no I/O.
 
-Each function returns a warning that says how the value is read, or the empty string if the value looks intended.
+Each function returns a warning that explains how the value is interpreted, or the empty string if the value looks
+intended.
 """
 
 import re
@@ -11,7 +12,7 @@ _PLACEHOLDER = r"\$\{\w+(:?[-?][^}]*)?\}|\$\([A-Za-z][\w ./-]*\)|\{\{ ?[\w.].*\}
 
 
 def has_placeholder(text: str) -> bool:
-    """Whether a text has a variable of a shell, of a compose file or of a template. `${account}` does not count."""
+    """Return whether text contains an unexpanded shell, compose or template variable. `${account}` does not count."""
     return bool(re.search(_PLACEHOLDER, text.replace("${account}", "")))
 
 
@@ -26,23 +27,23 @@ def size_warning(text: str) -> str:
 
 
 def suffix_warning(suffix: str) -> str:
-    return f"* is no wildcard here, so {suffix!r} selects only keys that contain a star" if "*" in suffix else ""
+    return f"* is not a wildcard here, so {suffix!r} selects only keys that contain a star" if "*" in suffix else ""
 
 
 def prefix_warning(prefix: str, bucket: str = "") -> str:
     for start in ("/", "./", "s3://", f"{bucket}/"):
         if prefix.startswith(start):
-            return f"{prefix!r} selects only keys that themselves begin with {start!r}"
+            return f"{prefix!r} selects only keys that literally begin with {start!r}"
     return suffix_warning(prefix)
 
 
 def rights_warning(place: str) -> str:
-    """Warn if permissions on `BUCKET[/PREFIX]` would cover other keys than the user seems to mean."""
+    """Return a warning if permissions on `BUCKET[/PREFIX]` would cover other keys than the user seems to mean."""
     prefix = place.partition("/")[2]
-    wider = f"the rights on {place!r} also cover {place + '2/'!r}; end a folder with a slash"
+    wider = f"the permissions on {place!r} also cover {place + '2/'!r}; end a folder with a slash"
     return prefix_warning(prefix) or (wider if prefix[-1:].isalnum() else "")
 
 
 def target_warning(key: str) -> str:
-    """Warn if a key that a command writes starts with a slash, which often comes from an empty shell variable."""
+    """Return a warning if a key to be written starts with a slash, which often comes from an empty shell variable."""
     return f"{key!r} begins with a slash, so with s3.like_minio no S3 client can read it" if key[:1] == "/" else ""

@@ -21,7 +21,7 @@ _UNIT = """\
 [Unit]
 Description=Trilith {what} in {folder}
 Wants=network-online.target
-# A cluster on several hosts recognises its nodes by the addresses of the host.
+# The network must be up, because a host finds its nodes by its own addresses.
 After=network-online.target
 RequiresMountsFor={folder}
 
@@ -34,14 +34,14 @@ Restart=on-failure
 OOMPolicy=continue
 # Recovery of a large database may take minutes.
 TimeoutStartSec=infinity
-# The supervisor ends the others in order; at once, requests in progress would be cut off.
+# Only the supervisor gets SIGTERM. It stops the other processes in order, so that running requests can finish.
 KillMode=mixed
 TimeoutStopSec=120
 LimitNOFILE=65536
 UMask=0077
 
 ReadWritePaths={folder}{writable}
-# Disks may be anywhere else.
+# Only system and home folders are read-only, because disks may be mounted anywhere else.
 ProtectSystem=full
 ProtectHome=read-only
 PrivateDevices=yes
@@ -59,7 +59,7 @@ RestrictNamespaces=yes
 RestrictRealtime=yes
 # RestrictSUIDSGID=yes would refuse the call openat2, without which reads of cached files are slower.
 SystemCallArchitectures=native
-# The two calls tell whether the clock is synchronized. Without CAP_SYS_TIME they cannot set it.
+# adjtimex and clock_adjtime report whether the clock is synchronized. Without CAP_SYS_TIME they cannot set it.
 SystemCallFilter=@system-service adjtimex clock_adjtime
 SystemCallErrorNumber=EPERM
 
@@ -76,7 +76,7 @@ def unit(program: str, folder: str, user: str, drives: Sequence[Path] = ()) -> s
     """
     points = {point for drive in drives for point in (drive, *drive.parents) if not Path(folder).is_relative_to(point)}
     after = "".join(f"After={name}\n" for name in sorted(map(_mount_unit, points)) if len(name) <= _NAME_MAX)
-    why = "# Waits for these mounts if they exist, and starts also if one fails.\n" if after else ""
+    why = "# Waits for these mounts if they exist, but starts even if a mount fails.\n" if after else ""
     outside = {one for one in drives if not one.is_relative_to(folder) and str(one).isprintable()}
     protected = sorted(one for one in outside if any(map(one.is_relative_to, SYSTEM_FOLDERS + HOME_FOLDERS)))
     text = _UNIT.replace("\n[Service]", f"{why}{after}\n[Service]")

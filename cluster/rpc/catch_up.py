@@ -1,7 +1,7 @@
-"""Updates a starting process's registry of keys before it serves or calls anybody.
+"""Updates a starting process's key registry before it serves or calls any peer.
 
-Its host may have been down while another host was removed. The handshake with any member that knows of the removal
-brings the newer registry. If no member responds, `PeerCheck.require_witness` takes over.
+Its host may have been down while another host was removed. A handshake with any member that has recorded the removal
+delivers the newer registry. If no member responds, `PeerCheck.require_witness` protects the process instead.
 """
 
 from contextlib import suppress
@@ -15,12 +15,14 @@ from cluster.node_keys.peer_check import peer_check_of
 from cluster.rpc.handshake import connect
 
 CATCH_UP_S = 2.0
-"""How long a start waits for a member that does not respond."""
+"""How long a starting process waits for a member that does not respond."""
 
 
 async def catch_up(config: Config, me: NodeIdentity) -> None:
-    """Compare registries with the members, until two other hosts have responded. Does nothing in a cluster that is too
-    small to remove a host in the absence of another."""
+    """Compare key registries with the members, until two other hosts have responded.
+
+    Does nothing in a cluster that is too small to remove one host while another is down.
+    """
     check = peer_check_of(me)
     if check is None or not check.begin_doubt(len(config.member)):
         return

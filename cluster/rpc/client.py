@@ -1,8 +1,10 @@
-"""The client of multiplexed RPC: one connection to one peer, reconnected when it is lost.
+"""The client of multiplexed RPC: one connection to one peer, which is reopened when it is lost.
 
-Rules: a call that was not sent fails with Unavailable, one that was sent and got no response with OutcomeUnknown, and
-neither affects other calls on the connection; a cancelled call sends CANCEL, or leaves the queue if it was not sent
-yet; calls in flight and bytes queued are bounded, and a call over a bound is refused at once.
+Rules:
+* A call that was not sent fails with Unavailable. A call that was sent but got no response fails with OutcomeUnknown.
+  Neither affects other calls on the connection.
+* A cancelled call sends CANCEL, or leaves the queue if it was not sent yet.
+* Calls in flight and queued bytes are limited, and a call over a limit is refused immediately.
 """
 
 from collections.abc import Callable
@@ -37,25 +39,28 @@ from cluster.rpc.streams import Connection
 from cluster.rpc.trace_context import with_context
 
 FILE_NOT_TAKEN = "FileNotTaken"
-"""The error code of a request whose file the socket or the peer cannot take now. The request has had no effect."""
+"""The error code for a passed file descriptor that the socket or the peer cannot accept now. Nothing was done."""
 
 _FIRST_RETRY_S = 0.05
 _REQUEST_IDS = 2**32
 
 _RARE_S = 0.05
-"""If calls are further apart, stopping their timer each time costs less than letting it wake the process."""
+"""The gap between calls above which the deadline timer is stopped after each response.
+
+For such infrequent calls, stopping the timer costs less than letting it wake the process.
+"""
 
 _log = get_logger("rpc")
 
 type Take = Callable[[Outcome[bytes]], None]
-"""Takes the response to a call, or its error."""
+"""A callback that receives the response to a call, or its error."""
 
 
 class Channel:
-    """Calls to one peer. `run` keeps a connection; calls fail at once while there is none.
+    """A multiplexed RPC client for one peer. `run` maintains the connection; without one, calls fail immediately.
 
     `on_change` is called with True when a connection is ready and with False when it is lost. `failure` is the reason
-    why the last attempt or connection ended. `is_foreign` means that a node of another cluster answered it.
+    why the last attempt or connection failed. `is_foreign` means that the peer belongs to another cluster.
     """
 
     def __init__(
@@ -89,23 +94,24 @@ class Channel:
 
     @property
     def is_local(self) -> bool:
-        """Whether that connection is a Unix socket."""
+        """Whether the channel is connected through a Unix socket."""
         return self._session is not None and self._is_local
 
     def redial(self, dial: Address) -> None:
-        """Connect to this address from now on. A connection to another one is closed, and the calls on it fail."""
+        """Switch to this address. An open connection to another address is closed, and its calls fail."""
         if dial != self.dial:
             self.dial = dial
             self._attempting.cancel()
 
     def idle_s(self) -> float:
-        """How long nothing has been received while calls wait for responses; 0 if none waits."""
+        """Return how long the peer has been silent while calls are waiting for responses, or 0 if no call is
+        waiting."""
         session = self._session
         return trio.current_time() - session.heard_at if session is not None and session.calls else 0.0
 
     @property
     def has_calls(self) -> bool:
-        """Whether calls wait for their responses."""
+        """Whether any call is waiting for its response."""
         return self._session is not None and bool(self._session.calls)
 
     def expire_calls(self) -> None:
@@ -119,7 +125,7 @@ class Channel:
         await self._up.wait()
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Connect, and reconnect with backoff, until cancelled. Reports started at once."""
+        """Connect, and reconnect with backoff, until cancelled. Signals `task_status` before the first attempt."""
         task_status.started()
         if (check := peer_check_of(self._me)) is None:
             await self._keep_connected()
@@ -129,7 +135,7 @@ class Channel:
             await self._keep_connected()
 
     async def _pass_on_registry(self, check: PeerCheck) -> None:
-        """Follow the host's registry, and give the peer each new revision, by the handshake of an additional
+        """Send each new revision of the host's key registry to the peer, through the handshake of an extra
         connection."""
         passed = check.current().revision
         while True:
@@ -147,10 +153,10 @@ class Channel:
     async def _keep_connected(self) -> None:
         delay = _FIRST_RETRY_S
         while True:
-            failure = "its address has changed"
+            failure = "the peer's address has changed"
             with trio.CancelScope() as self._attempting:
                 failure = await self._attempt()
-            if self._up.is_set():  # it was connected
+            if self._up.is_set():  # the attempt had connected, so reset the backoff
                 self._up = trio.Event()
                 delay = _FIRST_RETRY_S
             if failure != self.failure:
@@ -162,11 +168,11 @@ class Channel:
     async def call(
         self, method: int, body: bytes, *, deadline: float, trace_id: str = "", space: int = 1, file: int | None = None
     ) -> bytes:
-        """Send a request and wait for its response until `deadline` (trio's clock).
+        """Send a request and wait for its response until `deadline` (on trio's clock).
 
         Raises the peer's error; Unavailable (NotConnected, Overloaded, DeadlineExceeded) if the request was certainly
-        not sent; OutcomeUnknown (ConnectionLost, DeadlineExceeded) if it was sent and got no response; Refused
-        (FrameTooLarge). A cancel is sent to the peer.
+        not sent; OutcomeUnknown (ConnectionLost, DeadlineExceeded) if it was sent and got no response; and Refused
+        (FrameTooLarge) if it is too long. A cancellation is forwarded to the peer.
 
         If the channel `is_local`, a request may pass an open `file`. Such a request is never queued, and raises
         Unavailable (FileNotTaken) if the socket is full.
@@ -181,7 +187,10 @@ class Channel:
         return await trio.lowlevel.wait_task_rescheduled(call.abort)  # type: ignore[no-any-return]
 
     def call_nowait(self, method: int, body: bytes, take: Take, *, deadline: float) -> None:
-        """As `call`, without a task that waits. `take` is called once, perhaps at once, and must not raise."""
+        """Send a request without waiting, and pass its outcome to the callback `take`.
+
+        `take` is called exactly once, possibly before this method returns, and must not raise.
+        """
         try:
             Call(self._connected_session(), deadline, take).send(method, body, NO_TRACE, 1)
         except TrilithError as error:
@@ -198,18 +207,23 @@ class Channel:
         space: int,
         file: int | None = None,
     ) -> "Call":
-        """As `call_nowait`, but a request that cannot be queued raises its error, so `take` is never called at once."""
+        """Send a request without waiting, and return the call. Its outcome is passed to the callback `take` later.
+
+        Unlike `call_nowait`, this raises if the request cannot be queued, so `take` is never called before it returns.
+        """
         call = Call(self._connected_session(), deadline, take)
         call.send(method, body, trace_bytes(trace_id), space, file)
         return call
 
     def _connected_session(self) -> "_Session":
         if self._session is None or self._session.has_ended:
-            raise connection_lost(self.peer, sent=False, reason=self.failure or "not tried yet")
+            raise connection_lost(
+                self.peer, sent=False, reason=self.failure or "no connection attempt has finished yet"
+            )
         return self._session
 
     def post_nowait(self, method: int, body: bytes) -> bool:
-        """Send a one-way message. False: dropped, as it is too long, the queue is full, or there is no connection."""
+        """Send a one-way message. Returns False if it was dropped: too long, a full queue, or no connection."""
         session = self._session
         if session is None or len(body) > self._limits.frame_bytes_max or session.queue.full(HEADER_BYTES + len(body)):
             return False
@@ -218,16 +232,19 @@ class Channel:
 
     @property
     def is_sending(self) -> bool:
-        """Whether frames wait for the connection."""
+        """Whether any frames are still waiting to be sent."""
         return self._session is not None and not self._session.queue.is_empty
 
     def post_unless_sending(self, method: int, body: bytes) -> None:
-        """Send a short one-way message. Another thread may call this while it keeps the event loop blocked."""
+        """Send a short one-way message, unless other frames are waiting.
+
+        Another thread may call this while it keeps the event loop blocked.
+        """
         if self._session is not None:
             self._session.queue.send_if_empty(encode(Kind.ONE_WAY, method, 0, body))
 
     async def _attempt(self) -> str:
-        """Connect once and run the connection until it ends; returns the reason."""
+        """Connect once, run the connection until it is lost, and return the reason."""
         try:
             connection = await connect(self.dial, self._service, "mux", self.peer, self._me, self._timings.connect_s)
         except TrilithError as error:
@@ -264,14 +281,14 @@ class _Session:
         self._alarm = trio.CancelScope()
 
     def next_id(self) -> int:
-        """A request id that no call in flight has."""
+        """Return a request id that no call in flight uses."""
         while True:
             self._last_id = (self._last_id + 1) % _REQUEST_IDS
             if self._last_id not in self.calls:
                 return self._last_id
 
     async def run(self) -> str:
-        """Run until the connection ends; returns the reason. All its calls have failed then."""
+        """Run until the connection is lost, fail all its pending calls, and return the reason."""
         reason = "closed"
         try:
             async with trio.open_nursery() as nursery:
@@ -287,12 +304,12 @@ class _Session:
         return reason
 
     def watch(self, deadline: float) -> None:
-        """Check the calls' deadlines at this time."""
+        """Make sure that the calls' deadlines are checked no later than this time."""
         if deadline < self._next_deadline:
             self._next_deadline = self._alarm.deadline = deadline
 
     async def _watch_deadlines(self) -> None:
-        """One timer for all calls: a cancel scope for each costs more than the rest of the call."""
+        """Expire calls at their deadlines with one shared timer. A cancel scope per call costs more than the call."""
         while True:
             with trio.CancelScope(deadline=self._next_deadline) as self._alarm:
                 await trio.sleep_forever()
@@ -302,7 +319,7 @@ class _Session:
             self._next_deadline = min((call.deadline for call in self.calls.values()), default=inf)
 
     async def _write(self) -> None:
-        with suppress(trio.BrokenResourceError):  # the reader returns the reason
+        with suppress(trio.BrokenResourceError):  # the reader task reports the reason
             await self.queue.run()
         self._connection.close()
 
@@ -327,12 +344,12 @@ class _Session:
         else:
             raise FrameError(f"a server sent a frame of kind {frame.kind}")
         call = self.calls.pop(frame.request_id, None)
-        if call is not None:  # else it was cancelled
+        if call is not None:  # the call is missing if it was cancelled
             call.take(response)
 
 
 class Call:
-    """One call in flight."""
+    """One RPC call that is waiting for its response."""
 
     __slots__ = ("_request_id", "_session", "_ticket", "deadline", "take")
 
@@ -342,7 +359,8 @@ class Call:
         self.deadline = deadline
 
     def send(self, method: int, body: bytes, trace: bytes, space: int, file: int | None = None) -> None:
-        """Queue the request. Raises if it is refused."""
+        """Queue the request. Raises Refused if it is too large, and Unavailable if it cannot be queued or is
+        overdue."""
         session = self._session
         others = len(session.calls)
         ms = remaining_ms(self.deadline - trio.current_time())
@@ -356,28 +374,29 @@ class Call:
         if file is not None:
             if not session.queue.maybe_send_file(frame, file):
                 raise Unavailable(FILE_NOT_TAKEN, f"the socket to {session.peer} is full")
-            self._ticket = 0  # no frame has it, so the request counts as sent
+            self._ticket = 0  # matches no queued frame, so the request counts as sent
         else:
             self._ticket = session.queue.put(frame)
             if others:
-                session.queue.wake()  # the writer task joins this frame with those of other calls
+                session.queue.wake()  # the writer task batches this frame with other calls' frames
             else:
                 session.queue.flush()
         session.calls[request_id] = self
         session.watch(self.deadline)
 
     def end_by(self, deadline: float) -> None:
-        """Bring the deadline forward. The call fails in another task, also if that time has passed."""
+        """Move the call's deadline earlier. The failure is always delivered by another task, even if that time has
+        passed."""
         self.deadline = min(self.deadline, deadline)
         self._session.watch(self.deadline)
 
     def connection_lost(self, reason: str) -> None:
-        """Fail because the connection ended."""
+        """Fail the call because its connection was lost."""
         sent = self._withdraw()
         self.take(Error(connection_lost(self._session.peer, sent=sent, reason=reason)))
 
     def expire(self) -> None:
-        """Fail because the deadline has passed."""
+        """Fail the call because its deadline has passed."""
         peer = self._session.peer
         unanswered = OutcomeUnknown("DeadlineExceeded", f"{peer} did not respond before the deadline")
         self.take(Error(unanswered if self._cancel() else _too_late(peer)))
@@ -404,13 +423,13 @@ class Call:
         )
 
     def _withdraw(self) -> bool:
-        """Stop waiting. True: the request was sent."""
+        """Stop waiting for the response, and unqueue the request if possible. Return whether it was already sent."""
         session = self._session
         del session.calls[self._request_id]
         return not session.queue.withdraw(self._ticket)
 
     def _cancel(self) -> bool:
-        """Stop waiting, and cancel the request at the peer if it was sent. True: it was."""
+        """Stop waiting for the response, and send CANCEL if the request was already sent. Return whether it was."""
         sent = self._withdraw()
         if sent:
             queue = self._session.queue
@@ -419,7 +438,7 @@ class Call:
         return sent
 
     def abort(self, _raise_cancel: object) -> trio.lowlevel.Abort:
-        """The waiting task is cancelled."""
+        """Cancel the call because its waiting task was cancelled. This is the abort function for trio."""
         self._cancel()
         return trio.lowlevel.Abort.SUCCEEDED
 

@@ -1,13 +1,13 @@
-"""Frames of the node-to-node protocol: a pure encoder and parser, no I/O.
+"""Frames of the node-to-node protocol: an encoder and a parser that do no I/O.
 
-A frame is a u32 length of what follows, a fixed header, and a body that is opaque here (msgpack of the method's
-own structs). All integers are big-endian:
+A frame is a u32 length of what follows, a fixed header, and a body that is opaque here (msgpack of the method's own
+structs). All integers are big-endian:
 
     length u32 | version u8 | kind u8 | method u16 | request id u32 | remaining ms u32
                | trace 8 bytes | space u32 | body
 
-Rules: a length is checked before memory is used for it; a malformed frame ends the connection (`FrameError`), because
-nothing after it can be trusted; a deadline is sent as the remaining milliseconds, so clocks need not agree.
+A length is checked before memory is allocated for it. A malformed frame closes the connection (`FrameError`), because
+nothing after it can be trusted. A deadline is sent as the remaining milliseconds, so clocks need not agree.
 """
 
 import struct
@@ -20,20 +20,20 @@ import msgspec
 from cluster.errors import UNDECODABLE, TrilithError, WireError, from_wire
 
 PROTOCOL_VERSION = 1
-"""Version in every frame; a HELLO has the range that a node supports."""
+"""The protocol version in every frame. A HELLO frame states the range of versions that a node supports."""
 
 HELLO_BYTES_MAX = 4096
-"""Longest body of a HELLO, and of any frame before it: the peer is not authenticated yet."""
+"""The maximum body size of a HELLO and of any earlier frame. It is small because the peer is not authenticated yet."""
 
 REMAINING_MS_MAX = 0xFFFF_FFFF
-"""No deadline."""
+"""The value of a frame's remaining time that means "no deadline"."""
 
 _LENGTH = struct.Struct(">I")
 _HEADER = struct.Struct(">IBBHII8sI")
 _AFTER_LENGTH = _HEADER.size - _LENGTH.size
 
 HEADER_BYTES = _HEADER.size
-"""Length and header together."""
+"""The size of a frame before its body: the length field plus the header."""
 
 NO_TRACE = bytes(8)
 
@@ -48,18 +48,18 @@ class Kind(IntEnum):
     CANCEL = 5
     HELLO = 6
     DATA = 7
-    """Raw bytes of a transfer; the body never goes through a parser, but into the receiver's own buffer."""
+    """Raw bytes of a bulk transfer. The body bypasses the parser, and is read directly into the receiver's buffer."""
 
 
 _KINDS = tuple(Kind)
 
 
 class FrameError(Exception):
-    """The peer violated the protocol: close the connection."""
+    """The peer violated the protocol, so the connection must be closed."""
 
 
 class Frame(msgspec.Struct, frozen=True, gc=False):
-    """One frame. `trace` is 8 bytes; zeros: none."""
+    """One decoded frame. `trace` is the 8-byte trace id, or all zeros if there is none."""
 
     kind: int
     method: int
@@ -92,30 +92,32 @@ def encode(
     trace: bytes = NO_TRACE,
     space: int = 0,
 ) -> bytes:
-    """Encode a whole frame."""
+    """Encode a complete frame: header and body."""
     size = _AFTER_LENGTH + len(body)
     return _HEADER.pack(size, PROTOCOL_VERSION, kind, method, request_id, remaining_ms, trace, space) + body
 
 
 def encode_header(kind: int, method: int, request_id: int, body_bytes: int) -> bytes:
-    """Encode a header whose body is sent separately, without a copy."""
+    """Encode only a frame's header, so that the body can be sent separately without being copied."""
     size = _AFTER_LENGTH + body_bytes
     return _HEADER.pack(size, PROTOCOL_VERSION, kind, method, request_id, 0, NO_TRACE, 0)
 
 
 def decode_header(data: Buffer, body_bytes_max: int) -> Header:
-    """Read and check the first `HEADER_BYTES` of a frame. Raises FrameError.
+    """Decode and validate the first `HEADER_BYTES` of a frame. Raises FrameError if they are invalid.
 
-    DATA may have any length: nothing is allocated for it.
+    A DATA frame may have any length, because nothing is allocated for it.
     """
     size, version, kind, method, request_id, remaining_ms, trace, space = _HEADER.unpack_from(data)
     if version != PROTOCOL_VERSION:
-        raise FrameError(f"frame of protocol version {version}; this node supports {PROTOCOL_VERSION}")
+        raise FrameError(f"received a frame of protocol version {version}; this node supports {PROTOCOL_VERSION}")
     if kind not in _KINDS:
-        raise FrameError(f"frame of unknown kind {kind}")
+        raise FrameError(f"received a frame of unknown kind {kind}")
     body_bytes = size - _AFTER_LENGTH
     if body_bytes < 0 or (body_bytes > body_bytes_max and kind != Kind.DATA):
-        raise FrameError(f"frame of {size} bytes; allowed are {_AFTER_LENGTH} to {_AFTER_LENGTH + body_bytes_max}")
+        raise FrameError(
+            f"received a frame of {size} bytes; the allowed size is {_AFTER_LENGTH} to {_AFTER_LENGTH + body_bytes_max}"
+        )
     return Header(kind, method, request_id, remaining_ms, trace, space, body_bytes)
 
 
@@ -128,7 +130,7 @@ class FrameParser:
         self._needed = 0
 
     def feed(self, data: Buffer) -> list[Frame]:
-        """Take received bytes; returns all frames that are complete now. `data` is not kept: the rest is copied.
+        """Consume received bytes, and return all frames that are now complete. Leftover bytes are copied from `data`.
 
         Raises FrameError at the first bad frame; complete frames before it are dropped with it.
         """
@@ -150,8 +152,9 @@ class FrameParser:
         while end - start >= header_bytes:
             size, version, kind, method, request_id, remaining_ms, trace, space = unpack(view, start)
             if version != PROTOCOL_VERSION or not 1 <= kind <= 6 or not _AFTER_LENGTH <= size <= longest:
-                decode_header(view[start : start + header_bytes], self.body_bytes_max)  # raises with the reason
-                raise FrameError("raw data on a connection for frames")
+                # Raises a FrameError with the specific reason.
+                decode_header(view[start : start + header_bytes], self.body_bytes_max)
+                raise FrameError("received raw data on a connection that carries only RPC frames")
             stop = start + 4 + size
             if stop > end:
                 break
@@ -168,13 +171,15 @@ class FrameParser:
         if len(rest) >= _LENGTH.size:
             (size,) = _LENGTH.unpack_from(rest)
             if not _AFTER_LENGTH <= size <= self.body_bytes_max + _AFTER_LENGTH:
-                raise FrameError(f"frame of {size} bytes; at most {self.body_bytes_max + _AFTER_LENGTH} are allowed")
+                raise FrameError(
+                    f"received a frame of {size} bytes; at most {self.body_bytes_max + _AFTER_LENGTH} are allowed"
+                )
             if len(rest) >= HEADER_BYTES:
                 self._needed = size + _LENGTH.size
 
 
 def trace_bytes(trace_id: str) -> bytes:
-    """A trace id (16 hex digits, or empty) as bytes of a frame. Raises ValueError for any other text."""
+    """Convert a trace id (16 hex digits, or empty) to the 8 bytes of a frame. Raises ValueError for other text."""
     if not trace_id:
         return NO_TRACE
     trace = bytes.fromhex(trace_id)
@@ -184,12 +189,12 @@ def trace_bytes(trace_id: str) -> bytes:
 
 
 def trace_text(trace: bytes) -> str:
-    """The trace id of a frame: 16 hex digits, or empty."""
+    """Convert a frame's trace bytes to a trace id of 16 hex digits, or to the empty string if there is none."""
     return trace.hex() if trace != NO_TRACE else ""
 
 
 def remaining_ms(remaining_s: float) -> int:
-    """A remaining time in the milliseconds of a frame, rounded up; 0 only if no time remains."""
+    """Convert a remaining time to a frame's milliseconds, rounded up. The result is 0 only if no time remains."""
     if remaining_s <= 0:
         return 0
     if remaining_s >= REMAINING_MS_MAX / 1000:
@@ -198,7 +203,7 @@ def remaining_ms(remaining_s: float) -> int:
 
 
 def deadline_at(ms: int, now: float) -> float:
-    """The deadline of a frame that was received at `now`."""
+    """Return the absolute deadline of a frame that was received at `now` with `ms` milliseconds remaining."""
     return now + ms / 1000 if ms != REMAINING_MS_MAX else float("inf")
 
 
@@ -212,7 +217,7 @@ def encode_error(error: TrilithError) -> bytes:
 
 
 def decode_error(body: bytes) -> TrilithError:
-    """Decode the body of an ERROR frame. Raises FrameError."""
+    """Decode the body of an ERROR frame. Raises FrameError if it is malformed."""
     try:
         return from_wire(_error_decoder.decode(body))
     except UNDECODABLE as error:

@@ -1,10 +1,10 @@
-"""The handshake that opens every connection: cluster, service, mode, names and protocol versions of both ends.
+"""The handshake that opens every connection, and checks the cluster, service, mode, names and protocol versions.
 
-The client sends a HELLO; the server responds with its own, or with an ERROR that says what does not match, and closes.
-Nothing else is read before that, and no frame longer than HELLO_BYTES_MAX.
+The client sends a HELLO. The server responds with its own HELLO, or with an ERROR that states the mismatch and then
+closes. Nothing else is read before that, and no frame longer than HELLO_BYTES_MAX.
 
-With TLS, the end that has the newer registry of keys (`cluster.node_keys`) then sends it. An end checks the other's key
-at once if its own registry is as new, and otherwise after it has received the other's.
+With TLS, the end that has the newer key registry (`cluster.node_keys`) then sends it. An end checks the other's key
+immediately if its own registry is at least as new, and otherwise after it has received the newer registry.
 """
 
 from typing import Literal
@@ -37,9 +37,12 @@ type Mode = Literal["mux", "transfer"]
 
 
 class Hello(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=False):
-    """Body of a HELLO frame, in both directions. `expects` is the name that the peer should have; `role` is empty in
-    earlier versions. `trace_contexts`: the node accepts the messages of `cluster.rpc.trace_context`. `registry` is
-    the revision of its registry, or None if it exchanges none."""
+    """The body of a HELLO frame, in both directions.
+
+    `expects` is the name that the peer should have. `role` is empty in earlier versions. `trace_contexts` is set if the
+    node accepts the messages of `cluster.rpc.trace_context`. `registry` is the revision of the node's key registry, or
+    None if it exchanges none.
+    """
 
     cluster_id: str
     service: str
@@ -60,7 +63,7 @@ _decoder = msgspec.msgpack.Decoder(Hello)
 
 
 def refusal(hello: Hello, service: str, me: NodeIdentity, certified: str | None) -> Refused | None:
-    """Why a server rejects this client, or None. `certified` is the name in the client's certificate."""
+    """Return the error with which a server rejects this client, or None. `certified` is the name in its certificate."""
     if not hello.protocol_min <= PROTOCOL_VERSION <= hello.protocol_max:
         return Refused(
             "WrongProtocol",
@@ -74,22 +77,27 @@ def refusal(hello: Hello, service: str, me: NodeIdentity, certified: str | None)
     if hello.expects != me.name:
         return Refused("WrongName", f"this is node {me.name}, not {hello.expects}")
     if certified is not None and hello.name != certified:
-        return Refused("WrongName", f"the peer calls itself {hello.name}, but its certificate is for {certified}")
+        return Refused("WrongName", f"the peer claims to be {hello.name}, but its certificate is for {certified}")
     if not hello.name:
-        return Refused("WrongName", "the peer has no name")
+        return Refused("WrongName", "the peer sent no node name in its handshake")
     return None
 
 
 def handshake_s(timings: Timings) -> float:
-    """How long a connection for a transfer may take to open: as long as an open one may be silent. A burst of requests
-    opens dozens at once, while both hosts are at their busiest."""
+    """Return the timeout for opening a transfer connection, which is as long as the idle timeout of an open one.
+
+    A burst of requests opens dozens of connections at the same time, while both hosts are at their busiest.
+    """
     return max(timings.connect_s, timings.transfer_idle_s)
 
 
 async def connect(
     address: Address, service: str, mode: Mode, peer: str, me: NodeIdentity, timeout_s: float
 ) -> Connection:
-    """Dial a node and do the client's half. Raises as `dial` and `client_handshake` do."""
+    """Connect to a node and perform the client's side of the handshake.
+
+    Raises Unavailable (NotConnected) after the timeout, and the errors of `dial` and `client_handshake`.
+    """
     try:
         with trio.fail_after(timeout_s):
             connection = await dial(address, peer, me)
@@ -104,14 +112,18 @@ async def connect(
 
 
 async def client_handshake(connection: Connection, service: str, mode: Mode, peer: str, me: NodeIdentity) -> None:
-    """The client's half. Raises the server's refusal, Refused (WrongName, LockedOut), Unavailable (NotConnected)."""
+    """Perform the client's side of the handshake.
+
+    Raises the server's refusal, Refused (WrongName) for an unexpected peer, Refused (LockedOut) for an untrusted key,
+    and Unavailable (NotConnected) if the connection fails.
+    """
     check = _KeyCheck(connection, me)
     mine = Hello(me.cluster_id, service, mode, me.name, peer, role=me.role, registry=check.revision)
     try:
         await connection.send_all(encode(Kind.HELLO, body=_encoder.encode(mine)))
         frame = await receive_frame(connection, HELLO_BYTES_MAX)
         if frame is None:
-            raise Unavailable("NotConnected", f"{peer} closed the connection at once")
+            raise Unavailable("NotConnected", f"{peer} closed the connection before the handshake")
         if frame.kind == Kind.ERROR:
             raise decode_error(frame.body)
         theirs = _decode(frame)
@@ -120,15 +132,19 @@ async def client_handshake(connection: Connection, service: str, mode: Mode, pee
     except (trio.BrokenResourceError, FrameError) as error:
         raise Unavailable("NotConnected", f"{peer} did not complete the handshake: {error}") from error
     if theirs.name != peer or theirs.cluster_id != me.cluster_id:
-        raise Refused("WrongName", f"dialled {peer} of {me.cluster_id}, reached {theirs.name} of {theirs.cluster_id}")
+        raise Refused(
+            "WrongName",
+            f"expected {peer} of cluster {me.cluster_id}, but reached {theirs.name} of cluster {theirs.cluster_id}",
+        )
     connection.trace_contexts = theirs.trace_contexts
 
 
 async def server_handshake(connection: Connection, service: str, me: NodeIdentity) -> Hello | None:
-    """The server's half: returns the client's HELLO. With TLS, its name and role are those of the certificate.
+    """Perform the server's side of the handshake, and return the client's HELLO.
 
-    None: the client closed the connection or was refused. Raises FrameError. The client gets the reason in both cases.
-    Raises Refused (LockedOut), Unavailable (NotConnected).
+    With TLS, its name and role are those in the certificate. Returns None if the client closed the connection or was
+    refused. Raises FrameError for a malformed HELLO, Refused (LockedOut) for an untrusted key, and Unavailable
+    (NotConnected) for an unconfirmed key. A refused client is sent the reason.
     """
     try:
         frame = await receive_frame(connection, HELLO_BYTES_MAX)
@@ -166,7 +182,7 @@ async def server_handshake(connection: Connection, service: str, me: NodeIdentit
 
 
 class _KeyCheck:
-    """One end's check of the other's key. On a Unix socket it does nothing."""
+    """Checks the peer's key against the key registry during a handshake. Does nothing on a Unix socket."""
 
     def __init__(self, connection: Connection, me: NodeIdentity, *, serves: bool = False) -> None:
         self._connection = connection
@@ -176,12 +192,18 @@ class _KeyCheck:
         self.revision = None if self._known is None else self._known.revision
 
     def admit_unless_behind(self, theirs: Hello) -> None:
-        """Check the key, unless the other end is about to send a newer registry. Raises Refused (LockedOut)."""
+        """Check the peer's key, unless the peer is about to send a newer registry.
+
+        Raises Refused (LockedOut) if the key is not trusted.
+        """
         if self._check is not None and (theirs.registry or 0) <= (self.revision or 0):
             self._admit(self._check, key_in(self._connection.certificate or b""))
 
     async def exchange(self, theirs: Hello) -> None:
-        """Send the newer registry, or receive it and check the key. Raises Refused (LockedOut), FrameError."""
+        """Send the key registry if ours is newer, or receive the peer's newer registry and then check the peer's key.
+
+        Raises Refused (LockedOut) if the key is not trusted, and FrameError for a malformed registry.
+        """
         if self._check is None or self._known is None or theirs.registry in (None, self.revision):
             return
         if (theirs.registry or 0) < self._known.revision:
@@ -195,7 +217,7 @@ class _KeyCheck:
             offered = decode_registry(b"" if frame is None else frame.body)
             is_taken = may_replace(self._check.current(), offered, key)
         except UNDECODABLE as error:
-            raise FrameError(f"the registry of {key.name} cannot be read: {error}") from error
+            raise FrameError(f"the key registry that {key.name} sent cannot be read: {error}") from error
         if is_taken:
             await self._check.adopt(offered)
         self._admit(self._check, key)
@@ -207,21 +229,21 @@ class _KeyCheck:
 
 
 async def send_refusal(connection: Connection, error: TrilithError) -> None:
-    """Send the client the reason why the connection ends."""
+    """Send the client the error that explains why its connection is closed."""
     await connection.send_all(encode(Kind.ERROR, body=encode_error(error)))
 
 
 def _decode(frame: Frame) -> Hello:
     if frame.kind != Kind.HELLO:
-        raise FrameError(f"a connection begins with a hello, not with kind {frame.kind}")
+        raise FrameError(f"a connection must begin with a hello frame, not with a frame of kind {frame.kind}")
     try:
         return _decoder.decode(frame.body)
     except UNDECODABLE as error:
-        raise FrameError(f"hello cannot be read: {error}") from error
+        raise FrameError(f"the hello frame cannot be read: {error}") from error
 
 
 async def receive_exactly(connection: Connection, view: memoryview) -> None:
-    """Fill `view`. Raises BrokenResourceError if the stream ends first."""
+    """Receive bytes until `view` is full. Raises BrokenResourceError if the stream ends first."""
     while view:
         size = await connection.receive_into(view)
         if size == 0:
@@ -230,7 +252,7 @@ async def receive_exactly(connection: Connection, view: memoryview) -> None:
 
 
 async def receive_frame(connection: Connection, body_bytes_max: int) -> Frame | None:
-    """Receive exactly one frame; None at the end of the stream. Raises FrameError."""
+    """Receive exactly one frame, or return None at the end of the stream. Raises FrameError for a malformed frame."""
     head = memoryview(bytearray(HEADER_BYTES))
     size = await connection.receive_into(head)
     if size == 0:
@@ -238,14 +260,14 @@ async def receive_frame(connection: Connection, body_bytes_max: int) -> Frame | 
     await receive_exactly(connection, head[size:])
     header = decode_header(head, body_bytes_max)
     if header.kind == Kind.DATA:
-        raise FrameError("raw data where a frame belongs")
+        raise FrameError("received raw data where an RPC frame was expected")
     body = bytearray(header.body_bytes)
     await receive_exactly(connection, memoryview(body))
     return Frame(*header[:6], bytes(body))
 
 
 def connection_lost(peer: str, *, sent: bool, reason: str = "") -> TrilithError:
-    """The error of a request whose connection was lost: OutcomeUnknown if it was sent, else Unavailable."""
+    """Return the error for a request whose connection was lost: OutcomeUnknown if it was sent, else Unavailable."""
     because = f": {reason}" if reason else ""
     if sent:
         return OutcomeUnknown("ConnectionLost", f"the connection to {peer} was lost before its response{because}")

@@ -1,9 +1,9 @@
-"""The addresses at which a member or a chunk daemon serves.
+"""The addresses at which a member or a chunk daemon listens.
 
-A node always serves at its `listen` address. If only its own machine can reach that address, and its `dial` is an
-address for other hosts, the node serves there too. It notices such a `dial` while it runs. So a cluster on one machine
-opens to other hosts without a restart, and processes that are connected to the first address stay connected.
-Beside an address for other hosts, a node serves at the shortcut for its own host (`cluster.rpc.sockets`).
+A node always listens at its `listen` address. If only its own machine can reach that address, and its `dial` address is
+reachable by other hosts, the node listens there too. It detects such a `dial` while it runs. A single-machine cluster
+can therefore open to other hosts without a restart, and existing connections stay open. In addition to an address for
+other hosts, a node listens on a Unix socket for its own host, the shortcut (`cluster.rpc.sockets`).
 """
 
 from functools import partial
@@ -20,7 +20,7 @@ from cluster.rpc.server import Service, serve
 from cluster.rpc.sockets import shortcut
 from cluster.tasks import open_tasks
 
-_WILDCARDS = ("0.0.0.0", "::")  # noqa: S104 - only compared
+_WILDCARDS = ("0.0.0.0", "::")  # noqa: S104 - only compared, never bound here
 
 _log = get_logger("rpc")
 
@@ -33,9 +33,10 @@ async def serve_node(
     *,
     task_status: trio.TaskStatus[Address] = trio.TASK_STATUS_IGNORED,
 ) -> None:
-    """Serve until cancelled. Reports started, and raises, as `serve` does for `listen`."""
+    """Serve RPC at all of a node's addresses until cancelled. `task_status` and errors are as in `serve` for
+    `listen`."""
     async with open_tasks() as nursery:
-        if host := host_of(listen):  # the shortcut comes first, or else a client of this host might stay with TCP
+        if host := host_of(listen):  # open the Unix socket first, or local clients might stay on TCP
             dialled = _dial_for_hosts(me.name, config) if host in _WILDCARDS else None
             await _start_shortcut(nursery, service, dialled or listen, me, config)
         else:
@@ -49,7 +50,7 @@ async def _start_shortcut(
     if (place := shortcut(dialled, me)) is not None:
         try:
             await nursery.start(serve, service, place, me, config.limits, config.timings)
-        except (Refused, OSError) as error:  # the processes of this host use TCP then
+        except (Refused, OSError) as error:  # local processes then use TCP
             _log.warning("no_shortcut", address=str(place), reason=str(error))
 
 
@@ -60,7 +61,7 @@ async def _serve_other_hosts(nursery: trio.Nursery, service: Service, me: NodeId
     while True:
         try:
             await serve(service, place, me.renewed(), config.limits, config.timings)
-        except (Refused, Unavailable) as error:  # the node goes on serving its own host
+        except (Refused, Unavailable) as error:  # the node keeps serving its own host
             if error.code != logged:
                 _log.error("not_listening", address=str(place), code=error.code, reason=error.message)
             logged = error.code

@@ -1,4 +1,4 @@
-"""The call LOGS, by which a member or a chunk daemon passes on the logs of its host (`cluster.local.log_search`)."""
+"""The LOGS call, with which a member or a chunk daemon returns the logs of its host (`cluster.local.log_search`)."""
 
 from collections.abc import Callable
 
@@ -10,27 +10,30 @@ from cluster.errors import UNDECODABLE, Refused, Unavailable
 from cluster.rpc.server import Request
 
 SEARCH_S = 10.0
-"""How long a search may take. The drive of the logs may hang."""
+"""The timeout of a log search, which is needed because the drive with the logs may hang."""
 
 _threads = trio.lowlevel.RunVar[trio.CapacityLimiter]("log_threads")
 
 
 async def serve_logs(config: Config, check_caller: Callable[[Request], object], request: Request) -> bytes:
-    """Respond to LOGS. Raises as `check_caller` and `send_logs`."""
+    """Handle a LOGS call after authorizing the caller. Raises the errors of `check_caller` and `send_logs`."""
     check_caller(request)
     return await send_logs(config, request.body)
 
 
 async def send_logs(config: Config, body: bytes) -> bytes:
-    """The `HostLog` for a `LogFilter`, both as JSON. Raises Refused (BadRequest), Unavailable (DriveHangs)."""
-    from cluster.local.log_search import LogFilter, search_logs  # most processes never need it
+    """Search this host's logs with the JSON `LogFilter` in `body`, and return the `HostLog` as JSON.
+
+    Raises Refused (BadRequest) for an invalid filter, and Unavailable (DriveHangs) if the search times out.
+    """
+    from cluster.local.log_search import LogFilter, search_logs  # imported lazily, because most processes never need it
 
     try:
         wanted = msgspec.json.decode(body, type=LogFilter)
     except UNDECODABLE as error:
-        raise Refused("BadRequest", f"the filter of the logs is not valid: {error}") from error
+        raise Refused("BadRequest", f"the log filter is not valid: {error}") from error
     _threads.set(limiter := _threads.get(trio.CapacityLimiter(2)))
     with trio.move_on_after(SEARCH_S):
         found = await trio.to_thread.run_sync(search_logs, config, wanted, abandon_on_cancel=True, limiter=limiter)
         return msgspec.json.encode(found)
-    raise Unavailable("DriveHangs", f"its logs were not read within {SEARCH_S:.0f} s")
+    raise Unavailable("DriveHangs", f"the host's logs were not read within {SEARCH_S:.0f} s")

@@ -1,7 +1,7 @@
-"""Recognizes chunk daemons among the peers: most services refuse them, as the keys of one must not give much away.
+"""Identifies the peers that are chunk daemons. Most services refuse them, to limit the harm of a stolen daemon key.
 
-The role of a peer is in its certificate; on a Unix socket the peer states it. The configuration decides only for peers
-of earlier versions, which have none: it may not name a daemon that was added later.
+A peer's role is in its certificate; on a Unix socket the peer states it. The configuration is consulted only for peers
+of earlier versions, which have no role, because it may lack daemons that were added later.
 """
 
 from cluster.config import CHUNK_DAEMON, Config
@@ -9,7 +9,7 @@ from cluster.rpc.server import Peer
 
 
 class ChunkDaemons:
-    """The chunk daemons of a cluster, as a container of peers."""
+    """The set of a cluster's chunk daemons. `peer in daemons` tests whether an RPC peer is one of them."""
 
     def __init__(self, config: Config) -> None:
         self._names = frozenset(daemon.name for daemon in config.chunkd)

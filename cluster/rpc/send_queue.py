@@ -1,7 +1,7 @@
-"""The send queue of a connection: all frames that are queued between two sends leave in one.
+"""The send queue of a connection. All frames that are queued between two sends go out in one batch.
 
-Rules: the queue is bounded in bytes; a frame can be revoked until a send takes it, so a caller knows for certain that
-its request was not sent; if the peer accepts no bytes for `stall_s`, the connection is broken.
+The queue is limited in bytes. A frame can be removed until a send picks it up, so a caller can be certain that its
+request was not sent. If the peer accepts no bytes for `stall_s`, the connection counts as broken.
 """
 
 import trio
@@ -9,15 +9,15 @@ import trio
 from cluster.rpc.streams import Connection
 
 _BATCH_BYTES = 1024 * 1024
-"""Most that one send joins: what it has taken can no longer be revoked."""
+"""The maximum size of one send batch. It is limited because frames in a batch cannot be cancelled."""
 
 
 class SendQueue:
-    """The queue, and `run`, the task that writes it to the connection. `put` never waits."""
+    """A connection's queue of outgoing frames. `put` never waits, and the `run` task writes to the connection."""
 
     def __init__(self, connection: Connection, bytes_max: int, stall_s: float) -> None:
         self.bytes = 0
-        """Bytes queued or in a send that has not finished."""
+        """The number of bytes that are queued or in an unfinished send."""
         self.bytes_max = bytes_max
         self._connection = connection
         self._stall_s = stall_s
@@ -26,7 +26,7 @@ class SendQueue:
         self._rest: memoryview | None = None
         self._writer = trio.lowlevel.ParkingLot()
         self.broken: trio.BrokenResourceError | None = None
-        """Why the connection can no longer be used."""
+        """The error that broke the connection, or None while the connection is usable."""
         self._space_freed = trio.lowlevel.ParkingLot()
         self._token = trio.lowlevel.current_trio_token()
 
@@ -38,7 +38,7 @@ class SendQueue:
         return ticket
 
     def send(self, frame: bytes) -> None:
-        """As `put` and `flush`, in less time if the queue is empty. Never raises."""
+        """Queue a frame and flush, with a fast path for an empty queue. Never raises."""
         if self.bytes or self.broken is not None:
             self.put(frame)
             self.flush()
@@ -51,8 +51,10 @@ class SendQueue:
         self._keep_rest(frame, sent)
 
     def maybe_send_file(self, frame: bytes, fd: int) -> bool:
-        """Send a frame together with an open file, after all queued frames. Returns False, and sends neither, if the
-        kernel cannot take a part of the frame at once. Never raises."""
+        """Send a frame together with an open file descriptor, after all queued frames. Never raises.
+
+        Returns False, and sends neither, if the kernel cannot accept any part of the frame immediately.
+        """
         self.flush()
         try:
             sent = 0 if self.bytes or self.broken is not None else self._connection.send_file_nowait(fd, frame)
@@ -70,7 +72,7 @@ class SendQueue:
             self.wake()
 
     def withdraw(self, ticket: int) -> bool:
-        """Remove a frame from the queue. False: a send has taken it."""
+        """Remove a frame from the queue by its ticket. Returns False if the frame is already being sent."""
         frame = self._queued.pop(ticket, None)
         if frame is None:
             return False
@@ -78,7 +80,7 @@ class SendQueue:
         return True
 
     def full(self, size: int) -> bool:
-        """Whether `size` more bytes would exceed the bound. An empty queue takes any frame."""
+        """Return whether `size` more bytes would exceed the queue's limit. An empty queue accepts any frame."""
         return self.bytes + size > self.bytes_max and self.bytes > 0
 
     def flush(self) -> None:
@@ -88,18 +90,19 @@ class SendQueue:
 
     @property
     def is_empty(self) -> bool:
-        """Whether the kernel has taken all frames."""
+        """Whether all frames have been handed to the kernel."""
         return not self.bytes and not self._connection.unsent and not self._space_freed
 
     def send_if_empty(self, frame: bytes) -> None:
-        """Send a frame unless others wait. Another thread may call this while it keeps the event loop blocked."""
+        """Send a frame only if the queue is empty. Another thread may call this while it keeps the event loop
+        blocked."""
         if self.is_empty:
             self.put(frame)
             if not self._send_nowait():
                 self._token.run_sync_soon(self.wake)
 
     def _send_nowait(self) -> bool:
-        """Send one batch unless a send is in progress. True: nothing is left for the writer task."""
+        """Send one batch unless a send is in progress. Return whether nothing is left for the writer task."""
         if self._rest is None and self._queued and self.broken is None:
             rest = self._take()
             try:
@@ -109,12 +112,13 @@ class SendQueue:
         return self._rest is None and not self._queued and not self._connection.unsent and self.broken is None
 
     def wake(self) -> None:
-        """Let the writer task send when it runs next, with all frames queued by then."""
+        """Wake the writer task, which then sends all frames that are queued by the time it runs."""
         if self._writer:
             self._writer.unpark()
 
     async def wait_for_space(self, size: int) -> None:
-        """Wait until the queue has space for `size` bytes or the connection is broken. No checkpoint if it has."""
+        """Wait until the queue has space for `size` bytes or the connection breaks. Not a checkpoint if there is
+        space."""
         while self.full(size) and self.broken is None:
             await self._space_freed.park()
 
@@ -146,10 +150,10 @@ class SendQueue:
             self._sent(rest, await self._connection.send_some(rest))
 
     def _take(self) -> memoryview:
-        """The next batch, which counts as sent from now on."""
+        """Remove the next batch of frames from the queue and return it. Its frames count as sent from now on."""
         queued = self._queued
         if self.bytes <= _BATCH_BYTES:
-            batch = b"".join(queued.values())  # without a copy if there is only one
+            batch = b"".join(queued.values())  # join does not copy a single frame
             queued.clear()
         else:
             frames, size = [], 0
@@ -162,7 +166,7 @@ class SendQueue:
         return self._rest
 
     def _sent(self, rest: memoryview, size: int) -> None:
-        """Account for `size` sent bytes of a batch."""
+        """Update the queue after `size` bytes of a batch were sent."""
         self.bytes -= size
         self._rest = rest[size:] if size < len(rest) else None
         if self._space_freed:

@@ -1,10 +1,14 @@
 """The server of node-to-node RPC, and the names that users of RPC import: `serve`, `Channel`, `TransferPool`.
 
-One listener serves multiplexed calls and bulk transfers; the client's HELLO says which. Rules: the requests in flight
-on a connection are bounded, and one over the bound gets an error at once; a peer that does not read its responses is
-not read from, and in the end disconnected (see SendQueue); a malformed frame closes its connection and nothing else;
-an exception in a handler is logged, and its caller gets an error; any other exception is logged and closes its
-connection, and only what `cluster.containment` lets pass ends the server.
+One listener serves both multiplexed calls and bulk transfers; the client's HELLO selects the mode.
+
+Rules:
+* The requests in flight on a connection are limited, and a request over the limit fails immediately.
+* The server stops reading from a peer that does not read its responses, and eventually disconnects it (see SendQueue).
+* A malformed frame closes only its own connection.
+* An exception in a handler is logged, and its caller gets an error.
+* Any other exception is logged and closes its connection. Only the errors that `cluster.containment` re-raises stop the
+  server.
 """
 
 import os
@@ -46,7 +50,7 @@ from cluster.rpc.transfer import TransferPool, TransferStream
 __all__ = ["Channel", "Peer", "Reply", "Request", "Responses", "Service", "TransferPool", "TransferStream", "serve"]
 
 _ACCEPT_PAUSE_S = 0.1
-"""Pause after the process ran out of file descriptors: other tasks may close some."""
+"""The pause after `accept` fails for lack of file descriptors, so that other tasks can close some."""
 
 _log = get_logger("rpc")
 
@@ -64,8 +68,11 @@ class Peer:
 
 
 class Request:
-    """What a handler gets. `deadline` is on trio's clock. `context` is the id of its trace if it is sampled.
-    `file` is the descriptor that came with the request, which is closed when the inline handler returns."""
+    """An incoming RPC request, as passed to a handler.
+
+    `deadline` is on trio's clock. `context` is the request's trace context if it is sampled. `file` is the descriptor
+    that came with the request, which is closed when the inline handler returns.
+    """
 
     __slots__ = ("_trace", "body", "context", "deadline", "file", "method", "peer", "space")
 
@@ -81,11 +88,11 @@ class Request:
 
     @property
     def trace_id(self) -> str:
-        """16 hex digits, or empty."""
+        """The request's trace id as 16 hex digits, or the empty string if it has none."""
         return trace_text(self._trace)
 
     def decoded[T](self, decode: Callable[[bytes], T], code: str = "BadRequest") -> T:
-        """The body. Raises Refused with `code` if it cannot be decoded."""
+        """Decode the request body with `decode`. Raises Refused with `code` if the body is malformed."""
         try:
             return decode(self.body)
         except UNDECODABLE as error:
@@ -94,24 +101,25 @@ class Request:
 
 
 class Reply(msgspec.Struct, eq=False):
-    """The response of an inline handler: given once, at once or later, from the same trio run; never waits.
+    """The handle through which an inline handler responds, exactly once, either immediately or later.
 
-    A response that is no longer `wanted` is dropped.
+    Its methods never wait, and must be called in the same trio run. A response that is not `wanted` any more is
+    dropped.
     """
 
     _session: "_Session"
     _request_id: int
     _given: bool = False
     on_given: Callable[[TrilithError | None], None] | None = None
-    """Called with the error, or None."""
+    """A callback that runs when the response is given. It receives the error, or None for a success."""
 
     @property
     def wanted(self) -> bool:
-        """Whether the peer still waits: the request was not cancelled, and the connection not lost."""
+        """Whether the peer is still waiting: the request was not cancelled, and the connection was not lost."""
         return self._session.replies.get(self._request_id) is self
 
     def ok(self, body: bytes) -> None:
-        """Respond."""
+        """Send a successful response with this body."""
         self._give(Kind.RESPONSE, body, None)
 
     def error(self, error: TrilithError) -> None:
@@ -119,7 +127,7 @@ class Reply(msgspec.Struct, eq=False):
         self._give(Kind.ERROR, encode_error(error), error)
 
     def _give(self, kind: Kind, body: bytes, error: TrilithError | None) -> None:
-        assert not self._given, "a request gets one response"
+        assert not self._given, "a request must get only one response"
         self._given = True
         if self.on_given is not None:
             self.on_given(error)
@@ -130,12 +138,14 @@ class Reply(msgspec.Struct, eq=False):
 
 
 class Responses:
-    """The responses that a service gives, on any of its connections, while it handles received frames. They leave
-    together afterwards, without a change of tasks."""
+    """Batches the responses that a service produces, on any of its connections, while it handles received frames.
+
+    The responses are sent together afterwards, without a task switch.
+    """
 
     def __init__(self) -> None:
         self.is_gathering = False
-        self.queues: dict[SendQueue, None] = {}  # a set in a repeatable order
+        self.queues: dict[SendQueue, None] = {}  # a dict used as a set with a deterministic order
 
     def flush(self) -> None:
         """Send the responses that were gathered so far."""
@@ -146,15 +156,17 @@ class Responses:
 
 @dataclass(frozen=True)
 class Service:
-    """What a listener serves, by method number.
+    """The handlers that an RPC listener serves, by method number.
 
-    `handlers` run as one task per request, cancelled at its deadline, by the caller or when the connection is lost.
-    `inline` handlers are called from the read loop and respond through a Reply: for hot paths; they never wait. One
-    that raises WouldBlock leaves the request to the entry of its method in `handlers`.
-    The requests of the inline methods `with_file` pass an open file, if the caller is on this host.
-    `one_way` messages have no response. `transfers` have a connection to themselves while they run.
-    `on_peer` is called with True when a multiplexed connection opens and with False when it closes. `on_received` is
-    called after the frames that arrived together were handled, so that their work can be done as one batch.
+    * `handlers` run as one task per request. The task is cancelled at its deadline, by the caller, or when the
+      connection is lost.
+    * `inline` handlers are for hot paths. They are called from the read loop, respond through a Reply, and never wait.
+      If one raises WouldBlock, the request goes to the same method's entry in `handlers`.
+    * `with_file` lists the inline methods whose requests pass an open file if the caller is on this host.
+    * `one_way` messages have no response.
+    * `transfers` have exclusive use of a connection while they run.
+    * `on_peer` is called with True when a multiplexed connection opens, and with False when it closes.
+    * `on_received` is called after a group of frames was handled, so that their work can be done as one batch.
     """
 
     name: str
@@ -177,7 +189,7 @@ async def serve(
     *,
     task_status: trio.TaskStatus[Address] = trio.TASK_STATUS_IGNORED,
 ) -> NoReturn:
-    """Serve until cancelled; reports started with the actual address. Raises as `open_listener` does."""
+    """Serve RPC until cancelled, and pass the actual address to `task_status`. Raises the errors of `open_listener`."""
     async with open_listener(listen, me) as listener, trio.open_nursery() as nursery:
         task_status.started(listener.address)
         if (check := peer_check_of(me)) is not None:
@@ -198,7 +210,7 @@ async def serve(
                 sock.close()
                 continue
             nursery.start_soon(server.serve_socket, sock)
-    raise AssertionError("the accept loop does not end")
+    raise AssertionError("the accept loop must never exit")
 
 
 @dataclass(frozen=True)
@@ -213,7 +225,7 @@ class _Server:
     free_slots: trio.Semaphore
 
     async def serve_socket(self, sock: socket.socket) -> None:
-        """Serve one connection from handshake to end. Raises only what `contain` raises."""
+        """Serve one connection from handshake to close. Raises only the fatal errors that `contain` re-raises."""
         connection: Connection | None = None
         try:
             with trio.move_on_after(handshake_s(self.timings)) as scope:
@@ -228,7 +240,7 @@ class _Server:
                 await self._serve_transfers(connection, peer)
         except (trio.BrokenResourceError, FrameError, Refused, Unavailable) as error:
             _log.info("connection_ended", address=str(self.listener.address), reason=str(error))
-        except BaseException as error:  # noqa: BLE001 - raises what must pass
+        except BaseException as error:  # noqa: BLE001 - `contain` re-raises cancellations and fatal errors
             contain(error, address=str(self.listener.address))
         finally:
             if connection is not None:
@@ -249,7 +261,8 @@ class _Server:
             _log.info("connection_ended", peer=peer.name, reason=error.message)
 
     async def _transfer(self, request: Request, stream: TransferStream) -> None:
-        """Run one transfer. The peer gets an error if the stream is still usable."""
+        """Run the handler of one transfer. If it fails, send the error to the peer, provided the stream is still
+        usable."""
         handler = self.service.transfers.get(request.method)
         failure: TrilithError | None = None
         with trio.CancelScope(deadline=request.deadline) as scope:
@@ -258,7 +271,7 @@ class _Server:
             else:
                 try:
                     await handler(request, stream)
-                except Exception as error:  # noqa: BLE001 - a failing request ends here
+                except Exception as error:  # noqa: BLE001 - a handler's failure must not escape its request
                     failure = _failure(self.service, request, error)
                 except BaseExceptionGroup as errors:
                     _contain_cancelled(self.service, request, errors)
@@ -274,7 +287,7 @@ class _Server:
 
 
 class _Session:
-    """One multiplexed connection."""
+    """The server's side of one multiplexed connection."""
 
     def __init__(self, server: _Server, connection: Connection, peer: Peer) -> None:
         self.replies: dict[int, Reply] = {}
@@ -292,7 +305,7 @@ class _Session:
             connection.accept_files()
 
     async def run(self) -> None:
-        """Run until the connection ends. Raises BrokenResourceError or FrameError."""
+        """Serve the connection until it closes. Raises BrokenResourceError if it breaks, FrameError for a bad frame."""
         failure: Exception | None = None
         try:
             self._service.on_peer(self._peer, True)
@@ -310,7 +323,7 @@ class _Session:
             raise failure
 
     def respond(self, kind: Kind, request_id: int, body: bytes) -> None:
-        """Queue a response; if it is too long, or the queue is full, an error takes its place."""
+        """Queue a response. If it is too long or the queue is full, queue an error instead."""
         queue, limits, size = self._queue, self._server.limits, len(body)
         if size > limits.frame_bytes_max or queue.full(HEADER_BYTES + size):
             kind, body = Kind.ERROR, encode_error(_unsendable(size, limits))
@@ -318,7 +331,7 @@ class _Session:
         if self._responses.is_gathering:
             self._responses.queues[queue] = None
         elif self.replies or self._tasks:
-            queue.wake()  # the writer task joins this frame with other responses
+            queue.wake()  # the writer task batches this frame with other responses
         else:
             queue.flush()
 
@@ -326,7 +339,7 @@ class _Session:
         try:
             await self._queue.run()
         except trio.BrokenResourceError:
-            self._connection.close()  # the reader ends then, and raises the reason
+            self._connection.close()  # this stops the reader task, which raises the error
 
     async def _read(self, nursery: trio.Nursery) -> None:
         parser = FrameParser(self._server.limits.frame_bytes_max)
@@ -341,7 +354,7 @@ class _Session:
             raise queue.broken or error from None
 
     def _receive_some(self, frames: Iterator[Frame], queued_max: int, now: float, nursery: trio.Nursery) -> bool:
-        """Handle frames until the send queue has more than `queued_max` bytes. Returns whether none is left."""
+        """Handle frames until the send queue exceeds `queued_max` bytes. Return whether all frames were handled."""
         responses, is_done = self._responses, True
         responses.is_gathering = True
         try:
@@ -381,7 +394,7 @@ class _Session:
             self._context = frame.body
         elif kind == Kind.ONE_WAY:
             if (one_way := self._service.one_way.get(method)) is None:
-                raise FrameError(f"{self._service.name} has no message {method}")
+                raise FrameError(f"{self._service.name} has no one-way message {method}")
             one_way(Request(frame, inf, self._peer))
         elif kind == Kind.CANCEL:
             self.replies.pop(request_id, None)
@@ -406,7 +419,7 @@ class _Session:
         return None
 
     def _call_inline(self, handler: Callable[[Request, Reply], None], request: Request, request_id: int) -> bool:
-        """Returns whether the handler has taken the request."""
+        """Run an inline handler. Return False if it raised WouldBlock, which defers the request to a task."""
         reply = Reply(self, request_id)
         self.replies[request_id] = reply
         try:
@@ -414,7 +427,7 @@ class _Session:
         except trio.WouldBlock:
             del self.replies[request_id]
             return False
-        except Exception as error:  # noqa: BLE001 - a failing request ends here
+        except Exception as error:  # noqa: BLE001 - a handler's failure must not escape its request
             failure = _failure(self._service, request, error)
             if reply.wanted:
                 reply.error(failure)
@@ -425,7 +438,7 @@ class _Session:
         with scope:
             try:
                 kind, body = Kind.RESPONSE, await self._service.handlers[request.method](request)
-            except Exception as error:  # noqa: BLE001 - a failing request ends here
+            except Exception as error:  # noqa: BLE001 - a handler's failure must not escape its request
                 body = encode_error(_failure(self._service, request, error))
             except BaseExceptionGroup as errors:
                 _contain_cancelled(self._service, request, errors)
@@ -438,11 +451,12 @@ class _Session:
 
 
 def _no_such_method(service: Service, method: int) -> Refused:
-    return Refused("NoSuchMethod", f"{service.name} has no method {method} of this kind")
+    return Refused("NoSuchMethod", f"{service.name} has no method {method} for this kind of request")
 
 
 def _unsendable(size: int, limits: Limits) -> OutcomeUnknown:
-    """Why a response cannot be sent. The outcome is unknown to the caller: the request was handled."""
+    """Return the error that replaces a response that cannot be sent. It is OutcomeUnknown, as the request was
+    handled."""
     if size > limits.frame_bytes_max:
         _log.error("response_too_large", size=size, limit=limits.frame_bytes_max)
         return OutcomeUnknown(
@@ -459,12 +473,12 @@ def _unsendable(size: int, limits: Limits) -> OutcomeUnknown:
 
 
 def _contain_cancelled(service: Service, request: Request, errors: BaseExceptionGroup[BaseException]) -> None:
-    """Log the errors of a handler that has failed while it was cancelled, and raise the cancellation."""
+    """Log the errors of a handler that failed while being cancelled, and re-raise the cancellation."""
     contain(errors, "handler_failed", (TrilithError,), service=service.name, method=request.method)
 
 
 def _failure(service: Service, request: Request, error: Exception) -> TrilithError:
-    """The error for the caller; one that the handler did not mean to raise is logged."""
+    """Convert a handler's exception to the error for the caller. Unexpected exceptions are logged."""
     if isinstance(error, TrilithError):
         return error
     _log.error(
@@ -475,4 +489,6 @@ def _failure(service: Service, request: Request, error: Exception) -> TrilithErr
         trace_id=request.trace_id,
         exc_info=error,
     )
-    return OutcomeUnknown("InternalError", f"{service.name} failed at method {request.method}; see its log")
+    return OutcomeUnknown(
+        "InternalError", f"{service.name} had an internal error in RPC method {request.method}; see its log"
+    )

@@ -1,7 +1,7 @@
-"""Memory that processes on one host share: one fills it and passes its file, the others map it and read.
+"""Shared memory between processes on one host: one process fills it and passes its descriptor, and others map it.
 
-The file can never shrink, so no reader is killed by SIGBUS. Sources: memfd_create(2), file sealing in fcntl(2), and
-MADV_COLLAPSE in madvise(2).
+The file is sealed against shrinking, so no reader can be killed by SIGBUS. Sources: memfd_create(2), file sealing in
+fcntl(2), and MADV_COLLAPSE in madvise(2).
 """
 
 import ctypes
@@ -16,20 +16,22 @@ from cluster.limits import MIB
 from cluster.linux import IS_LINUX, fcntl, libc
 
 _HUGE_PAGE_BYTES = 2 * MIB
-_MAP_FIXED, _MADV_COLLAPSE = 0x10, 25  # linux/mman.h; Python has neither
+_MAP_FIXED, _MADV_COLLAPSE = 0x10, 25  # from linux/mman.h; Python defines neither
 
-# linux/memfd.h and linux/fcntl.h; a Python that was built for old systems, as conda's is, lacks these and the call
+# From linux/memfd.h and linux/fcntl.h. Python builds for old systems, such as conda's, lack these and memfd_create.
 _MFD_CLOEXEC, _MFD_ALLOW_SEALING = 1, 2
 _F_ADD_SEALS, _F_GET_SEALS, _F_SEAL_SHRINK = 1033, 1034, 2
 
 
 class SharedMemory(mmap.mmap):
-    """Zeros at first. `file` is its descriptor, open as long as this object lives."""
+    """A zero-initialized shared memory buffer. `file` is its descriptor, which stays open as long as this object
+    exists."""
 
     file: int
 
     def __new__(cls, size: int) -> Self:
-        """Raises OSError, also where the system does not allow such files."""
+        """Allocate `size` bytes of shared memory. Raises OSError, also if the system does not allow sealed memory
+        files."""
         file = create_memory_file()
         try:
             os.ftruncate(file, size)
@@ -42,21 +44,21 @@ class SharedMemory(mmap.mmap):
         return made
 
     def use_huge_pages(self) -> None:
-        """Move the memory into huge pages, if the system has any. Blocking; must come before the first use.
+        """Move the memory into huge pages, if the system has any. Blocks, and must be called before the first use.
 
-        A write past the page cache then has 4 segments instead of 2,048, and is twice as fast on a virtual disk
-        (measured). The kernel needs a mapping that is aligned like them, which `mmap.mmap` cannot make.
+        A direct write then has 4 segments instead of 2,048, and is twice as fast on a virtual disk (measured). The
+        kernel needs a mapping that is aligned to huge pages, which `mmap.mmap` cannot create.
         """
         size = len(self)
         if mmap.PAGESIZE != 4096 or size % _HUGE_PAGE_BYTES:
             return
         try:
-            for offset in range(0, size, _HUGE_PAGE_BYTES):  # it leaves alone what has no page at all
+            for offset in range(0, size, _HUGE_PAGE_BYTES):  # MADV_COLLAPSE skips ranges that have no page at all
                 os.pwrite(self.file, b"\0", offset)
             reserved = mmap.mmap(-1, size + _HUGE_PAGE_BYTES, mmap.MAP_PRIVATE)
         except OSError:
             return
-        with reserved:  # closing it also unmaps what was mapped over it
+        with reserved:  # closing the reservation also unmaps what was mapped over it
             start = ctypes.addressof(ctypes.c_char.from_buffer(reserved))
             start += -start % _HUGE_PAGE_BYTES
             access = mmap.PROT_READ | mmap.PROT_WRITE
@@ -68,8 +70,9 @@ class SharedMemory(mmap.mmap):
 
 
 def create_memory_file() -> int:
-    """An empty file in memory, without a name. It can be sealed from Linux 3.17 on. Raises OSError."""
-    with suppress(AttributeError, OSError):  # an old C library or kernel
+    """Create an empty anonymous file in memory and return its descriptor. Sealing it needs Linux 3.17. Raises
+    OSError."""
+    with suppress(AttributeError, OSError):  # an old C library or kernel lacks memfd_create
         return checked(libc.memfd_create(b"trilith", _MFD_CLOEXEC | _MFD_ALLOW_SEALING))
     name = f"/dev/shm/trilith-{os.urandom(16).hex()}"  # noqa: S108 - unpredictable, and opened exclusively
     file = os.open(name, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
@@ -78,13 +81,16 @@ def create_memory_file() -> int:
 
 
 def map_passed_file(fd: int, size: int, offset: int = 0) -> mmap.mmap:
-    """Bytes of the shared memory with this descriptor, from a page boundary, to read. Raises Refused (BadMemory)."""
+    """Map `size` bytes of another process's shared memory read-only, starting at the page-aligned `offset`.
+
+    Raises Refused (BadMemory) if the descriptor is not sealed shared memory of sufficient size.
+    """
     try:
         if not fcntl.fcntl(fd, _F_GET_SEALS) & _F_SEAL_SHRINK:
-            raise Refused("BadMemory", "the passed memory could shrink while it is read")
+            raise Refused("BadMemory", "the passed shared memory is not sealed, so it could shrink while it is read")
         return mmap.mmap(fd, size, mmap.MAP_SHARED | mmap.MAP_POPULATE, mmap.PROT_READ, offset=offset, trackfd=False)
-    except (OSError, ValueError, OverflowError) as error:  # not such a file, or shorter
-        raise Refused("BadMemory", f"the passed file is no shared memory of {size} bytes: {error}") from error
+    except (OSError, ValueError, OverflowError) as error:  # the file is not shared memory, or is too short
+        raise Refused("BadMemory", f"the passed file is not shared memory of {size} bytes: {error}") from error
 
 
 if IS_LINUX:

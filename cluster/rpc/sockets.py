@@ -1,11 +1,11 @@
-"""Dialling and listening on Unix sockets and on TCP with mutual TLS.
+"""Connecting and listening on Unix sockets, and on TCP with mutual TLS.
 
-Rules: a Unix socket is in a folder of this user with mode 0700, and both ends check that the other process runs as this
-user (or root); TCP without TLS contexts is refused, so nothing is ever sent unencrypted to another host; a peer's name
-on TCP is that of its certificate. The socket file of a dead process is replaced under a lock file.
+A Unix socket is in a folder of this user with mode 0700, and both ends check that the other process runs as this user
+(or root). TCP without TLS contexts is refused, so nothing is ever sent unencrypted to another host. A peer's name on
+TCP is the name in its certificate. The socket file of a dead process is replaced under a lock file.
 
-A node that other hosts reach by TCP also has a **shortcut** for its own host: a Unix socket that is named after that
-address. Loopback addresses have none, so a cluster on one machine that is created with TCP uses nothing else.
+A node that other hosts reach by TCP also has a **shortcut** for its own host: a Unix socket that is named after the TCP
+address. Loopback addresses have no shortcut, so a single-machine cluster that is created with TCP uses only TCP.
 """
 
 import errno
@@ -30,7 +30,7 @@ from cluster.ports import host_of
 from cluster.rpc.streams import Connection, TlsConnection, take_over
 
 _SOCKET_BUFFER_BYTES = 1024 * 1024
-"""Requested for Unix sockets (the kernel caps it at net.core.wmem_max): fewer wake-ups per chunk body."""
+"""The buffer size requested for Unix sockets, to reduce wake-ups per chunk. Capped by net.core.wmem_max."""
 
 _BACKLOG = 1024
 _UCRED = struct.Struct("3i")
@@ -40,7 +40,7 @@ _UNKNOWN_AUTHORITY = (19, 20)
 
 
 def shortcut(address: Address, me: NodeIdentity) -> UnixAddress | None:
-    """Where the node that is dialled at an address also listens, if it runs on this host."""
+    """Return the Unix socket on which the node at this TCP address also listens if it is on this host, or None."""
     if me.run is None or not isinstance(address, TcpAddress) or not host_of(address):
         return None
     path = f"{me.run}/{address.host}-{address.port}.sock"
@@ -48,7 +48,11 @@ def shortcut(address: Address, me: NodeIdentity) -> UnixAddress | None:
 
 
 async def dial(address: Address, peer: str, me: NodeIdentity) -> Connection:
-    """Connect. Raises Unavailable (NotConnected), or Refused (TlsRequired, WrongOwner)."""
+    """Open an authenticated connection to a peer.
+
+    Raises Unavailable (NotConnected) if that fails, Refused (TlsRequired) for TCP without a certificate, and Refused
+    (WrongOwner) if another user's process owns the Unix socket.
+    """
     if isinstance(address, UnixAddress):
         return await _dial_unix(address)
     if (local := shortcut(address, me)) is not None:
@@ -56,7 +60,7 @@ async def dial(address: Address, peer: str, me: NodeIdentity) -> Connection:
             return await _dial_unix(local)
     context = me.renewed().client_context
     if context is None:
-        raise Refused("TlsRequired", f"{address} is not dialled without TLS: node {me.name} has no certificate")
+        raise Refused("TlsRequired", f"cannot connect to {address} without TLS: node {me.name} has no certificate")
     try:
         connection = take_over(await trio.open_tcp_stream(await _looked_up(address.host), address.port), context, peer)
     except OSError as error:
@@ -65,12 +69,15 @@ async def dial(address: Address, peer: str, me: NodeIdentity) -> Connection:
 
 
 async def _looked_up(host: str) -> str:
-    """The address of a host. A name with several addresses stays a name, so that trio tries them all, unless a second
-    lookup would be slow. Raises OSError."""
+    """Resolve a host name to its address. Raises OSError if it does not resolve.
+
+    A name with several addresses is returned unchanged, so that trio tries them all, unless a second lookup would be
+    slow.
+    """
     with suppress(ValueError):
         return str(ipaddress.ip_address(host))
     if not (found := await trio.to_thread.run_sync(addresses_of, host, abandon_on_cancel=True)):
-        raise OSError("the name does not resolve")
+        raise OSError("the host name does not resolve")
     return found[0] if len(found) == 1 or is_slow(host) else host
 
 
@@ -84,15 +91,17 @@ async def _dial_unix(address: UnixAddress) -> Connection:
             connection = _unix_connection(sock)
             undo.pop_all()
             return connection
-    except OSError as error:  # also if too many files are open
+    except OSError as error:  # includes running out of file descriptors
         raise Unavailable("NotConnected", f"no connection to {address}: {error}") from error
 
 
 def _unix_connection(sock: socket.socket) -> Connection:
-    """Raises Refused (WrongOwner) if the peer is another user's process."""
+    """Wrap a connected Unix socket. Raises Refused (WrongOwner) if the peer is another user's process."""
     _pid, uid, _gid = _UCRED.unpack(sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _UCRED.size))
     if uid not in (os.geteuid(), 0):
-        raise Refused("WrongOwner", f"the peer's process belongs to user {uid}; this one to {os.geteuid()}")
+        raise Refused(
+            "WrongOwner", f"the peer's process belongs to user {uid}, but this process belongs to user {os.geteuid()}"
+        )
     for option in (socket.SO_SNDBUF, socket.SO_RCVBUF):
         sock.setsockopt(socket.SOL_SOCKET, option, _SOCKET_BUFFER_BYTES)
     return Connection(sock)
@@ -104,7 +113,7 @@ def _set_tcp_options(sock: socket.socket) -> None:
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, 2)
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, 1)
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, 3)
-    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, 5000)  # but see Connection.prepare_for_transfers
+    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, 5000)  # changed by Connection.prepare_for_transfers
 
 
 async def _authenticated(connection: Connection, peer: str | None) -> Connection:
@@ -124,7 +133,7 @@ async def _authenticated(connection: Connection, peer: str | None) -> Connection
 
 
 class Listener:
-    """A listening socket; `address` has the actual port if TCP port 0 was asked for."""
+    """A listening RPC socket. `address` has the actual port, even if TCP port 0 was requested."""
 
     def __init__(self, sock: socket.socket, address: Address, me: NodeIdentity) -> None:
         self._socket = sock
@@ -132,7 +141,10 @@ class Listener:
         self.address = address
 
     async def accept(self) -> socket.socket:
-        """Accept the next connection, for `authenticate`. Raises OSError when the process has too many open files."""
+        """Accept the next connection, which must then be passed to `authenticate`.
+
+        Raises OSError if the process has too many open files.
+        """
         await trio.lowlevel.checkpoint_if_cancelled()
         while True:
             try:
@@ -148,9 +160,9 @@ class Listener:
             return sock
 
     async def authenticate(self, sock: socket.socket) -> Connection:
-        """Check the owner of an accepted socket (Unix) or do the TLS handshake (TCP). Closes the socket on an error.
+        """Check the owner of an accepted Unix socket, or perform the TLS handshake on TCP.
 
-        Raises Refused or Unavailable.
+        Closes the socket on an error. Raises Refused if the peer is rejected, and Unavailable if the connection fails.
         """
         try:
             await trio.lowlevel.checkpoint_if_cancelled()
@@ -168,7 +180,7 @@ class Listener:
 
 @asynccontextmanager
 async def open_listener(address: Address, me: NodeIdentity) -> AsyncGenerator[Listener]:
-    """Listen until the context is left; a Unix socket file is removed then.
+    """Listen at an address until the context exits, and then remove the Unix socket file if there is one.
 
     Raises Refused (TlsRequired, UnsafeFolder, AddressInUse, BadAddress), Unavailable (NoAddress).
     """
@@ -177,7 +189,7 @@ async def open_listener(address: Address, me: NodeIdentity) -> AsyncGenerator[Li
             yield Listener(sock, address, me)
         return
     if me.server_context is None:
-        raise Refused("TlsRequired", f"{address} is not listened on without TLS: node {me.name} has no certificate")
+        raise Refused("TlsRequired", f"cannot listen on {address} without TLS: node {me.name} has no certificate")
     sock = await _tcp_listener(address)
     try:
         yield Listener(sock, TcpAddress(address.host, sock.getsockname()[1]), me)
@@ -191,7 +203,7 @@ async def _tcp_listener(address: TcpAddress) -> socket.socket:
         found = await trio.socket.getaddrinfo(
             address.host, address.port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
         )
-    except OSError as error:  # it may resolve later: the host may have just started
+    except OSError as error:  # the name may resolve later, if the host has just started
         raise Unavailable("NoAddress", f"{address} cannot be looked up: {error}") from error
     family, kind, protocol, _name, where = found[0]
     sock = socket.socket(family, kind, protocol)
@@ -203,7 +215,7 @@ async def _tcp_listener(address: TcpAddress) -> socket.socket:
     except OSError as error:
         sock.close()
         if error.errno == errno.EADDRNOTAVAIL:
-            raise Unavailable("NoAddress", f"{address} is not an address of this host now: {error}") from error
+            raise Unavailable("NoAddress", f"{address} is currently not an address of this host: {error}") from error
         code = "AddressInUse" if error.errno == errno.EADDRINUSE else "BadAddress"
         raise Refused(code, f"{address} cannot be listened on: {error}") from error
     return sock
@@ -220,7 +232,7 @@ def _unix_listener(address: UnixAddress) -> Generator[socket.socket]:
         with suppress(FileNotFoundError):
             if not stat.S_ISSOCK(path.lstat().st_mode):
                 raise Refused("BadAddress", f"{path} exists and is not a socket")
-            path.unlink()  # this process has the lock, so the socket's process is dead
+            path.unlink()  # this process holds the lock, so the socket's owner is dead
         with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as sock:
             sock.setblocking(False)
             sock.bind(address.path)
@@ -243,5 +255,6 @@ def _check_folder(folder: Path) -> None:
         mode = oct(stat.S_IMODE(facts.st_mode))
         raise Refused(
             "UnsafeFolder",
-            f"{folder} has mode {mode} and owner {facts.st_uid}; sockets need a folder of this user with mode 0o700",
+            f"{folder} has mode {mode} and owner {facts.st_uid}; sockets need a directory that the current user owns, "
+            "with mode 0o700",
         )

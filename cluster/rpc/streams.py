@@ -1,9 +1,9 @@
-"""Byte streams of nodes, of the HTTP ports and of edges: a Unix socket, or TCP with or without TLS.
+"""Byte streams for nodes, the HTTP ports and edges: a Unix socket, or TCP with or without TLS.
 
-Sockets are used directly, without trio's stream classes, and TLS through memory buffers: a system call is tried first
-and the task waits only if it must, one call moves many records, and bytes are received into the caller's buffer.
-Measured: trio.SSLStream takes two to three times the CPU per small call, and half as much again per byte. An
-ssl.SSLSocket saves copies, but sends each record in a packet of its own, which costs more on Ethernet.
+Sockets are used directly, without trio's stream classes, and TLS runs through memory buffers. A system call is tried
+first and the task waits only if it must, one call moves many records, and bytes are received into the caller's buffer.
+Measured: trio.SSLStream needs two to three times the CPU per small call, and 50 % more per byte. An ssl.SSLSocket saves
+copies, but sends each record in a separate packet, which costs more on Ethernet.
 
 Sources: unix(7), tcp(7), trio.lowlevel, ssl.SSLObject.
 """
@@ -27,44 +27,52 @@ import trio
 from cluster.memory import memory_budget
 
 READ_BYTES = 256 * 1024
-"""Most that one read of frames takes."""
+"""The maximum number of bytes that one read of frames returns."""
 
 _UNSENT_BYTES_MAX = 256 * 1024
-"""Bytes that the kernel buffers for a peer that does not read. The default of up to 4 MiB is too much with thousands of
-such clients, and trio's 16 KiB wake the sender too often."""
+"""The maximum number of unsent bytes that the kernel buffers for a peer that does not read.
+
+The default of up to 4 MiB is too much with thousands of such clients, and trio's 16 KiB wake the sender too often.
+"""
 
 _TRANSFER_UNSENT_BYTES_MAX = 2 * 1024 * 1024
-"""The same limit for a transfer. Even a slow link must carry these bytes within `timings.transfer_idle_s`."""
+"""The maximum number of unsent bytes that the kernel buffers for a bulk transfer.
+
+Even a slow link must be able to carry this amount within `timings.transfer_idle_s`.
+"""
 
 _TRANSFERS = 16
-"""Under a memory limit, each transfer gets the buffers of the client connection with this number."""
+"""Under a memory limit, a transfer gets the same socket buffer size as the client connection with this number."""
 
 _TCP_NOTSENT_LOWAT = 25  # from linux/tcp.h; a Python built for old systems, such as conda's, lacks the constant
 
 _RESET = struct.pack("ii", 1, 0)
-"""SO_LINGER: closing discards what is in the socket's buffer."""
+"""The SO_LINGER value with which closing a socket resets the connection and discards unsent data."""
 
 _FILE = struct.Struct("i")
-_IS_CUT = 8  # MSG_CTRUNC of linux/socket.h, as a plain number: a flag of Python's costs several calls
+_IS_CUT = 8  # MSG_CTRUNC from linux/socket.h; a plain int is faster than Python's flag enum
 _FILES_MAX = 2
-"""A read ends with the bytes that bring a file. So only the frame before these bytes can still wait with its file."""
+"""The maximum number of received file descriptors that may be waiting for their requests.
+
+A read stops at the bytes that carry a descriptor, so only the frame before those bytes can still be waiting with one.
+"""
 
 _RECORD_BYTES = 16 * 1024
-_FETCH_BYTES = 128 * 1024  # of ciphertext at once; each connection keeps a buffer of the most that it has fetched
+_FETCH_BYTES = 128 * 1024  # ciphertext per read; each connection's buffer grows to its largest read
 _GATHER_BYTES_MIN = 64 * 1024
 _GATHER_READS = 4
 _GATHER_S = 0.2
-"""After this time a reader takes fewer bytes than it wanted to gather, and so sees that a slow link makes progress."""
+"""The longest time that a read waits to accumulate bytes, so that progress on a slow link is still noticed."""
 
 
 class Connection:
-    """One connected socket. All its errors are trio's BrokenResourceError, also after a `close` by this end.
+    """One connected socket. Every error is raised as trio's BrokenResourceError, also after a local `close`.
 
-    A cancelled send may have sent a part: close the connection then.
+    A cancelled send may have sent part of its data, so the connection must be closed afterwards.
     """
 
     peer_name: str | None = None
-    """From the peer's certificate; None on a Unix socket, where the name in the peer's HELLO is trusted."""
+    """The node name in the peer's certificate. None on a Unix socket, where the name in the peer's HELLO is trusted."""
 
     certificate: bytes | None = None
     """The peer's verified certificate (DER), if the connection uses TLS."""
@@ -73,25 +81,28 @@ class Connection:
     """Whether the server accepts the messages of `cluster.rpc.trace_context`."""
 
     tls_version = ""
-    """Such as `1.3`, after the handshake."""
+    """The negotiated TLS version, such as `1.3`. Empty before the handshake and without TLS."""
 
     unsent = False
-    """Whether bytes that a send has taken are not in the kernel yet: see `drain`. Only with TLS."""
+    """Whether TLS has accepted bytes that are not in the kernel yet; see `drain`. Always False without TLS."""
 
     read_bytes = READ_BYTES
-    """How much a reader should take at once, if it keeps the bytes while it waits."""
+    """The recommended read size for a reader that holds on to the bytes while it waits."""
 
     files: deque[int | None] | None = None
-    """After `accept_files`: the descriptors that have come with the received bytes, in order. None stands for a file
-    that was lost, because this process has too many open files. Whoever takes a descriptor closes it."""
+    """The file descriptors that arrived with the received bytes, in order. Set by `accept_files`.
 
-    _holds_bytes = False  # a read has a result although the socket may not be readable
-    _record_bytes = 0  # at most this many announced bytes have left the socket, but cannot be read yet
+    None stands for a descriptor that was lost because this process has too many open files. Whoever removes a
+    descriptor from the queue must close it.
+    """
+
+    _holds_bytes = False  # data is buffered, so a read succeeds even if the socket is not readable
+    _record_bytes = 0  # most bytes that can be received but not yet readable, in a partial TLS record
 
     def __init__(self, sock: socket.socket) -> None:
         sock.setblocking(False)
         self.socket = sock
-        self._drained = False  # the last read took all that had arrived
+        self._drained = False  # the last read consumed everything that had arrived
         self._arrivals = select.poll()
         self._arrivals.register(sock, select.POLLIN)
 
@@ -105,19 +116,19 @@ class Connection:
         return self.socket.fileno() < 0
 
     async def handshake(self) -> None:
-        """Agree on the encryption, if there is any."""
+        """Perform the TLS handshake. Does nothing on a connection without TLS."""
 
     def limit_buffers(self, size: int) -> None:
-        """Let the kernel buffer about `size` bytes in each direction, and this process a part of that."""
+        """Limit the kernel's socket buffers to about `size` bytes in each direction, and shrink reads to match."""
         self.read_bytes = min(READ_BYTES, size // 4)
         for option in (socket.SO_SNDBUF, socket.SO_RCVBUF):
-            self.socket.setsockopt(socket.SOL_SOCKET, option, size // 2)  # the kernel doubles it (socket(7))
+            self.socket.setsockopt(socket.SOL_SOCKET, option, size // 2)  # the kernel doubles this value (socket(7))
 
     def prepare_for_transfers(self) -> None:
-        """Let the kernel buffer many bytes, and keep the connection while the peer is alive but does not read. The
-        sender has its own timeout.
+        """Tune the socket for bulk transfers: use large buffers, and tolerate a live peer that does not read.
 
-        TCP_USER_TIMEOUT also expires on a closed window, although the peer answers each window probe (tcp(7)).
+        TCP_USER_TIMEOUT is disabled, because it also expires on a closed window although the peer answers each window
+        probe (tcp(7)). The sender has its own timeout.
         """
         if self.socket.family != socket.AF_UNIX:
             self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, 0)
@@ -126,20 +137,26 @@ class Connection:
             self.limit_buffers(size)
 
     async def receive(self) -> Buffer:
-        """Receive 1 to READ_BYTES bytes; empty at the end of the stream. The buffer is valid until the next call."""
+        """Receive 1 to READ_BYTES bytes, or none at the end of the stream. The buffer is valid until the next call."""
         size = await (self.receive_next if self._drained else self.receive_into)(self._buffer)
         self._drained = size < READ_BYTES
         return self._buffer[:size]
 
     def receive_nowait(self, view: memoryview) -> int:
-        """Receive what is there; 0 also at the end of the stream and after an error, which the next wait reports."""
+        """Receive the available bytes into `view` without waiting, and return their number.
+
+        Also returns 0 at the end of the stream and after an error, which the next waiting read reports.
+        """
         try:
             return self._read(view)
         except OSError:
             return 0
 
     async def receive_into(self, view: memoryview, *, waited: bool = False) -> int:
-        """Receive at least one byte into `view`; 0 at the end of the stream. `waited`: a checkpoint has just run."""
+        """Receive at least one byte into `view` and return the count, or 0 at the end of the stream.
+
+        Pass `waited` if a checkpoint has just run, to skip another one.
+        """
         if not waited:
             await trio.lowlevel.checkpoint_if_cancelled()
         while True:
@@ -156,15 +173,17 @@ class Connection:
             return size
 
     async def receive_next(self, view: memoryview) -> int:
-        """As `receive_into`, if nothing is likely to have arrived: saves a system call that would fail."""
+        """Wait for data and then receive it into `view`. Saves a failing system call if nothing has arrived yet."""
         if self._holds_bytes:
             return await self.receive_into(view)
         await self._wait_for_more()
         return await self.receive_into(view, waited=True)
 
     async def receive_some(self, most: int, *, at_once: bool = False) -> bytes:
-        """As `receive_next`, into new bytes, so a connection that waits holds no buffer. `at_once`: bytes that have
-        arrived are returned before any other task runs."""
+        """Wait for data and return up to `most` bytes as a new object, so that a waiting connection holds no buffer.
+
+        With `at_once`, bytes that have already arrived are returned before any other task runs.
+        """
         while True:
             if not at_once:
                 await (trio.lowlevel.checkpoint if self._holds_bytes else self._wait_for_more)()
@@ -176,12 +195,15 @@ class Connection:
                 raise trio.BrokenResourceError(str(error)) from error
 
     async def receive_announced(self, view: memoryview) -> int:
-        """As `receive_next`, if the peer is known to send enough to fill `view`."""
+        """Receive into `view`, which the peer is known to fill. Waits for many packets, to reduce wake-ups."""
         await self.gather(len(view))
         return await self.receive_into(view, waited=True)
 
     async def receive_some_announced(self, announced: int, until: float) -> bytes:
-        """As `receive_some`, after a `gather`. Raises TooSlowError if no byte has arrived by `until`."""
+        """Return some of the `announced` bytes that the peer is known to send, after letting them accumulate.
+
+        Raises TooSlowError if no byte has arrived by `until`.
+        """
         while True:
             await self.gather(announced, until)
             try:
@@ -194,8 +216,10 @@ class Connection:
                 raise trio.BrokenResourceError(str(error)) from error
 
     async def gather(self, announced: int, until: float = inf) -> None:
-        """Wait for bytes, of which the peer is known to send this many. Many packets then cost one wake-up. The wait
-        may end without a byte, and ends at `until` at the latest."""
+        """Wait until many of the `announced` bytes have arrived, so that many packets cost only one wake-up.
+
+        The wait may finish before any byte has arrived, and finishes at `until` at the latest.
+        """
         gathered = min(announced - self._record_bytes, _GATHER_READS * self.read_bytes)
         if self._holds_bytes:
             await trio.lowlevel.checkpoint()
@@ -217,14 +241,14 @@ class Connection:
             self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, size)
 
     def receive_some_nowait(self, most: int) -> bytes:
-        """As `receive_nowait`, into new bytes."""
+        """Return up to `most` available bytes without waiting. The result is empty if there are none or on an error."""
         try:
             return self._read_bytes(most)
         except OSError:
             return b""
 
     def _read(self, view: memoryview) -> int:
-        """As `socket.recv_into`."""
+        """Read into `view` like `socket.recv_into`, and collect any file descriptor that arrives with the bytes."""
         if (files := self.files) is None:
             return self.socket.recv_into(view)
         room = socket.CMSG_LEN(_FILE.size)
@@ -234,18 +258,18 @@ class Connection:
         elif flags & _IS_CUT:
             files.append(None)
         if len(files) > _FILES_MAX:
-            raise OSError("the peer passes files that no request takes")
+            raise OSError("the peer passed file descriptors that no request uses")
         return size
 
     def _read_bytes(self, most: int) -> bytes:
-        """As `socket.recv`."""
+        """Read up to `most` bytes like `socket.recv`."""
         return self.socket.recv(most)
 
     def _wait_for_more(self) -> Awaitable[None]:
         return self._wait(trio.lowlevel.wait_readable)
 
     def send_nowait(self, *parts: Buffer) -> int:
-        """Send what fits without waiting; returns how many bytes of all the parts were taken."""
+        """Send as much as fits without waiting, and return the number of bytes accepted from all parts together."""
         try:
             return self.socket.sendmsg(parts) if len(parts) > 1 else self.socket.send(parts[0])
         except BlockingIOError:
@@ -258,7 +282,7 @@ class Connection:
         return self._wait(trio.lowlevel.wait_writable)
 
     async def send_some(self, data: memoryview) -> int:
-        """Put at least one byte of `data`, which must not be empty, into the kernel. Returns how many."""
+        """Send at least one byte of the non-empty `data`, and return the number of bytes sent."""
         await trio.lowlevel.checkpoint()
         while not (size := self.send_nowait(data)):
             await self.wait_writable()
@@ -267,24 +291,26 @@ class Connection:
         return size
 
     async def send_all(self, data: Buffer) -> None:
-        """Send everything."""
+        """Send all of `data`, waiting as needed."""
         view = memoryview(data).cast("B")
         while view:
             view = view[await self.send_some(view) :]
 
     @cached_property
     def passes_files(self) -> bool:
-        """Whether open files can be passed: both ends are on one host (unix(7), SCM_RIGHTS)."""
+        """Whether file descriptors can be passed over this connection, which requires a Unix socket (SCM_RIGHTS)."""
         return self.socket.family == socket.AF_UNIX
 
     def accept_files(self) -> None:
-        """Keep the files that the peer passes with its bytes in `files`. The kernel otherwise closes them."""
+        """Start collecting the descriptors that the peer passes in `files`. Otherwise the kernel closes them."""
         if self.passes_files:
             self.files = deque()
 
     def send_file_nowait(self, fd: int, data: bytes = b"\0") -> int:
-        """Pass an open file with as much of `data` as fits, and return the number of bytes. With 0 the file was not
-        passed. The receiver gets a descriptor of its own."""
+        """Pass a file descriptor together with as much of `data` as fits, and return the number of bytes sent.
+
+        A result of 0 means that the descriptor was not passed. The receiver gets its own duplicate.
+        """
         try:
             return socket.send_fds(self.socket, [data], [fd])
         except BlockingIOError:
@@ -293,48 +319,50 @@ class Connection:
             raise trio.BrokenResourceError(str(error)) from error
 
     async def send_file(self, fd: int) -> None:
-        """As `send_file_nowait`, once it fits."""
+        """Pass a file descriptor to the peer, waiting until the socket can accept it."""
         await trio.lowlevel.checkpoint()
         while not self.send_file_nowait(fd):
             await self._wait(trio.lowlevel.wait_writable)
 
     def receive_file_nowait(self) -> int | None:
-        """The descriptor of a file that the peer passes next, if it has arrived; the caller closes it."""
+        """Return the next file descriptor from the peer, or None if it has not arrived. The caller must close it."""
         try:
             data, found, _flags, _address = socket.recv_fds(self.socket, 1, 1, socket.MSG_CMSG_CLOEXEC)
         except BlockingIOError:
             return None
         except OSError as error:
             raise trio.BrokenResourceError(str(error)) from error
-        if not found:  # also if this process has too many open files
-            raise trio.BrokenResourceError("the peer passed no file" if data else "the peer has disconnected")
+        if not found:  # also happens if this process has too many open files
+            raise trio.BrokenResourceError(
+                "the peer passed no file descriptor" if data else "the peer has disconnected"
+            )
         return found[0]
 
     async def receive_file(self) -> int:
-        """As `receive_file_nowait`, once it has arrived."""
+        """Wait for the next file descriptor from the peer and return it. The caller must close it."""
         while True:
             await self._wait_for_more()
             if (fd := self.receive_file_nowait()) is not None:
                 return fd
 
     async def drain(self) -> None:
-        """Wait until nothing is `unsent`."""
+        """Wait until all accepted bytes have been handed to the kernel."""
         await trio.lowlevel.checkpoint()
         while self.unsent:
             await self.wait_writable()
             self.send_nowait(b"")
 
     async def send_end(self) -> None:
-        """Tell the peer that all was sent."""
-        with suppress(OSError):  # the peer has closed first
+        """Shut down the sending side, so that the peer sees the end of the stream."""
+        with suppress(OSError):  # the peer has already closed the connection
             self.socket.shutdown(socket.SHUT_WR)
 
     def idle(self) -> bool:
-        """Whether the peer has neither closed nor sent anything: then a pooled connection can be reused."""
+        """Return whether the peer has neither closed nor sent anything, so that a pooled connection can be reused."""
         return not (self._holds_bytes or self.closed or self._arrivals.poll(0))
 
     def reset(self) -> None:
-        """Close at once, and discard what the kernel has not sent."""
+        """Close the connection immediately with a TCP reset, discarding unsent data."""
         if not self.closed:
             self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET)
             self.close()
@@ -342,13 +370,13 @@ class Connection:
     def limit_record_time(self, within_s: float) -> None:
         """From now on, break the connection if the rest of a TLS record does not arrive within this time.
 
-        TCP loses no bytes, but a device between two hosts may. This end would then wait for the rest of the record and
-        take the next bytes for it, until there are enough to fail verification. Only for connections that are always
-        being read: elsewhere the reader itself may pause within a record.
+        TCP loses no bytes, but a middlebox between two hosts may. This end would then wait for the rest of the record
+        and consume later bytes in its place, until there are enough to fail verification. Use this only for connections
+        that are always being read, because otherwise the reader itself may pause within a record.
         """
 
     def close(self) -> None:
-        """Close at once; tasks that wait on the connection get BrokenResourceError. Idempotent."""
+        """Close the connection immediately. Tasks that are waiting on it get BrokenResourceError. Idempotent."""
         if not self.closed:
             trio.lowlevel.notify_closing(self.socket)
             self.socket.close()
@@ -368,16 +396,16 @@ class Connection:
 class TlsRecords:
     """Tracks where TLS records end in the received bytes (RFC 8446, 5.1)."""
 
-    _HEADER = struct.Struct(">3xH")  # the length of what follows
+    _HEADER = struct.Struct(">3xH")  # extracts the length of the record's payload
 
     def __init__(self) -> None:
         self.incomplete_since = inf
-        """When the last record began, if it is incomplete (trio's clock); else inf."""
+        """The time (on trio's clock) at which the last record began to arrive if it is incomplete, or else inf."""
         self._missing = 0
         self._header = b""
 
     def feed(self, data: bytes | memoryview) -> None:
-        """Take the next received bytes."""
+        """Scan the next received bytes for record boundaries."""
         if self._header:
             data = self._header + data
         place, size, unpack = self._missing, len(data), self._HEADER.unpack_from
@@ -393,7 +421,7 @@ class TlsRecords:
 
 
 class TlsConnection(Connection):
-    """A TCP connection with TLS; `handshake` comes first.
+    """A TCP connection with TLS. `handshake` must be called first.
 
     An end of the stream without TLS's close_notify is accepted, because frames and HTTP bodies carry their length.
     """
@@ -401,20 +429,21 @@ class TlsConnection(Connection):
     _fetch_bytes = _FETCH_BYTES
     _record_bytes = 2 * _RECORD_BYTES
     _tracks_records = True
-    _step_bytes = 7 * _RECORD_BYTES  # encrypted at once: it stays in the processor's cache, and fits two large packets
-    _TURN_BYTES = 2 * 1024 * 1024  # encrypted by one send, while other tasks wait for about 2 ms
+    _step_bytes = 7 * _RECORD_BYTES  # bytes encrypted per step: they stay in the CPU cache, and fit two large packets
+    _TURN_BYTES = 2 * 1024 * 1024  # most bytes encrypted by one send, which blocks other tasks for about 2 ms
 
     def __init__(self, sock: socket.socket, context: ssl.SSLContext, peer: str | None) -> None:
-        """`peer` is the server name that a client expects; None on the server."""
+        """Wrap a socket in TLS. `peer` is the server name that a client expects, and None on the server side."""
         super().__init__(sock)
         self._incoming = ssl.MemoryBIO()
         self._outgoing = ssl.MemoryBIO()
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=peer is None, server_hostname=peer)
-        self._read_record = cast("Callable[[int, memoryview], int]", self._tls.read)  # typeshed knows only bytes
-        self._tail: bytes | memoryview = b""  # ciphertext that the kernel has not taken
+        # Typeshed lacks the variant that reads into a buffer.
+        self._read_record = cast("Callable[[int, memoryview], int]", self._tls.read)
+        self._tail: bytes | memoryview = b""  # ciphertext that the kernel has not accepted yet
         self._records = TlsRecords()
         self._record_s_max = inf
-        self._end: ssl.SSLError | None = None  # a fault of TLS, or the peer's close_notify
+        self._end: ssl.SSLError | None = None  # a TLS error, or the peer's close_notify
 
     @override
     def limit_buffers(self, size: int) -> None:
@@ -432,7 +461,7 @@ class TlsConnection(Connection):
                 await self.drain()
                 await self._fetch_for_handshake()
             except ssl.SSLError as error:
-                self._flush()  # sends the alert with the reason
+                self._flush()  # sends the TLS alert that states the reason
                 raise trio.BrokenResourceError(str(error)) from error
         self._flush()
         await self.drain()
@@ -461,9 +490,11 @@ class TlsConnection(Connection):
 
     @override
     def _read(self, view: memoryview) -> int:
-        """Takes all that has arrived and fits, because a return to trio costs more than several records."""
+        """Decrypt everything that has arrived and fits into `view`. A return to trio costs more than several
+        records."""
         size, fetched = self._decrypt(view) if self._holds_bytes else 0, self._fetch_bytes
-        fetches_left = len(view) // self._fetch_bytes + 2  # records with little or no data might never fill the view
+        # Bounded, because near-empty records might never fill the view.
+        fetches_left = len(view) // self._fetch_bytes + 2
         while size < len(view) and self._end is None and fetched == self._fetch_bytes and fetches_left:
             fetches_left -= 1
             try:
@@ -485,7 +516,7 @@ class TlsConnection(Connection):
         return bytes(view[: self._read(view[:most])])
 
     def _fetch(self) -> int:
-        """Receive ciphertext, as `socket.recv_into`."""
+        """Receive ciphertext from the socket into the TLS input buffer, and return the number of bytes."""
         view = _scratch.cipher
         data = view[: self.socket.recv_into(view, self._fetch_bytes)]
         if self._tracks_records:
@@ -493,7 +524,7 @@ class TlsConnection(Connection):
         return self._incoming.write(data)
 
     def _decrypt(self, view: memoryview) -> int:
-        """Fill `view` from the ciphertext received so far."""
+        """Decrypt the ciphertext received so far into `view`, and return the number of bytes."""
         if self._end is not None:
             return 0
         size, wanted, read, incoming = 0, len(view), self._read_record, self._incoming
@@ -508,8 +539,8 @@ class TlsConnection(Connection):
             pass
         except ssl.SSLError as error:
             self._end = error
-        if self._outgoing.pending:  # a response of TLS itself
-            with suppress(trio.BrokenResourceError):  # the next read or send reports it
+        if self._outgoing.pending:  # the TLS layer has a protocol message to send
+            with suppress(trio.BrokenResourceError):  # the next read or send reports the error
                 self._flush()
             if self._outgoing.pending > _UNSENT_BYTES_MAX:
                 self._end = ssl.SSLError("the peer does not read the responses to its TLS messages")
@@ -529,7 +560,10 @@ class TlsConnection(Connection):
 
     @override
     def send_nowait(self, *parts: Buffer) -> int:
-        """Bytes that were taken may be `unsent`, but the caller's buffers are not used again."""
+        """Encrypt and send as much as possible without waiting, and return the number of bytes accepted.
+
+        Their ciphertext may still be `unsent`, but the caller may reuse its buffers.
+        """
         if self.unsent and not self._flush():
             return 0
         taken = 0
@@ -546,7 +580,7 @@ class TlsConnection(Connection):
         return taken
 
     def _flush(self) -> bool:
-        """Send as much ciphertext as the kernel takes without waiting. Returns whether that was all."""
+        """Send as much ciphertext as the kernel accepts without waiting. Return whether all of it was sent."""
         while self._tail or self._outgoing.pending:
             data = self._tail or self._outgoing.read()
             sent = super().send_nowait(data)
@@ -558,7 +592,7 @@ class TlsConnection(Connection):
 
     @override
     async def send_end(self) -> None:
-        """Sends close_notify. Nothing can be received afterwards."""
+        """Send TLS's close_notify. Nothing can be received afterwards."""
         with suppress(ssl.SSLError):  # the peer's own close_notify is not awaited
             self._tls.unwrap()
         self._flush()
@@ -566,25 +600,29 @@ class TlsConnection(Connection):
 
 
 def take_over(stream: trio.SocketStream, tls: ssl.SSLContext | None, peer: str | None = None) -> Connection:
-    """The connection on a TCP socket that trio has opened."""
+    """Detach the socket from a TCP stream that trio opened, and wrap it in a `Connection`."""
     return tcp_connection(socket.socket(fileno=stream.socket.detach()), tls, peer)
 
 
 def tcp_connection(sock: socket.socket, tls: ssl.SSLContext | None, peer: str | None = None) -> Connection:
-    """The connection on a TCP socket."""
+    """Wrap a TCP socket in a `Connection`, with TLS if a context is given."""
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     sock.setsockopt(socket.IPPROTO_TCP, _TCP_NOTSENT_LOWAT, _UNSENT_BYTES_MAX)
     return Connection(sock) if tls is None else TlsConnection(sock, tls, peer)
 
 
 def _read_buffer() -> memoryview:
-    """A buffer whose pages take memory only once they are written. Most connections receive small frames, and the
-    tracebacks of broken ones keep hundreds of buffers until the next collection of cycles."""
-    return memoryview(mmap.mmap(-1, READ_BYTES, access=mmap.ACCESS_COPY))  # MAP_PRIVATE, which Windows lacks
+    """Allocate a read buffer whose pages use memory only once they are written.
+
+    Most connections receive only small frames, and the tracebacks of broken connections keep hundreds of buffers alive
+    until the next garbage collection.
+    """
+    # Portable equivalent of MAP_PRIVATE, which Windows lacks.
+    return memoryview(mmap.mmap(-1, READ_BYTES, access=mmap.ACCESS_COPY))
 
 
 class _Scratch(threading.local):
-    """Buffers that the TLS connections of a thread share. Their contents last for one call."""
+    """Scratch buffers that all TLS connections of a thread share. Their contents are valid for only one call."""
 
     def __init__(self) -> None:
         self.cipher = _read_buffer()[:_FETCH_BYTES]

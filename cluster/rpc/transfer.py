@@ -1,12 +1,12 @@
-"""Bulk transfers: pooled connections that carry one transfer at a time as raw bytes, without a decoder or a copy.
+"""Bulk transfers: pooled connections that carry one transfer at a time as raw bytes, without decoding or copying.
 
-An exchange is a REQUEST frame, DATA pieces of the client, a RESPONSE frame and DATA pieces of the server, as the method
-defines; an ERROR frame may take the place of the response or of any piece, and ends the exchange. A piece is a header
-with its length, then raw bytes that go straight between the socket and the caller's buffer. So raw bytes can never be
-parsed as a frame, and after an error frame both ends agree where the next exchange begins.
+An exchange consists of a REQUEST frame, DATA pieces from the client, a RESPONSE frame and DATA pieces from the server,
+as the method defines. An ERROR frame may replace the response or any piece, and finishes the exchange. A piece is a
+header with its length, followed by raw bytes that go straight between the socket and the caller's buffer. Raw bytes can
+therefore never be parsed as a frame, and after an error frame both ends agree where the next exchange begins.
 
-Rules: no read or write waits longer than `transfer_idle_s` without progress; after a transfer that was cancelled,
-broken or left incomplete the connection is closed, after any other it goes back to the pool.
+No read or write waits longer than `transfer_idle_s` without progress. After a transfer that was cancelled, broken or
+left incomplete, the connection is closed; otherwise it goes back to the pool.
 """
 
 from collections.abc import AsyncGenerator, Buffer, Callable, Generator, Sequence
@@ -42,10 +42,10 @@ _SCRATCH_BYTES = 256 * KIB
 _REQUEST_IDS = 2**32
 
 UNUSED_S = 30.0
-"""How long a pool keeps a connection that no transfer needs."""
+"""How long a pool keeps an idle connection open."""
 
 type OnBytes = Callable[[int], None]
-"""Is called with the number of bytes whenever some have arrived."""
+"""A progress callback that receives the number of bytes each time some have arrived."""
 
 
 class TransferStream:
@@ -58,37 +58,40 @@ class TransferStream:
     def __init__(self, connection: Connection, peer: str, limits: Limits, timings: Timings) -> None:
         self.peer = peer
         self.deadline = inf
-        """Of the current exchange, on trio's clock; also bounds each read and write."""
+        """The deadline of the current exchange, on trio's clock. It also limits each read and write."""
         self.failure: TrilithError | None = None
-        """The peer's ERROR frame in this exchange."""
+        """The error that the peer sent in the current exchange, if any."""
         self.context = b""
-        """Server: the trace id that came before the request of this exchange."""
+        """On the server, the trace id that preceded the request of the current exchange."""
         self._connection = connection
-        connection.prepare_for_transfers()  # a disk may stall for seconds; `transfer_idle_s` is the bound
+        connection.prepare_for_transfers()  # a disk may stall for seconds, up to `transfer_idle_s`
         self._limits = limits
         self._idle_s = timings.transfer_idle_s
         self.used_at = 0.0
         self._exchange = 0
         self._raw_left = 0
-        self._unfinished = 0  # reads and writes in progress, or cut off
+        self._unfinished = 0  # number of reads and writes that are in progress or were interrupted
         self._requested = False
         self.responded = False
-        """This exchange has its response or error."""
+        """Whether the response or error of the current exchange has been sent or received."""
 
     @property
     def reusable(self) -> bool:
-        """Whether the next exchange can follow: no read or write was cut off, and each piece was read to its end."""
+        """Whether another exchange can follow: no read or write was interrupted, and every piece was read
+        completely."""
         return self._unfinished == 0 and self._raw_left == 0 and not self._connection.closed
 
     def close(self) -> None:
-        """Close the connection at once."""
+        """Close the connection immediately."""
         self._connection.close()
 
     async def send_request(
         self, method: int, body: bytes, *, remaining_s: float, trace_id: str = "", space: int = 1, raw: Buffer = b""
     ) -> None:
-        """Client: begin an exchange that must end within `remaining_s`. `raw` bytes leave in the same system call, so
-        that the peer wakes only once."""
+        """On the client, begin an exchange that must finish within `remaining_s`.
+
+        The `raw` bytes are sent in the same system call as the request, so that the peer wakes only once.
+        """
         self._exchange = (self._exchange + 1) % _REQUEST_IDS
         self._begin(trio.current_time() + remaining_s)
         if remaining_s <= 0:
@@ -116,7 +119,9 @@ class TransferStream:
                 header = await self._next_header(self._idle_s)
                 if header.kind != Kind.DATA:
                     await self._raise_peer_error(header)
-                    raise self._connection_error(FrameError(f"a frame of kind {header.kind} where raw data belongs"))
+                    raise self._connection_error(
+                        FrameError(f"received a frame of kind {header.kind} where raw data was expected")
+                    )
                 self._raw_left = header.body_bytes
                 continue
             part = view[: self._raw_left]
@@ -126,7 +131,7 @@ class TransferStream:
 
     @property
     def passes_files(self) -> bool:
-        """Whether `send_file` and `receive_file` work: both ends are on one host."""
+        """Whether `send_file` and `receive_file` are available, which requires both ends to be on one host."""
         return self._connection.passes_files
 
     async def send_file(self, fd: int) -> None:
@@ -140,7 +145,7 @@ class TransferStream:
             await self._connection.send_file(fd)
 
     async def receive_file(self) -> int:
-        """The descriptor of a file from the peer; the caller closes it."""
+        """Receive a file descriptor from the peer. The caller must close it."""
         try:
             if (fd := self._connection.receive_file_nowait()) is not None:
                 return fd
@@ -150,11 +155,11 @@ class TransferStream:
             return await self._connection.receive_file()
 
     def fileno(self) -> int:
-        """The socket; while nothing is sent, it becomes readable when the peer has ended."""
+        """Return the socket's descriptor. On an idle stream, it becomes readable when the peer disconnects."""
         return self._connection.socket.fileno()
 
     async def wait_closed(self) -> None:
-        """Wait, without limit, until the peer closes the connection or sends anything; then close it."""
+        """Wait, without a timeout, until the peer disconnects or sends anything, and then close the connection."""
         try:
             with suppress(trio.BrokenResourceError):
                 await self._connection.receive_next(memoryview(bytearray(1)))
@@ -162,30 +167,34 @@ class TransferStream:
             self.close()
 
     async def send_response(self, body: bytes, raw: Buffer = b"") -> None:
-        """Server: respond, with `raw` bytes as in `send_request`; more may follow."""
+        """On the server, send the response, with `raw` bytes in the same system call. More raw bytes may follow."""
         self.responded = True
         await self._send(encode(Kind.RESPONSE, 0, self._exchange, body), *self._piece(raw))
 
     async def send_error(self, error: TrilithError) -> None:
-        """Server: end the exchange with an error."""
+        """On the server, finish the exchange with an error."""
         self.responded = True
         await self._send(encode(Kind.ERROR, 0, self._exchange, encode_error(error)))
 
     async def receive_response(self, *, patient: bool = False) -> bytes:
-        """Client: receive the body of the response. `patient`: the peer may work until the deadline, and send nothing
-        meanwhile. Raises the peer's error."""
+        """On the client, receive the body of the response. Raises the peer's error if it sent one.
+
+        With `patient`, the idle timeout does not apply, so the peer may work silently until the deadline.
+        """
         header = await self._next_header(inf if patient else self._idle_s)
         if header.kind != Kind.RESPONSE:
             await self._raise_peer_error(header)
-            raise self._connection_error(FrameError(f"a frame of kind {header.kind} where the response belongs"))
+            raise self._connection_error(
+                FrameError(f"received a frame of kind {header.kind} where the response was expected")
+            )
         body = await self._body(header)
         self.responded = True
         return body
 
     async def receive_request(self) -> Frame | None:
-        """Server: wait, without limit, for the next exchange; None when the client has closed the connection.
+        """On the server, wait without a timeout for the next request. Returns None if the client has disconnected.
 
-        Data that the client still sends for an exchange that ended with an error is read and dropped.
+        Data that the client still sends for an exchange that has failed is read and discarded.
         """
         self._begin(inf)
         self.context = b""
@@ -200,7 +209,9 @@ class TransferStream:
                 self.context = await self._body(header)
                 continue
             if header.kind != Kind.REQUEST:
-                raise self._connection_error(FrameError(f"a frame of kind {header.kind} where a request belongs"))
+                raise self._connection_error(
+                    FrameError(f"received a frame of kind {header.kind} where a request was expected")
+                )
             self._exchange = header.request_id
             return Frame(*header[:6], await self._body(header))
 
@@ -211,7 +222,7 @@ class TransferStream:
         self._requested = False
 
     async def _raise_peer_error(self, header: Header) -> None:
-        """Raise the peer's error if this is the header of one."""
+        """If `header` belongs to an ERROR frame, read its body and raise the peer's error."""
         if header.kind != Kind.ERROR:
             return
         body = await self._body(header)
@@ -223,7 +234,7 @@ class TransferStream:
         raise self.failure
 
     async def _first_header(self) -> Header | None:
-        """The header that ends the pause between two exchanges; None when the client has closed the connection."""
+        """Wait for the first header of the next exchange. Returns None if the client has disconnected."""
         head = memoryview(bytearray(HEADER_BYTES))
         try:
             size = await self._connection.receive_next(head)
@@ -235,7 +246,7 @@ class TransferStream:
         return self._decoded(head)
 
     async def _next_header(self, idle_s: float) -> Header:
-        """The next header of this exchange. Unread pieces of an earlier exchange are dropped."""
+        """Receive the next header of this exchange. Unread pieces of an earlier exchange are discarded."""
         while True:
             head = memoryview(bytearray(HEADER_BYTES))
             await self._receive(head, idle_s)
@@ -243,7 +254,7 @@ class TransferStream:
             if header.request_id == self._exchange:
                 return header
             if header.kind == Kind.REQUEST:
-                raise self._connection_error(FrameError("a request in the middle of another"))
+                raise self._connection_error(FrameError("received a new request in the middle of another request"))
             await self._drop(header.body_bytes)
 
     def _decoded(self, head: memoryview) -> Header:
@@ -265,13 +276,13 @@ class TransferStream:
             size -= len(part)
 
     async def _receive(self, view: memoryview, first_s: float | None = None, on_bytes: OnBytes | None = None) -> None:
-        """Fill `view`. `first_s`: how long its first byte may take, if not as long as the others."""
+        """Receive bytes until `view` is full. `first_s` overrides the idle timeout for the first byte."""
         if view:
             size = self._connection.receive_nowait(view)
             view = view[size:]
             if on_bytes is not None:
                 on_bytes(size)
-        if view:  # only a wait needs a scope, and costs a change of tasks
+        if view:  # the cancel scope and the task switch are needed only for waiting
             with self._progress(first_s) as scope:
                 while view:
                     size = await self._connection.receive_announced(view)
@@ -299,7 +310,7 @@ class TransferStream:
 
     @contextmanager
     def _progress(self, first_s: float | None = None) -> Generator[trio.CancelScope]:
-        """One read or write, whose errors it turns into those of this class. Its scope ends it if nothing moves."""
+        """Guard one read or write with the idle timeout, and translate its errors to OutcomeUnknown or Unavailable."""
         self._unfinished += 1
         try:
             idle_s = self._idle_s if first_s is None else first_s
@@ -315,7 +326,7 @@ class TransferStream:
         self._connection.close()
         error = OutcomeUnknown if self._requested else Unavailable
         if trio.current_time() >= self.deadline:
-            return error("DeadlineExceeded", f"the transfer with {self.peer} did not end before its deadline")
+            return error("DeadlineExceeded", f"the transfer with {self.peer} did not finish before its deadline")
         return error("TransferStalled", f"the transfer with {self.peer} made no progress for {self._idle_s} s")
 
     def _connection_error(self, error: Exception) -> TrilithError:
@@ -324,7 +335,7 @@ class TransferStream:
 
 
 def _after(parts: Sequence[bytes | memoryview], sent: int) -> list[memoryview]:
-    """What follows the first `sent` bytes."""
+    """Return what remains of the buffers after the first `sent` bytes."""
     rest = []
     for part in parts:
         if sent < len(part):
@@ -334,7 +345,7 @@ def _after(parts: Sequence[bytes | memoryview], sent: int) -> list[memoryview]:
 
 
 class TransferPool:
-    """Transfer connections to one peer, at most `limits.chunk_connections_max`. The owner calls `close`."""
+    """A pool of up to `limits.chunk_connections_max` transfer connections to one peer. Its owner must call `close`."""
 
     def __init__(
         self, dial: Address, peer: str, service: str, me: NodeIdentity, limits: Limits, timings: Timings
@@ -351,10 +362,10 @@ class TransferPool:
 
     @asynccontextmanager
     async def open(self) -> AsyncGenerator[TransferStream]:
-        """A connection for one transfer (or several, one after the other).
+        """Borrow a connection for one transfer, or for several in sequence.
 
         Raises Unavailable (NotConnected, Overloaded) or the peer's refusal. The connection goes back to the pool if the
-        context is left without an error, or with the error that the peer sent; else it is closed.
+        context exits without an error, or with the error that the peer sent; otherwise it is closed.
         """
         caller = await self.take_slot()
         stream: TransferStream | None = None
@@ -380,19 +391,22 @@ class TransferPool:
             self.slots.release(caller)
 
     def close(self) -> None:
-        """Close the idle connections, and those in use when they come back."""
+        """Close the idle connections now, and the connections in use when they are returned."""
         self._closed = True
         while self._idle:
             self._idle.pop().close()
 
     def close_unused(self) -> None:
-        """Close the connections that were idle for `UNUSED_S`. A peer limits the connections of all processes."""
+        """Close the connections that have been idle for `UNUSED_S`, because a peer limits its total connections."""
         while self._idle and self._idle[0].used_at <= trio.current_time() - UNUSED_S:
             self._idle.pop(0).close()
 
     async def take_slot(self, deadline: float = inf) -> str:
-        """Count one more transfer, also one that needs no connection of its own. Returns the caller, for
-        `slots.release`. Raises Unavailable (Overloaded)."""
+        """Acquire a slot for one transfer, even one that needs no connection of its own.
+
+        Returns the caller id to pass to `slots.release`. Raises Unavailable (Overloaded) if no slot becomes free in
+        time.
+        """
         if self.slots.take_nowait(caller := current_caller.get()):
             return caller
         if not await self.slots.take(caller, min(deadline, trio.current_time() + self._timings.transfer_idle_s)):
@@ -403,7 +417,7 @@ class TransferPool:
 
     def _reuse(self) -> TransferStream | None:
         while self._idle:
-            stream = self._idle.pop()  # most recently used: least likely to have been closed
+            stream = self._idle.pop()  # the most recently used connection is the least likely to be closed
             if stream._connection.idle():
                 return stream
             stream.close()

@@ -1,6 +1,6 @@
-"""Exports spans by OpenTelemetry's SDK; imported only if there is a collector (`cluster.tracing.spans`).
+"""Exports spans with OpenTelemetry's SDK. Imported only if a collector is configured (`cluster.tracing.spans`).
 
-The id of a request's own span is the request id, which every process knows. A request with a `traceparent` header joins
+The id of a request's root span is the request id, which every process has. A request with a `traceparent` header joins
 that trace (W3C Trace Context). For any other request, the trace id is the request id repeated twice.
 """
 
@@ -36,14 +36,14 @@ from cluster.outside_tls import outside_context
 from cluster.rpc.trace_context import SAMPLED
 
 FLUSH_S = 1.0
-"""How long the end of a process may wait for the collector."""
+"""How long an exiting process may wait to send its remaining spans to the collector."""
 
 _PROPAGATOR = TraceContextTextMapPropagator()
 _HEADERS = (b"traceparent", b"tracestate")
 
 
 class _Ids(IdGenerator):
-    """Derives ids from `request`, which is the request id while a root span is created, and 0 otherwise."""
+    """Derives trace and span ids from `request`, which holds the request id while a root span is created, or else 0."""
 
     request = 0
 
@@ -55,7 +55,7 @@ class _Ids(IdGenerator):
 
 
 class _OutsideTls(requests.adapters.HTTPAdapter):
-    """Connects with `outside_context`. The SDK adds the certificates that the `OTEL_*` variables name."""
+    """An HTTP adapter that uses `outside_context`. The SDK adds the certificates from the `OTEL_*` variables."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -67,7 +67,7 @@ class _OutsideTls(requests.adapters.HTTPAdapter):
 
 
 class _Session(requests.Session):
-    """Prefers the section `[outbound]` to the proxy of the environment."""
+    """An HTTP session that prefers the proxy in `[outbound]` to the proxy in the environment variables."""
 
     def send(self, request: requests.PreparedRequest, **options: Any) -> requests.Response:
         if (proxy := proxy_url(request.url or "")) is not None:
@@ -82,8 +82,10 @@ def _session() -> requests.Session:
 
 
 def trace_of(request: int) -> int:
-    """The id of a request's trace. The request id is repeated, because other systems expect 128 bits and samplers use
-    the last 64."""
+    """Return the trace id for a request id.
+
+    The request id is repeated, because other systems expect 128 bits and samplers use the last 64.
+    """
     return request << 64 | request
 
 
@@ -91,8 +93,11 @@ class SpanExporter:
     """Sends spans in a background thread. Spans are dropped while the thread's queue is full."""
 
     def __init__(self, names: Mapping[str, str], ratio: float | None, *, joins: bool) -> None:
-        """`names` describe this process, unless the environment sets them. `ratio` is the share of the requests without
-        a parent that are traced; None leaves the choice to OTEL_TRACES_SAMPLER. `joins`: `traceparent` counts."""
+        """Set up the exporter. `names` are resource attributes of this process, which the environment can override.
+
+        `ratio` is the fraction of requests without a parent that are traced; None leaves the choice to
+        OTEL_TRACES_SAMPLER. With `joins`, a request's `traceparent` header is honoured.
+        """
         self._ids = _Ids()
         self._joins = joins
         provider = TracerProvider(
@@ -107,7 +112,7 @@ class SpanExporter:
         self._tracer = provider.get_tracer("trilith")
 
     def flush(self) -> None:
-        """Send what is left, for up to `FLUSH_S`."""
+        """Send the queued spans, waiting at most `FLUSH_S`."""
         sending = threading.Thread(target=self._processor.force_flush, daemon=True)
         sending.start()
         sending.join(FLUSH_S)
@@ -126,15 +131,15 @@ class SpanExporter:
         return span
 
     def end(self, span: Span, request_id: str, operation: str, status: int, code: str) -> None:
-        """Export the span of an HTTP request. `code` is that of its error, or empty."""
+        """Finish and export the span of an HTTP request. `code` is the request's error code, or empty."""
         SAMPLED.pop(bytes.fromhex(request_id), None)
         if operation:
             span.update_name(operation)
         span.set_attributes({"http.response.status_code": status, "trilith.request_id": request_id})
-        _end(span, code, failed=status >= 500)  # OpenTelemetry's conventions for HTTP servers: a 4xx is no error
+        _end(span, code, failed=status >= 500)  # by OpenTelemetry's HTTP server conventions, a 4xx is not an error
 
     def part(self, name: str, trace: bytes, request_id: str, seconds: float, code: str, *, failed: bool) -> None:
-        """Export what this process did for a request until now. `trace` is the id of the request's trace."""
+        """Export a child span for the last `seconds` of this process's work on a request. `trace` is the trace id."""
         root = SpanContext(int.from_bytes(trace), int(request_id or "0", 16), True, TraceFlags(TraceFlags.SAMPLED))
         parent = set_span_in_context(NonRecordingSpan(root), Context())
         span = self._tracer.start_span(name, parent, SpanKind.SERVER, start_time=time.time_ns() - int(seconds * 1e9))

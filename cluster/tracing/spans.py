@@ -1,4 +1,4 @@
-"""OpenTelemetry traces, if the environment names a collector (OTEL_EXPORTER_OTLP_ENDPOINT).
+"""OpenTelemetry tracing, which is enabled if the environment specifies a collector (OTEL_EXPORTER_OTLP_ENDPOINT).
 
 The API process decides whether a request is sampled, and each process exports its own part of a sampled request.
 Without a collector, no tracing code runs for a request. OpenTelemetry's SDK reads the other variables itself.
@@ -43,24 +43,24 @@ def open_exporter(role: str, node: str) -> "SpanExporter | None":
     try:
         _require_otlp_over_http()
         ratio = None if _words("OTEL_TRACES_SAMPLER") else _ratio()
-        from cluster.tracing.exporter import SpanExporter  # imported late: the SDK takes some MiB of memory
+        from cluster.tracing.exporter import SpanExporter  # imported lazily, because the SDK uses several MiB of memory
 
         return SpanExporter(names, ratio, joins="tracecontext" in _words("OTEL_PROPAGATORS", "tracecontext"))
     except ImportError as error:
         _log.warning("not_traced", reason=f"{error}: install trilith[tracing], or unset {VARIABLES[0]}")
-    except ValueError as error:  # also from the SDK, for a variable with an invalid value
+    except ValueError as error:  # the SDK also raises this for a variable with an invalid value
         _log.warning("not_traced", reason=str(error))
     return None
 
 
 def _words(variable: str, default: str = "") -> list[str]:
-    """The values in a variable, in lower case. An empty variable counts as unset, as in all of OpenTelemetry."""
+    """Return the list of values in an environment variable, in lower case. An empty variable counts as unset."""
     return (os.environ.get(variable) or default).lower().replace(",", " ").split()
 
 
 def _require_otlp_over_http() -> None:
     if "otlp" not in _words("OTEL_TRACES_EXPORTER", "otlp"):
-        raise ValueError("OTEL_TRACES_EXPORTER does not name otlp, which is the only exporter")
+        raise ValueError("OTEL_TRACES_EXPORTER does not include otlp, which is the only supported exporter")
     protocol = _words("OTEL_EXPORTER_OTLP_TRACES_PROTOCOL") or _words("OTEL_EXPORTER_OTLP_PROTOCOL", _PROTOCOL)
     if protocol != [_PROTOCOL]:
         raise ValueError(f"the OTLP protocol is {','.join(protocol)}; only {_PROTOCOL} is supported")

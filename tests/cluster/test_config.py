@@ -116,7 +116,7 @@ def test_errors_name_the_key_and_what_is_allowed(tmp_path: Path, old: str, new: 
         ("[timings]\nheartbeat_s = 0.2\n", "timings: heartbeat_s 0.2, election_timeout_min_s 0.5"),
         ("[timings]\nleader_fallback_s = 0.1\n", "timings: leader_fallback_s 0.1 must be above heartbeat_s 0.1"),
         ("[timings]\nconnect_s = 'soon'\n", "connect_s"),
-        ("[nonsense]\nx = 1\n", "unknown key 'nonsense'; known are: alerts, api"),
+        ("[nonsense]\nx = 1\n", "unknown key 'nonsense'; valid keys are: alerts, api"),
     ],
 )
 def test_errors_in_a_section_name_the_key_and_what_is_allowed(tmp_path: Path, section: str, says: str) -> None:

@@ -50,7 +50,7 @@ def changed(**fields: object) -> Hello:
         (changed(cluster_id="other"), "WrongCluster", "other"),
         (changed(service="metaraft"), "WrongService", "metaraft"),
         (changed(expects="somebody"), "WrongName", "somebody"),
-        (changed(name=""), "WrongName", "no name"),
+        (changed(name=""), "WrongName", "no node name"),
         (changed(protocol_min=PROTOCOL_VERSION + 1, protocol_max=9), "WrongProtocol", "2 to 9"),
         (changed(protocol_min=0, protocol_max=0), "WrongProtocol", "0 to 0"),
     ],

@@ -127,7 +127,7 @@ def test_a_named_profile_has_the_endpoint_and_the_keys(monkeypatch: pytest.Monke
     with pytest.raises(Refused, match="no profile 'none'"):
         access.find(None, None)
     (tmp_path / ".aws" / "credentials").write_text("aws_secret_access_key = SP\n")
-    with pytest.raises(Refused, match="not a file of profiles") as raised:
+    with pytest.raises(Refused, match="not a valid AWS profile file") as raised:
         access.find(None, None)
     assert "SP" not in raised.value.message
 
@@ -188,7 +188,7 @@ def test_a_cluster_with_tls_is_identified_by_the_first_certificate_of_its_file(t
     folder = make_folder(tmp_path / "data", scheme="https", cert=str(chain))
     assert access.find(None, None).certificate == ssl.PEM_cert_to_DER_cert(first)
     chain.write_text("no certificate")
-    with pytest.raises(Refused, match="holds no certificate"):
+    with pytest.raises(Refused, match="does not contain a certificate"):
         access.local(load(folder / FILE_NAME), "https://127.0.0.1")
 
 

@@ -83,7 +83,7 @@ def test_each_endpoint_of_the_environment_is_checked_before_it_gets_the_key():
     ours = answering(403, headers="X-Error-Code: AccessDenied\r\nConnection: close\r\n")
     with scripted(ours, hanging_up) as first, scripted(answering(403)) as second:
         client = client_of(first.endpoint, second.endpoint, confirmed=False)
-        with client, pytest.raises(Refused, match="did not get the key"):
+        with client, pytest.raises(Refused, match="the key was not sent"):
             client.call("GET", "/buckets")
     assert second.seen[0].header("Authorization") == ""
 

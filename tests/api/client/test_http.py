@@ -300,7 +300,7 @@ def test_a_bucket_is_one_segment_of_the_path() -> None:
 def test_an_endpoint_of_the_environment_gets_the_key_only_if_it_is_trilith() -> None:
     with scripted(answering(403, b"<Error/>")) as script:
         client = Client(Access(script.endpoint, "AK", "SK", confirmed=False))
-        with client, pytest.raises(Refused, match="did not get the key") as raised:
+        with client, pytest.raises(Refused, match="the key was not sent") as raised:
             client.call("GET", "/buckets")
     assert raised.value.code == "NotTrilith"
     ours = answering(403, headers="X-Error-Code: AccessDenied\r\nConnection: close\r\n")

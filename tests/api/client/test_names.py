@@ -41,7 +41,7 @@ def test_a_name_without_a_bucket_is_a_usage_error(text: str) -> None:
 def test_a_missing_key_is_a_usage_error() -> None:
     assert names.with_key("box/k") == Name("box", "k")
     assert names.with_key("box/k", "null") == Name("box", "k", "null")
-    with pytest.raises(click.UsageError, match="names no key"):
+    with pytest.raises(click.UsageError, match="does not specify a key"):
         names.with_key("box/")
 
 
@@ -68,7 +68,7 @@ def test_a_target_folder_gets_the_last_name_of_the_source(target: str, source: s
 
 @pytest.mark.parametrize("source", ["-", "/", "", "..", "a/.."])
 def test_a_source_without_a_name_needs_a_full_target(source: str) -> None:
-    with pytest.raises(click.UsageError, match="no name to use"):
+    with pytest.raises(click.UsageError, match="no file name to use"):
         names.target_for(Name("box", "in/"), source)
 
 
@@ -114,7 +114,7 @@ def test_keys_that_need_a_file_and_a_folder_of_one_name_are_refused() -> None:
     folders = names.folders_for(FOLDER, ["a", "a//unsafe", "b", "b/c/d", "bb"], "")
     for key in ("a", "b/c/d", "bb"):
         assert names.file_for(FOLDER, key, "", folders) == FOLDER / key
-    with pytest.raises(Refused, match="would be a file and the folder of"):
+    with pytest.raises(Refused, match="would be both a file and the folder of"):
         names.file_for(FOLDER, "b", "", folders)
 
 

@@ -38,7 +38,7 @@ def test_a_placeholder_does_not_become_a_secret(read, text):
     [
         ('key.shop.secret = "$ecret{1}$(!"', ""),
         ('bucket.b.policy = "${aws:username} ${account} ${*}"', ""),
-        ('bucket.b.policy = "${BUCKET}"', "not replaced"),
+        ('bucket.b.policy = "${BUCKET}"', "not expanded"),
         ('bucket.b.quota = "10GiB"', ""),
         ('bucket.b.quota = "10GB"', "10,737,418,240 bytes"),
         ("bucket.b.quota = 10", "means bytes"),
@@ -46,10 +46,10 @@ def test_a_placeholder_does_not_become_a_secret(read, text):
         ('bucket.b.lifecycle = [{prefix = "logs/"}]', ""),
         ('bucket.b.lifecycle = [{prefix = "/logs/"}]', "begin with '/'"),
         ('bucket.b.replication = [{target = "t", prefix = "b/logs/"}]', "begin with 'b/'"),
-        ('bucket.b.notification = [{target = "t", suffix = "*.jpg"}]', "no wildcard"),
+        ('bucket.b.notification = [{target = "t", suffix = "*.jpg"}]', "not a wildcard"),
         ('user.u.rights = {"b/ann/" = ["read"], c = ["read"]}', ""),
         ('user.u.rights = {"b/ann" = ["read"]}', "also cover 'b/ann2/'"),
-        ('user.u.rights = {"b/*" = ["read"]}', "no wildcard"),
+        ('user.u.rights = {"b/*" = ["read"]}', "not a wildcard"),
     ],
 )
 def test_a_doubtful_value_gets_a_warning(read, line, warning):

@@ -102,5 +102,5 @@ def test_files_of_root_are_named_with_the_remedy(cluster):
     @in_fork
     def _():
         act_as_owner(cluster)
-        with pytest.raises(Refused, match=f"root's cluster.toml in .*chown -R {OWNER}"):
+        with pytest.raises(Refused, match=f"cluster.toml in .*, which root owns; .*chown -R {OWNER}"):
             refuse_files_of_root(cluster)

@@ -386,8 +386,8 @@ async def test_no_request_ends_the_supervisor(tmp_path: Path, monkeypatch: pytes
             reported = {await messages.next() for _ in range(4)}
             assert {text.partition(":")[0] for text in reported} == {
                 "cannot process a request to start or stop a node",
-                "an earlier process of chunk-1",
-                "the pid file of chunk-1",
+                "cannot stop an earlier process of chunk-1",
+                "cannot write the pid file of chunk-1",
             }
             for text in ('format = 1\n[[chunkd]]\nname = "chu', "format = 1\nchunkd = 3"):
                 file.write_text(text)

@@ -113,7 +113,7 @@ def test_the_environment_names_the_service(collector, monkeypatch: pytest.Monkey
         ({VARIABLES[0]: ""}, None),
         ({"OTEL_SDK_DISABLED": "True"}, None),
         ({"OTEL_TRACES_EXPORTER": "none"}, None),
-        ({"OTEL_TRACES_EXPORTER": "zipkin"}, "the only exporter"),
+        ({"OTEL_TRACES_EXPORTER": "zipkin"}, "the only supported exporter"),
         ({"OTEL_EXPORTER_OTLP_PROTOCOL": "grpc"}, "only http/protobuf"),
         ({RATIO_VARIABLE: "25%"}, "25% is not a number"),
         ({}, "install trilith[tracing]"),
