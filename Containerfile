@@ -1,9 +1,10 @@
-# A cluster in one container: docker build -t trilith . && docker run -p 9000:9000 -v store:/data trilith
-# Dockerfile is a copy of Containerfile, because Docker looks for no other name.
-# The newest Python for which lmdb has a wheel. Python 3.13 works too, and serves small requests more slowly.
+# Runs a cluster in one container: docker build -t trilith . && docker run -p 9000:9000 -v store:/data trilith
+# Dockerfile is a copy of Containerfile, because Docker looks only for that name by default.
+# The base image is the newest Python for which lmdb has a wheel. Python 3.13 works too, but serves small requests
+# more slowly.
 ARG BASE=docker.io/library/python:3.14-slim
 
-# The libraries have their own layer, which is built again only if their list changes.
+# The libraries have their own layer, which is rebuilt only if the list of dependencies changes.
 FROM ${BASE} AS requirements
 COPY pyproject.toml /
 RUN python3 -c "import tomllib; project = tomllib.load(open('/pyproject.toml', 'rb'))['project']; \
@@ -24,19 +25,20 @@ RUN cd /source && /opt/build/bin/hatchling build --target wheel \
  && install cluster/image/* /installed/opt/trilith/bin
 
 FROM ${BASE} AS system
-# Health checks use curl. It depends on libldap, which the extra `ldap` needs, and whose package each Debian names anew.
+# Health checks use curl. Installing curl also installs libldap, which the `ldap` extra needs and whose package name
+# changes with each Debian release.
 RUN apt-get update && apt-get install --yes --no-install-recommends curl && rm -rf /var/lib/apt/lists/*
-# The base image has no compiled standard library, which each new container would otherwise compile at its start.
+# Precompile the standard library. The base image has no bytecode, so each new container would compile it at startup.
 RUN python3 -c "import compileall, re, sysconfig; \
 compileall.compile_dir(sysconfig.get_path('stdlib'), rx=re.compile('/(site-packages|test|idlelib|tkinter)/'), quiet=1)"
-# Scripts for MinIO's image call its programs by these paths. Its `sh` is bash, which executes the last command of
-# `sh -c` in its own place, so that the server gets the stop signal.
+# Scripts that were written for MinIO's image call its programs by these paths. As in that image, `sh` is bash, which
+# runs the last command of `sh -c` with exec, so that the server receives the stop signal.
 RUN ln -s /opt/trilith/bin/trilith /usr/bin/minio \
  && ln -s /opt/trilith/bin/trilith /usr/bin/docker-entrypoint.sh \
  && ln -sf /opt/trilith/bin/mc /usr/bin/mc \
  && ln -sf bash /usr/bin/sh
 COPY --from=libraries /opt/trilith /opt/trilith
-# A new volume gets the mode of this folder, so that any user id can write to it.
+# A new volume inherits the mode of this folder, so that any user id can write to it.
 RUN install --directory --mode 777 /data
 VOLUME /data
 ENV PATH=/opt/trilith/bin:$PATH
@@ -44,12 +46,12 @@ EXPOSE 9000 9001
 STOPSIGNAL SIGTERM
 ENTRYPOINT ["trilith"]
 
-# With `--target minio`: runs as root, as MinIO's image does, so that it can write to each volume of an existing service.
+# The image of `--target minio` runs as root, like MinIO's image, so that it can write to an existing service's volumes.
 FROM system AS minio
 CMD ["server"]
 COPY --from=build /installed /
 
-# With `--target mc`: the same for a job that gives only the arguments of MinIO's client, and no entry point.
+# The image of `--target mc` replaces MinIO's client image, for jobs that pass only arguments and set no entry point.
 FROM minio AS mc
 ENTRYPOINT ["mc"]
 CMD []

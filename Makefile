@@ -1,44 +1,44 @@
-# `make up` runs a cluster, `make test` the tests; `.ci/run` has all that CI runs.
+# `make up` runs a cluster, and `make test` runs the tests. `.ci/run` runs everything that CI runs.
 # PYTHON=/path/to/python3.13 chooses the interpreter; DIR=folder chooses where `make up` keeps its data.
 
 VENV := .venv
 BIN := $(VENV)/bin
-# For two cores. Tests wait for timers, elections and repairs much of their time.
+# The number of test workers. Three suit two cores, because tests often wait for timers, elections and repairs.
 WORKERS ?= 3
 PYTEST = PYTHONHASHSEED=0 $(BIN)/python -m pytest --durations=10 $(ARGS)
-# What `make test-full` runs; all parts by default. tests/parts.py assigns the tests to the parts.
+# The parts that `make test-full` runs; all by default. tests/parts.py assigns the tests to the parts.
 PARTS ?=
 MINUTES ?= 60
 INSTALLED := $(VENV)/installed
 TOOLS := $(VENV)/installed-tools
 DIR ?= ./data
-# Every role is a Python that starts: a third quicker when its modules are compiled once and not each time.
+# Allow .pyc files. Every node is a new Python process, which starts a third faster if its modules are precompiled.
 export PYTHONDONTWRITEBYTECODE :=
 ARGS ?=
 
 SHELL := bash
-# pip's output as one line, with the names of the packages.
+# A filter that shortens pip's output to one line with the names of the packages.
 SHORTENED := awk '/^Collecting/ { sub(/[<>=~!;].*/, "", $$2); printf " %s", $$2; fflush() } END { print "" }'
 
 .DEFAULT_GOAL := help
 .PHONY: help setup up down lint types test test-quick test-slow test-guarantees test-full soak versions compatibility bench bench-tests deb site pictures release clean
 
 help:
-	@echo 'make up         a cluster under $(DIR), in the foreground until Ctrl-C'
-	@echo 'make test       lint, types, and the quick tests'
-	@echo 'make test-slow  the slower tests without real processes'
-	@echo 'make test-guarantees  a test on real processes for each guarantee; boto3, the AWS CLI and rclone'
-	@echo 'make test-full  all other checks, from where it stopped; PARTS=... chooses among those of tests/parts.py'
-	@echo 'make soak MINUTES=60  searches for new faults: fresh seeds, whole sweeps, mutants'
-	@echo 'make versions   a cluster on the lowest and on the newest libraries that pyproject.toml allows'
-	@echo 'make bench      Trilith beside other stores, then make bench-tests; MINIO=... runs only these rows of the comparison'
-	@echo 'make bench-tests  the tests that compare costs and speeds'
-	@echo 'make compatibility  writes docs/compatibility.md from the tests of the S3 dialect'
-	@echo 'make deb        a Debian package in dist'
-	@echo 'make site       the manual as a website, in build/site'
-	@echo 'make pictures   takes the pictures of the console in docs/images again'
-	@echo 'make release    wheel, source, Debian package, images, chart and site of this commit, in dist/release'
-	@echo 'make setup      the environment in $(VENV)'
+	@echo 'make up         run a cluster under $(DIR), in the foreground until Ctrl-C'
+	@echo 'make test       run the linter, the type checker and the quick tests'
+	@echo 'make test-slow  run the slower tests that need no real processes'
+	@echo 'make test-guarantees  test each guarantee on real processes, and test boto3, the AWS CLI and rclone'
+	@echo 'make test-full  run all other checks, resuming an interrupted run; PARTS=... selects parts from tests/parts.py'
+	@echo 'make soak MINUTES=60  search for new bugs with new random seeds, full sweeps and mutants'
+	@echo 'make versions   test a cluster with the oldest and the newest library versions that pyproject.toml allows'
+	@echo 'make bench      compare Trilith with other stores, then run bench-tests; MINIO=... runs only these rows of the comparison'
+	@echo 'make bench-tests  run the tests that measure cost and speed'
+	@echo 'make compatibility  generate docs/compatibility.md from the tests of the S3 API'
+	@echo 'make deb        build a Debian package in dist'
+	@echo 'make site       build the manual as a website, in build/site'
+	@echo 'make pictures   regenerate the screenshots of the console in docs/images'
+	@echo 'make release    build the wheel, source archive, Debian package, images, chart and site of this commit, in dist/release'
+	@echo 'make setup      create the development environment in $(VENV)'
 
 setup: $(TOOLS)
 
@@ -52,7 +52,7 @@ $(INSTALLED): pyproject.toml constraints.txt
 	@touch $@
 
 $(TOOLS): $(INSTALLED)
-	@echo 'installing the tools of developers:'
+	@echo 'installing the development tools:'
 	@$(INSTALL) '.[dev]' | $(SHORTENED)
 	@touch $@
 
@@ -76,15 +76,15 @@ test: setup
 test-quick test-slow test-guarantees: test-%: setup
 	$(PYTEST) -n $(WORKERS) --part=$*
 
-# Three workers for the tests that wait, and two for those that compute (tests/workers.py).
+# Three workers run the tests that mostly wait, and two run the CPU-bound tests (tests/workers.py).
 test-full: WORKERS = 5
 
-# Two runs may start at once, and only one of them may install.
+# The lock prevents two concurrent runs from installing at the same time.
 test-full:
 	@flock Makefile $(MAKE) --no-print-directory --silent setup
 	@PYTHONHASHSEED=0 $(BIN)/python -m tests.full --workers $(WORKERS) --options="$$ARGS" $(PARTS)
 
-# The cores for seeds of the whole product. The rounds of tests take one more.
+# The number of cores that simulate the entire product with new seeds. The repeated test runs use one more core.
 soak: WORKERS = 1
 soak: setup
 	@.ci/packages soak
@@ -96,7 +96,7 @@ versions:
 compatibility: setup
 	$(BIN)/python -m tests.compatibility
 
-# ARGS selects `trilith chaos bench`, which compares with the limits of the machine or with a running store.
+# With ARGS, this runs `trilith chaos bench`, which compares Trilith with the machine's limits or with a running store.
 bench: setup
 ifeq ($(ARGS),)
 	@.ci/packages bench $(if $(findstring --perf,$(MINIO)),perf) >&2
@@ -106,7 +106,7 @@ else
 	$(BIN)/python -P -m chaos bench $(ARGS)
 endif
 
-# One test at a time, on an idle machine. Each prints its figures.
+# Runs one test at a time, and needs an idle machine. Each test prints its measurements.
 bench-tests: setup
 	@.ci/packages cluster clients
 	$(PYTEST) -rP --part=bench

@@ -1,4 +1,4 @@
-# A cluster of three containers: openssl rand -hex 32 > secret && docker compose up
+# Runs a cluster of three containers: openssl rand -hex 32 > secret && docker compose up
 x-host: &host
   image: trilith
   build: .

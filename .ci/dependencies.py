@@ -1,5 +1,7 @@
-"""Prints the packages of the image in which it runs, as a table with tabs. The Debian package has the same libraries
-from PyPI, and the wheel was tested with them."""
+"""Prints the packages of the image in which this script runs, as a tab-separated table.
+
+The Debian package has the same libraries from PyPI, and the wheel was tested with them.
+"""
 
 import platform
 import subprocess
@@ -7,7 +9,7 @@ from importlib.metadata import distributions
 
 
 def licence(metadata):
-    """A package declares its licence in one of three fields."""
+    """Return a package's licence, which may be declared in any of three metadata fields."""
     classes = [one.rpartition(" :: ")[2] for one in metadata.get_all("Classifier", ()) if one.startswith("License ::")]
     return metadata.get("License-Expression") or ", ".join(classes) or metadata.get("License", "").partition("\n")[0]
 

@@ -1,7 +1,7 @@
 """Builds the manual as a website: `build.py FOLDER`. A broken link or anchor fails the build.
 
 MkDocs gets a copy of `docs`, with a page for each command from its `--help`, and with the script that draws diagrams.
-The theme would load that script from another site.
+The theme would otherwise load that script from another site.
 """
 
 import inspect
@@ -66,7 +66,7 @@ def add_commands(docs):
 
 
 def describe(context, heading):
-    """The paragraphs of a command, and of each verb that it has."""
+    """Yield the Markdown paragraphs that document a command and each of its subcommands."""
     command = context.command
     yield f"{heading} {context.command_path}"
     yield f"``` {{.text .no-copy}}\n{context.command_path} {' '.join(command.collect_usage_pieces(context))}\n```"
@@ -87,13 +87,17 @@ def table(subject, rows):
 
 
 def paragraphs(text):
-    """As in click, a paragraph that begins with \\b keeps its lines. Remarks in those lines must not be copied."""
+    """Yield the paragraphs of a help text as Markdown.
+
+    As in click, a paragraph that begins with \\b keeps its line breaks. It gets no copy button, because its lines may
+    contain remarks.
+    """
     for one in inspect.cleandoc(text or "").split("\n\n"):
         yield f"``` {{.text .no-copy}}{one[1:]}\n```" if one.startswith("\b") else escaped(one)
 
 
 def escaped(text):
-    """Help is plain text, except for `code`."""
+    """Escape the Markdown characters in a help text, except within `code` spans."""
     return re.sub(r"(`[^`]*`)|[\\*_\[\]<>&|#]", lambda found: found[1] or f"&#{ord(found[0])};", " ".join(text.split()))
 
 

@@ -16,15 +16,16 @@ jobs:
     steps:
       - uses: actions/checkout@v6
         with:
-          fetch-depth: 0 # the rolling upgrade runs an earlier release from the history
+          fetch-depth: 0 # the rolling upgrade test checks out an earlier release from the git history
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
           python-version: "3.13"
-      # Root makes the network namespaces that stand for hosts.
+      # The tests need root to create the network namespaces that simulate hosts.
       - run: sudo env "PATH=$PATH" .ci/run
 
-  # These runners cannot run a cluster. The gate runs the rest of the scenario, with the calls of Linux hidden.
+  # Tests the `trilith` command on macOS and Windows, which cannot run a cluster. The `gate` job runs the parts of the
+  # scenario that need a cluster, with the Linux-only calls hidden from the command.
   command:
     strategy:
       fail-fast: false

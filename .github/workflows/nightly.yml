@@ -1,4 +1,4 @@
-# Runs all checks, and beside them a search with fresh seeds, which prints how to repeat each failure.
+# Runs all checks, and in parallel a soak test with new random seeds, which prints how to reproduce each failure.
 name: Nightly
 
 on:
@@ -18,13 +18,13 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 350
     container:
-      image: python:3.14-bookworm # the Python of the images; .ci/packages names the packages of Debian 12
-      # The tests make namespaces, mounts, loop devices and containers, and need a real file system in /var/tmp.
+      image: python:3.14-bookworm # same Python as the release images; .ci/packages uses Debian 12 package names
+      # The tests create namespaces, mounts, loop devices and containers, and need a real file system in /var/tmp.
       options: --privileged --init --cgroupns=host --volume /dev:/dev --volume /var/tmp --volume /tmp
     steps:
       - uses: actions/checkout@v6
         with:
-          fetch-depth: 0 # the upgrades run earlier releases from the history
+          fetch-depth: 0 # the upgrade tests check out earlier releases from the git history
           persist-credentials: false
       - uses: mamba-org/setup-micromamba@v3
         with:

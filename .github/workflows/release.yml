@@ -12,7 +12,7 @@ concurrency: release
 
 defaults:
   run:
-    shell: bash # with pipefail
+    shell: bash # naming bash explicitly enables pipefail
 
 jobs:
   gate:
@@ -58,7 +58,7 @@ jobs:
     steps:
       - uses: actions/download-artifact@v8
       - uses: azure/setup-helm@v5
-      - name: Join the files of both architectures
+      - name: Merge the files of both architectures
         run: |
           mv amd64 files
           mv arm64/*arm64* files

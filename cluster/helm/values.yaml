@@ -1,4 +1,4 @@
-# Hosts of the cluster, one for each pod. It can grow: each new pod joins.
+# The number of pods, each of which is one host of the cluster. If you raise it, the new pods join automatically.
 # Before you lower the number, remove the hosts of the last pods with `trilith host remove`.
 replicas: 3
 
@@ -10,36 +10,39 @@ image:
 # Secrets for a private registry: [{name: registry}]
 imagePullSecrets: []
 
-# A secret with the key `secret`, of 32 characters or more, by which the pods know each other; empty: a job makes one.
+# The name of a Secret with which the pods authenticate each other. Its key `secret` must have at least 32 characters.
+# If this is empty, a job creates the Secret.
 existingSecret: ""
 
-# Sections of cluster.toml as text, for all pods: copies, coded, [s3], [[oidc]], [ldap], [audit], [metrics], [limits] and [timings].
+# Settings for all pods, in the format of cluster.toml: `copies`, `coded`, [s3], [[oidc]], [ldap], [audit], [metrics],
+# [limits] and [timings]. For example:
 # settings: |
 #   [s3]
 #   trusted_proxies = ["10.0.0.0/8"]
 settings: ""
 
-# The file of `trilith apply` as text: buckets, users, keys and targets. Its secrets come from `env` or `volumes`.
+# Buckets, users, keys and targets to create, in the format of `trilith apply`. Provide any secrets that it references
+# through `env` or `volumes`. For example:
 # apply: |
 #   [bucket.photos]
 #   versioning = true
 apply: ""
 
 storage:
-  size: 100Gi  # a larger size also expands the existing volumes, if their class allows that
-  className: ""  # default: that of Kubernetes
+  size: 100Gi  # a larger size also expands the existing volumes, if their storage class allows expansion
+  className: ""  # empty: the default storage class of the Kubernetes cluster
 
 service:
   type: ClusterIP
   port: 9000
 
-# TLS ends at the ingress; inside of the cluster clients use plain HTTP.
+# The ingress terminates TLS. Clients inside the Kubernetes cluster use plain HTTP.
 ingress:
   enabled: false
   className: ""
   host: s3.example.com
   tlsSecret: ""
-  # By default ingress-nginx refuses bodies over 1 MB, and stores each body before it passes it on.
+  # By default ingress-nginx refuses bodies over 1 MB, and buffers each body before forwarding it.
   annotations:
     nginx.ingress.kubernetes.io/proxy-body-size: "0"
     nginx.ingress.kubernetes.io/proxy-request-buffering: "off"
@@ -47,24 +50,24 @@ ingress:
     nginx.ingress.kubernetes.io/proxy-read-timeout: "300"
     nginx.ingress.kubernetes.io/proxy-send-timeout: "300"
 
-# Without `limits.memory`, the limit is 2Gi, or the request if that is higher. Buffers and caches follow the limit.
+# Without `limits.memory`, the limit is 2Gi, or the request if that is higher. Buffers and caches scale with it.
 resources:
   requests: {cpu: 500m, memory: 1Gi}
 
-# Fields of the pods' security context, such as {runAsUser: 2000, fsGroup: 2000}. Choose the user before the installation.
+# Fields of the pods' security context, such as {runAsUser: 2000, fsGroup: 2000}. Set the user before installing.
 podSecurityContext: {}
 
-# More environment variables, such as those of OpenTelemetry: [{name: OTEL_EXPORTER_OTLP_ENDPOINT, value: http://...}]
+# Additional environment variables, for example for tracing: [{name: OTEL_EXPORTER_OTLP_ENDPOINT, value: http://...}]
 env: []
 
-# More volumes of the pods, such as one with the certificate of a private authority that `settings` names.
+# Additional volumes for the pods, for example with a private CA certificate that `settings` references.
 volumes: []
 volumeMounts: []
 
 nodeSelector: {}
 tolerations: []
 
-# Pods run on different nodes, so that the loss of one leaves a majority. `false` allows several on one, to try it out.
+# Whether each pod must run on a different node, so that losing a node leaves a majority. Set `false` only for trials.
 spread: true
 
 # With `spread`, pods also prefer different zones. `true` requires an even spread, and nodes that have a zone label.

@@ -18,7 +18,7 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{ .Values.existingSecret | default (printf "%s-join" (include "trilith.name" .)) }}
 {{- end }}
 
-{{/* The size of the volumes in the installed StatefulSet. Empty if there is none, or Helm cannot ask Kubernetes. */}}
+{{/* The volume size of the installed StatefulSet. Empty if it is not installed, or if Helm cannot query Kubernetes. */}}
 {{- define "trilith.installedSize" -}}
 {{- with lookup "apps/v1" "StatefulSet" .Release.Namespace (include "trilith.name" .) }}
 {{- (first .spec.volumeClaimTemplates).spec.resources.requests.storage }}
@@ -32,7 +32,7 @@ annotations:
   helm.sh/hook: {{ if not .Values.existingSecret }}pre-install,{{ end }}pre-upgrade,pre-rollback
 {{- end }}
 
-{{/* The default limit is not in values.yaml, where it would conflict with a higher request. */}}
+{{/* The default memory limit is set here, because in values.yaml it would conflict with a higher memory request. */}}
 {{- define "trilith.resources" -}}
 {{- $resources := .Values.resources | default dict | deepCopy }}
 {{- $request := ($resources.requests).memory | default 0 | toString }}
@@ -43,8 +43,8 @@ annotations:
 {{- end }}
 
 {{/*
-The image or the platform chooses the user. A new volume needs a group, which OpenShift chooses itself.
-An installation keeps the ids that it has, because they own the files in its volumes.
+The image or the platform sets the user id. A new volume needs an fsGroup, which OpenShift assigns automatically.
+An existing installation keeps its user and group ids, because they own the files in its volumes.
 */}}
 {{- define "trilith.securityContext" -}}
 {{- $context := dict "runAsNonRoot" true "fsGroupChangePolicy" "OnRootMismatch" "seccompProfile" (dict "type" "RuntimeDefault") }}

@@ -10,7 +10,7 @@ data:
     {{ $name }}-{{ $number }}.{{ $name }}-hosts
     {{- end }}
 ---
-# Names of the pods, by which they reach each other before they are ready.
+# This headless service gives the pods DNS names, so that they can reach each other before they are ready.
 apiVersion: v1
 kind: Service
 metadata:

@@ -1,7 +1,8 @@
 {{- if or (not .Values.existingSecret) (ne (include "trilith.installedSize" .) (toString .Values.storage.size)) }}
 {{- $pods := include "trilith.name" . }}
 {{- $name := print $pods "-prepare" }}
-# A job creates the secret once, so that the chart has no random values. It also applies a changed `storage.size`.
+# This job creates the join secret once, so that the chart renders no random values.
+# It also applies a new `storage.size`.
 apiVersion: v1
 kind: ServiceAccount
 metadata: {{- include "trilith.hook" . | nindent 2 }}
@@ -33,7 +34,7 @@ kind: Job
 metadata: {{- include "trilith.hook" . | nindent 2 }}
     helm.sh/hook-weight: "1"
 spec:
-  ttlSecondsAfterFinished: 600  # for its log
+  ttlSecondsAfterFinished: 600  # keeps the job's log readable for ten minutes
   template:
     spec:
       serviceAccountName: {{ $name }}

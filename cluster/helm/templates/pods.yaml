@@ -7,7 +7,7 @@ metadata:
 spec:
   replicas: {{ .Values.replicas }}
   serviceName: {{ $name }}-hosts
-  podManagementPolicy: Parallel  # the pods form the cluster together
+  podManagementPolicy: Parallel  # all pods must be running to form the cluster
   minReadySeconds: 10
   selector:
     matchLabels: {{- include "trilith.selector" . | nindent 6 }}
@@ -15,10 +15,10 @@ spec:
     metadata:
       labels: {{- include "trilith.labels" . | nindent 8 }}
       annotations:
-        checksum/settings: {{ print .Values.settings (.Values.apply | default "") | sha256sum }}  # a change restarts the pods, one at a time
+        checksum/settings: {{ print .Values.settings (.Values.apply | default "") | sha256sum }}  # changed settings trigger a rolling restart
     spec:
       automountServiceAccountToken: false
-      terminationGracePeriodSeconds: 390  # 300 for preStop
+      terminationGracePeriodSeconds: 390  # includes up to 300 s for the preStop hook
       {{- include "trilith.pod" . | nindent 6 }}
       {{- if .Values.spread }}
       affinity:
@@ -59,13 +59,13 @@ spec:
           livenessProbe:
             httpGet: {path: /minio/health/live, port: objects}
             timeoutSeconds: 10
-            failureThreshold: 30  # a pod that waits for the others passes startupProbe, and is silent while it joins
+            failureThreshold: 30  # a pod passes startupProbe while it waits for the others, then does not respond while it joins
           readinessProbe:
             httpGet: {path: "/minio/health/cluster/read?caught-up=true", port: objects}
             periodSeconds: 5
             timeoutSeconds: 10
           {{- if ge (int .Values.replicas) 3 }}
-          # A rolling update ignores the disruption budget. So a pod waits while the cluster takes writes only with it.
+          # A rolling update ignores the disruption budget, so a pod delays its stop while the cluster needs it for writes.
           lifecycle:
             preStop:
               exec:

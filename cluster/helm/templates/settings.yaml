@@ -1,4 +1,4 @@
-# A secret, because the address of a webhook may have a password.
+# The settings are stored in a Secret, because a webhook URL may contain a password.
 apiVersion: v1
 kind: Secret
 metadata:
