@@ -212,7 +212,8 @@ def test_the_only_started_cluster_is_found_and_a_choice_is_never_guessed(tmp_pat
     said = CliRunner().invoke(main, ["ls"]).stderr
     assert (said.count(f"using the cluster in {one} "), f"`trilith up {one}`" in said) == (1, True)
     assert "runs in data\n" in (said := CliRunner().invoke(main, ["down"]).stderr)
-    assert f" down {one}` stops" in said
+    assert "to stop the cluster that you started in another folder" in said
+    assert f" down {one}`" in said
 
     known_clusters.remember(two)
     with pytest.raises(Refused, match=f"add --dir {one} or --dir {two}"):
