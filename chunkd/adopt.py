@@ -55,7 +55,9 @@ def adopt(directory: Path, cluster_id: str, disk: Disk | None = None) -> Adopted
     found = folder.read_format(directory)
     lock = lock_folder(
         directory,
-        busy=Refused("DiskInUse", f"{directory} is in use by a chunk daemon; stop cluster {found.cluster_id} first"),
+        busy=Refused(
+            "DiskInUse", f"{directory} is in use by a chunk daemon; stop the cluster {found.cluster_id} first"
+        ),
     )
     try:
         found = folder.read_format(directory)  # read again under the lock, in case the format changed

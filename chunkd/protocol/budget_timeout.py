@@ -29,7 +29,7 @@ def no_budget() -> Unavailable:
     """Return the error for a background transfer that gave up waiting for disk time or bandwidth."""
     return Unavailable(
         "Overloaded",
-        "background work is throttled: no disk time or bandwidth became available in time",
+        "background work is throttled: its budget of disk time or bandwidth is used up",
         retry_after_s=1.0,
     )
 

@@ -1,1 +1,1 @@
-"""Keeps the keys of nodes, the shared files and the settings equal on all hosts of a running cluster."""
+"""Synchronizes the keys of nodes, the shared files and the settings across all hosts of a running cluster."""

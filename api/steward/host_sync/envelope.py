@@ -1,9 +1,9 @@
-"""Seals the shared files for the hosts of the registry, and opens them on a host.
+"""Encrypts (seals) the shared files for the hosts in the registry, and decrypts them on a host.
 
-Each host has an X25519 key, `recipient.secret`, which never leaves it. Each revision of the files is encrypted with
-a new random key (AES-256-GCM). That key is wrapped for each recipient, under a key that HKDF-SHA256 derives from an
-exchange with an ephemeral key. So nothing that a host had before it was revoked helps it to open a later revision,
-and the log and backups open with no file but a host's own key.
+Each host has an X25519 key, `recipient.secret`, which never leaves it. Each revision of the files is encrypted with a
+new random key (AES-256-GCM). That key is wrapped for each recipient, under a key that HKDF-SHA256 derives from an
+exchange with an ephemeral key. So nothing that a host had before it was revoked helps it to decrypt a later revision,
+and the copies in the log and in backups can be decrypted only with a host's own key.
 """
 
 import os
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric import x25519
     from cryptography.hazmat.primitives.ciphers import aead
     from cryptography.hazmat.primitives.kdf import hkdf
-else:  # a cluster on one machine shares nothing
+else:  # import lazily, because a single-machine cluster shares no files
     exceptions = import_lazily("cryptography.exceptions")
     hashes = import_lazily("cryptography.hazmat.primitives.hashes")
     serialization = import_lazily("cryptography.hazmat.primitives.serialization")
@@ -37,11 +37,15 @@ else:  # a cluster on one machine shares nothing
 KEY_FILE = "recipient.secret"
 
 _KEY_BYTES = 32
-_NONCE = bytes(12)  # each key encrypts one message
+_NONCE = bytes(12)  # a fixed nonce is safe, because each key encrypts only one message
 
 
 class Recipient:
-    """The key of this host, which is created if it is missing. Blocking. Raises OSError, Refused (BadKeys)."""
+    """This host's private key for decrypting the shared files.
+
+    The constructor creates the key file if it is missing. It blocks, and raises OSError, or Refused (BadKeys) if the
+    file is corrupt.
+    """
 
     def __init__(self, folder: Path) -> None:
         file = folder / KEY_FILE
@@ -54,7 +58,10 @@ class Recipient:
         self.public = public_bytes(self._key.public_key())
 
     def open(self, files: SharedFiles) -> dict[str, bytes] | None:
-        """The items by name. None if the files are not sealed for this host. Raises Corrupt (BadSeal)."""
+        """Decrypt the shared files, and return the items by name, or None if they were not encrypted for this host.
+
+        Raises Corrupt (BadSeal) if decryption fails.
+        """
         wrapped = files.wrapped.get(self.public)
         if wrapped is None:
             return None
@@ -64,14 +71,17 @@ class Recipient:
             key = _wrapping(secret, ephemeral, self.public).decrypt(_NONCE, wrapped[_KEY_BYTES:], None)
             plain = aead.AESGCM(key).decrypt(_NONCE, files.sealed, _associated(files.revision, files.versions))
         except (ValueError, exceptions.InvalidTag):
-            raise Corrupt("BadSeal", f"revision {files.revision} of the shared files cannot be decrypted") from None
+            raise Corrupt(
+                "BadSeal", f"revision {files.revision} of the shared keys and settings cannot be decrypted"
+            ) from None
         return msgspec.msgpack.decode(plain, type=dict[str, bytes])
 
 
 def seal(
     items: Mapping[str, bytes], revision: int, versions: dict[str, int], recipients: Iterable[bytes]
 ) -> SharedFiles:
-    """Seal the items for these public keys. Raises Refused (TooLarge)."""
+    """Encrypt the items for the hosts with these public keys. Raises Refused (TooLarge) if the items exceed the size
+    limit."""
     key, plain = os.urandom(_KEY_BYTES), msgspec.msgpack.encode(items)
     if len(plain) > SHARED_BYTES_MAX:
         message = f"the shared keys and settings would have {len(plain)} bytes; at most {SHARED_BYTES_MAX} are allowed"
@@ -83,7 +93,7 @@ def seal(
 def _wrap(key: bytes, public: bytes) -> bytes:
     theirs, own = serialization.load_der_public_key(public), x25519.X25519PrivateKey.generate()
     if not isinstance(theirs, x25519.X25519PublicKey):
-        raise Refused("BadKeys", "the registry has a recipient whose key is not one of X25519")
+        raise Refused("BadKeys", "a host in the key registry has an encryption key that is not an X25519 key")
     ephemeral = own.public_key().public_bytes_raw()
     return ephemeral + _wrapping(own.exchange(theirs), ephemeral, public).encrypt(_NONCE, key, None)
 

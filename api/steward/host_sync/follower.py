@@ -1,5 +1,7 @@
-"""A host's part in the registry and the shared files. Each API process and each steward runs it; every step is safe
-while another process takes the same one."""
+"""Keeps one host in sync with the key registry and the shared files.
+
+Each API process and each steward runs this. Every step is safe even if another process runs the same step concurrently.
+"""
 
 from contextlib import suppress
 from functools import partial
@@ -40,13 +42,14 @@ from metaraft.protocol.commands.node_keys import SetHostState
 from metaraft.protocol.node_keys import HostState
 
 ROUND_S = 1.0
-"""Pause between two rounds. A round in which nothing has changed costs one small query."""
+"""The pause between two synchronization rounds. A round in which nothing has changed costs one small query."""
 
 COMPARE_S, IDLE_COMPARE_S = 10.0, 110.0
-"""How often the files of the host are compared with the shared ones while nothing changes."""
+"""How often the host's files are compared with the shared files while nothing changes: normally, and while the process
+is idle."""
 
 SURVEY_S = 5.0
-"""Pause between two surveys, while a host is missing in the registry."""
+"""The pause between two attempts to collect the keys of all nodes, while a host is missing from the registry."""
 
 FIRST_ROUND_S = 2.0
 """How long a starting process waits for the keys that were replaced while its host was down."""
@@ -67,12 +70,15 @@ class HostSync:
         self._registered: object = None
         self._reported: HostState | None = None
         self._synced: SyncState | None = None
-        self._settled: tuple[object, float] = (None, 0.0)  # what left nothing to do, and when
+        # (inputs of the last round that found nothing to do, its time).
+        self._settled: tuple[object, float] = (None, 0.0)
 
     async def run(self, states: WorkerStates, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Follow until cancelled. With several hosts, it reports that it has started after a first, short round."""
+        """Keep this host in sync until cancelled. If the cluster has several hosts, run one short round before
+        reporting as started."""
         if len(own_gate(self._config).current().recipients) > 1:
-            with trio.move_on_after(FIRST_ROUND_S), suppress(TrilithError, OSError):  # the worker retries at once
+            # After an error, the worker started below retries immediately.
+            with trio.move_on_after(FIRST_ROUND_S), suppress(TrilithError, OSError):
                 await self._step()
         task_status.started()
         worker = Worker("host_sync", self._step, ROUND_S, log=partial(_log.info, "shared_files_not_followed"))
@@ -83,7 +89,11 @@ class HostSync:
         return ROUND_S
 
     async def round(self, *, skips_settled: bool = False) -> None:
-        """Take each step once; with `skips_settled`, only if one may be needed. Raises TrilithError, OSError."""
+        """Run each synchronization step once. With `skips_settled`, skip the round if nothing has changed since a
+        recent round.
+
+        Raises TrilithError and OSError.
+        """
         if (version := file_version(Path(self._config.base, FILE_NAME))) != self._config_version:
             self._config = await trio.to_thread.run_sync(reloaded, self._config)
             self._config_version = version
@@ -108,19 +118,21 @@ class HostSync:
             self._survey_at = trio.current_time() + SURVEY_S
 
     async def _own_keys(self) -> tuple[HostKeys, Recipient]:
-        """The keys of this host. They are read again when the configuration or the folder `tls` has changed."""
+        """Return this host's keys. They are read again when the configuration or the folder `tls` has changed."""
         config = self._config
         version = (self._config_version, file_version(config.path(config.identity.tls)))
-        if self._own is None or self._own[0] != version or not self._own[1].address:  # a name may not resolve yet
+        # Retry without an address, since the host name may not have resolved yet.
+        if self._own is None or self._own[0] != version or not self._own[1].address:
             self._own = await trio.to_thread.run_sync(lambda: (version, host_keys(config), own_recipient(config)))
         return self._own[1:]
 
     async def _register(self, registry: Registry, own: HostKeys, recipient: Recipient) -> bool:
-        """Register the keys that this host uses. Returns whether that has changed the registry."""
+        """Register the keys that this host uses, and return whether that changed the registry."""
         clients = [key for key in own.keys if key.role not in SERVERS]
         if not clients:
             return False
-        # While any certificate counts, this host may be one that was replaced. Only the survey can tell.
+        # Until the registry is enforced, any certificate is accepted, so this host may be one that was replaced. Only
+        # `survey` can rule that out.
         known = next(filter(None, map(registry.find, clients)), None)
         if not registry.enforced and known is None and own.address:
             return False
@@ -136,8 +148,11 @@ class HostSync:
         return True
 
     async def _leave_fork(self, synced: SyncState, items: dict[str, bytes]) -> set[str]:
-        """Forget the versions that the log does not have. Returns the items that stay a fork's, because the log has
-        no version of them. An only host keeps all: its metadata was set back, and a recovery may need its keys."""
+        """Forget the item versions that this host applied on a fork of the cluster, which the log does not have.
+
+        Returns the items that keep the fork's content, because the log has no version of them. The only host of a
+        cluster keeps all its versions: its metadata was rolled back, and a recovery may need its keys.
+        """
         config = self._config
         if len(synced.registry.recipients) < 2:
             return set()
@@ -164,7 +179,7 @@ class HostSync:
             files = await share(config, meta, recipient, {AUTHORITY: read_item(config, AUTHORITY)})
         elif (
             MINIO_CONFIG not in {*items, *of_fork} and files_of(config, MINIO_CONFIG)[0].exists()
-        ):  # set before it grew
+        ):  # the file was created before the cluster had other hosts
             files = await share(config, meta, recipient, {MINIO_CONFIG: read_item(config, MINIO_CONFIG)})
         elif items and files.wrapped.keys() != {entry.key.public for entry in synced.registry.recipients}:
             files = await share(config, meta, recipient, {})
@@ -177,17 +192,18 @@ class HostSync:
             self._reported = state
         elif state != self._reported and not await trio.to_thread.run_sync(apis_with_other_keys, config):
             await MetaCalls(meta, config.timings).commit(SetHostState(state))
-            self._reported = state  # not sent again, in case another process of this host sees it differently
+            self._reported = state  # report it only once, in case another process on this host computes another state
         return state
 
 
 def _can_share(config: Config, name: str) -> bool:
-    """Whether an item is equal on all hosts, also before anybody has shared it."""
+    """Return whether an item is expected to be equal on all hosts, even before any host has shared it."""
     return name in (ROOT_KEY, CLUSTER_KEY, MINIO_CONFIG, *(SETTING + key for key in setting_keys(config)))
 
 
 def _foreign_keys(config: Config, synced: SyncState, recipient: Recipient) -> tuple[str, ...]:
-    """The nodes of other hosts whose private keys are here. With those, this host could not be locked out."""
+    """Return the nodes of other hosts whose private keys are stored on this host. While it has those keys, this host
+    cannot be locked out."""
     folder = config.path(config.identity.tls)
     own = {entry.host for entry in synced.registry.recipients if entry.key.public == recipient.public}
     others = [entry.key for entry in synced.registry.active if entry.host not in own]

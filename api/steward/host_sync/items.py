@@ -1,4 +1,4 @@
-"""The items that hosts share, and where a host keeps each. Blocking.
+"""Reads and writes the items that hosts share, in the places where a host stores them. All functions block.
 
 An item is a group of `HOST_FILES`, or one setting. Its content is the contents of the files, or the setting's value as
 JSON. Processes read the files, as they do on a single machine.
@@ -23,12 +23,13 @@ from cluster.local.settings import change_settings, setting_value, use_certifica
 from cluster.sealing import ClusterKeys, key_id
 
 CERTIFICATE_USE = "choice of the certificate"
-"""An item without content. Each version points the API processes that have a certificate of their own to the shared
-one. It is apart from `CERTIFICATE`, which also changes when a host joins."""
+"""The name of a shared item without content. Each new version of it switches the API processes that have their own
+certificate to the shared certificate. It is separate from `CERTIFICATE`, which also changes when a host joins."""
 SETTING = "setting "
-"""Begins the name of a setting's item, as in `setting s3.region`."""
+"""The prefix of the names of shared items that are settings, as in `setting s3.region`."""
 ADDRESS = "address of "
-"""Begins the name of an item with the `AddressChange` of a host, for the hosts whose cluster.toml has its nodes."""
+"""The prefix of the names of shared items that hold a host's `AddressChange`. They are applied by the hosts whose
+cluster.toml lists that host's nodes."""
 
 type Contents = tuple[bytes | None, ...]
 """The contents of an item's files. None stands for a file that does not exist."""
@@ -38,31 +39,35 @@ decode_contents = msgspec.msgpack.Decoder(Contents).decode
 
 
 def files_of(config: Config, name: str) -> tuple[Path, ...]:
-    """The files of an item, in the order in which they are written. An item of a later release has none."""
+    """Return the files of a shared item, in the order in which they are written. An item that only a later release
+    knows has none."""
     return tuple(config.host_file(one.name) for one in HOST_FILES if one.shared_as == name)
 
 
 def read_item(config: Config, name: str) -> bytes:
-    """The content of a setting or of an item of files, as this host has it. Raises OSError."""
+    """Return this host's current content of a shared item, which is a setting or a group of files. Raises OSError."""
     if name.startswith(SETTING):
         return msgspec.json.encode(setting_value(config, name.removeprefix(SETTING)))
     return encode_contents([file.read_bytes() if file.exists() else None for file in files_of(config, name)])
 
 
 def has_item(config: Config, name: str, content: bytes) -> bool:
-    """Whether this host has this content. Raises OSError, Refused (BadConfig)."""
+    """Return whether this host's copy of a shared item has this content. Raises OSError and Refused (BadConfig)."""
     if name.startswith(SETTING):
         key = name.removeprefix(SETTING)
         wanted = change_settings(config, {key: msgspec.json.decode(content)}, write=False)
         return bool(setting_value(wanted, key) == setting_value(config, key))
-    if name == CERTIFICATE:  # each host renews its own copy
+    if name == CERTIFICATE:  # copies may differ, because each host renews its own certificate
         (*own, mine), (*shared, theirs) = decode_contents(read_item(config, name)), decode_contents(content)
         return own == shared and (mine == theirs or is_extension_of(config.path(config.identity.tls), theirs or b""))
     return not files_of(config, name) or read_item(config, name) == content
 
 
 def write_items(config: Config, items: Mapping[str, bytes]) -> None:
-    """Give this host these contents. Raises OSError, Refused (BadConfig), Unavailable (ConfigInUse)."""
+    """Write the contents of shared items to this host's files and settings.
+
+    Raises OSError, Refused (BadConfig) and Unavailable (ConfigInUse).
+    """
     for name, content in items.items():
         if files_of(config, name):
             _write_files(config, name, decode_contents(content))
@@ -75,7 +80,7 @@ def write_items(config: Config, items: Mapping[str, bytes]) -> None:
     }
     if values:
         note_change(config, change_settings(config, values, write=True))
-    if CERTIFICATE in items:  # it may have been shared long ago, or by an earlier release
+    if CERTIFICATE in items:  # renew it if due: it may have been shared long ago, or by an earlier release
         extend_if_due(config.path(config.identity.tls))
     if CERTIFICATE_USE in items:
         files_of(config, CERTIFICATE)[-1].stat()  # raises if the certificate could not be written
@@ -83,10 +88,11 @@ def write_items(config: Config, items: Mapping[str, bytes]) -> None:
 
 
 def _follow_address(config: Config, change: AddressChange) -> None:
-    is_own = any(node.name in change.nodes for node in own_servers(config)[1])  # it may have moved again since
+    # Ignore this host's own change, because it may have moved again since.
+    is_own = any(node.name in change.nodes for node in own_servers(config)[1])
     if change.cluster_id == config.cluster_id and not is_own:
         after = apply_change(config, change)
-        if after.chunkd != config.chunkd:  # running processes find members through the log
+        if after.chunkd != config.chunkd:  # members need no restart: running processes find them through the log
             note_change(config, after)
 
 
@@ -102,8 +108,9 @@ def _write_files(config: Config, name: str, contents: Contents) -> None:
 
 
 def keep_unknown_key(file: Path, wanted: Collection[bytes] = ()) -> None:
-    """Keep a copy of the file if the `wanted` keys lack its current key, because what it encrypted is lost with it."""
-    with suppress(Refused):  # the file has no key
+    """Back up the cluster key file if its current key is not among the `wanted` keys, because losing that key would
+    lose everything that it encrypted."""
+    with suppress(Refused):  # the file has no valid key, so there is nothing to back up
         present = read_cluster_keys(file)
         if present.current not in wanted:
             write_file(file.with_name(f"{file.name}.{key_id(present.current).hex()}"), present.encode(), 0o600)

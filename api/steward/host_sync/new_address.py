@@ -1,6 +1,6 @@
-"""Tells the cluster the new address of this host (`cluster.local.address`). Each step can be repeated.
+"""Publishes the new address of this host to the cluster (`cluster.local.address`). Each step can be repeated.
 
-The certificates of the nodes have names and no addresses, so they stay.
+The nodes' certificates contain names and no addresses, so they remain valid.
 """
 
 from collections.abc import Collection
@@ -32,20 +32,26 @@ _PUBLIC_URL = f"{SETTING}s3.public_url"
 
 
 async def publish(config: Config, meta: Metadata, change: AddressChange) -> None:
-    """Publish all but the addresses of members, which only an operator may change. Raises TrilithError, OSError."""
+    """Publish this host's new address for its disks, its keys and the shared files. The addresses of members are not
+    changed, because only an operator may do that.
+
+    Raises TrilithError and OSError.
+    """
     await _publish_disks(config, meta, change)
     keys = (await trio.to_thread.run_sync(host_keys, config)).keys
     await change_registry(config, meta, lambda before: with_address(before, keys, change.former, change.address))
     here = await trio.to_thread.run_sync(local_nodes_only, config)
-    if change.leaving and (here.api or here.steward):  # other hosts have no part in the shared files
+    # A host without an API process or steward does not use the shared files.
+    if change.leaving and (here.api or here.steward):
         await _share(config, meta, change)
 
 
 async def _publish_disks(config: Config, meta: Metadata, change: AddressChange) -> None:
-    """Store the addresses of the disks, and rename their zone. Raises TrilithError."""
+    """Store the new addresses of this host's disks, and rename their zone. Raises TrilithError."""
     calls = MetaCalls(meta, config.timings)
     for zone in _zones_of_host(disks_in_use((await calls.read(GetSpace())).space), change):
-        with suppress_refused("LevelTooLow", "ZoneExists", "InvalidDisk"):  # the zone works under its old name too
+        # A failed rename is harmless: the zone also works under its old name.
+        with suppress_refused("LevelTooLow", "ZoneExists", "InvalidDisk"):
             await calls.commit(RenameZone(zone, change.address))
     places = {node.name: place_of(config, node) for node in config.chunkd if node.name in change.nodes}
     for disk in disks_in_use((await calls.read(GetSpace())).space):
@@ -54,20 +60,21 @@ async def _publish_disks(config: Config, meta: Metadata, change: AddressChange) 
 
 
 def _zones_of_host(disks: Collection[Disk], change: AddressChange) -> set[str]:
-    """The zones that are named after a previous address of the host, and have only its disks."""
+    """Return the zones that are named after a previous address of the host, and contain only its disks."""
     return {disk.zone for disk in disks if disk.zone in change.former} - {
         disk.zone for disk in disks if disk.node not in change.nodes
     }
 
 
 async def _share(config: Config, meta: Metadata, change: AddressChange) -> None:
-    """Change the certificate for clients, the public URL, and the other hosts' sections of this host's nodes."""
+    """Share the address change with the other hosts: update the certificate for clients, the public URL, and this
+    host's nodes in their configurations."""
     if (synced := await read_sync_state(config, meta)) is None:
         return
     recipient = await trio.to_thread.run_sync(own_recipient, config)
 
     def wanted() -> dict[str, bytes]:
-        apply_shared(config, synced.files, recipient)  # what has changed while this host was away
+        apply_shared(config, synced.files, recipient)  # first apply the changes made while this host was offline
         items = {ADDRESS + min(change.nodes): msgspec.json.encode(replace(change, leaving=(), peers=()))}
         if public.has_authority(folder := config.path(config.identity.tls)):
             public.issue(folder, [change.address])

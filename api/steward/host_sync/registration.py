@@ -1,4 +1,5 @@
-"""Changes of the registry (`cluster.node_keys.registry`). They do nothing below level 3, and can be repeated."""
+"""Reads and changes the registry of node keys (`cluster.node_keys.registry`). Changes can be repeated, and do nothing
+below feature level 3."""
 
 import ssl
 import time
@@ -19,7 +20,7 @@ from metaraft.protocol.node_keys import NODE_KEYS_LEVEL, HostState, SharedFiles
 from metaraft.protocol.queries.node_keys import GetNodeKeys
 
 ATTEMPTS = 20
-"""How often a change is tried while other hosts commit theirs first."""
+"""How many times a change is attempted if other hosts keep committing their changes first."""
 
 _AUTHORITY_S = 10.0
 """How long a command waits for the CA's key, on a host that has just joined."""
@@ -27,7 +28,7 @@ _AUTHORITY_S = 10.0
 
 @dataclass(frozen=True, slots=True)
 class SyncState:
-    """What the log has."""
+    """The key registry, the shared files and the hosts' states, as read from the metadata."""
 
     registry: Registry
     files: SharedFiles
@@ -40,7 +41,8 @@ def own_gate(config: Config) -> PeerCheck:
 
 
 def own_sponsor(config: Config) -> Sponsor:
-    """A sponsor of this host; if possible one that the other hosts know. Raises Refused (BadKeys)."""
+    """Return the key with which this host signs registry changes, preferring one that the other hosts already trust.
+    Raises Refused (BadKeys) if it cannot be read."""
     folder = config.path(config.identity.tls)
     keys = [entry.key for entry in own_gate(config).current().active if entry.key.role != CHUNK_DAEMON]
     name = next((key.name for key in keys if key == stored_key(folder, key.name)), None)
@@ -48,13 +50,15 @@ def own_sponsor(config: Config) -> Sponsor:
     try:
         return Sponsor(file.read_bytes())
     except OSError as error:
-        raise Refused("BadKeys", f"{file} cannot be used: {error}") from error
+        raise Refused("BadKeys", f"the key file {file} cannot be used: {error}") from error
 
 
 async def read_sync_state(config: Config, meta: Metadata, last: SyncState | None = None) -> SyncState | None:
-    """Read from the log, and update this host's copy of the registry. None if the cluster has no registry, because it
-    is below level 3 or uses Unix sockets only. The result is `last` itself if nothing has changed since.
-    Raises Unavailable."""
+    """Read the registry and the shared files from the metadata, and update this host's copy of the registry.
+
+    Returns `last` itself if nothing has changed since, and None if the cluster has no registry, because it is below
+    feature level 3 or uses only Unix sockets. Raises Unavailable.
+    """
     if not speaks_tcp(config):
         return None
     check = own_gate(config)
@@ -66,19 +70,21 @@ async def read_sync_state(config: Config, meta: Metadata, last: SyncState | None
     if version and found.version == version:
         return last
     registry = known if found.registry is None else replace(found.registry, cluster_id=config.cluster_id)
-    # The read began after this host had `known`. So if the log's revision is not higher, the two must be equal.
+    # The read began after this host had `known`. So unless the log's revision is higher, the two registries must be
+    # equal; otherwise `known` is forged.
     await check.adopt(registry, forged=known if known != registry and known.revision >= registry.revision > 0 else None)
     return SyncState(registry, found.files, found.hosts, found.version)
 
 
 async def read_registry(config: Config, meta: Metadata) -> Registry:
-    """The registry in the log; an empty one if the cluster has none. Raises Unavailable."""
+    """Read the key registry from the metadata. Return an empty registry if the cluster has none. Raises Unavailable."""
     synced = await read_sync_state(config, meta)
     return Registry(config.cluster_id) if synced is None else synced.registry
 
 
 async def change_registry(config: Config, meta: Metadata, change: Callable[[Registry], Registry]) -> Registry | None:
-    """Commit a change, and return the new registry. None as for `read_sync_state`. Raises TrilithError."""
+    """Apply `change` to the key registry and commit the result. Return the new registry, or None if the cluster has no
+    registry. Raises TrilithError."""
     attempts = 0
     while (synced := await read_sync_state(config, meta)) is not None:
         changed = change(synced.registry)
@@ -97,29 +103,29 @@ async def change_registry(config: Config, meta: Metadata, change: Callable[[Regi
 
 
 async def register_keys(config: Config, meta: Metadata, host: str, certificates: Iterable[bytes]) -> bytes:
-    """Register the keys in certificates (PEM) for the host with this address, which is empty if it is not known.
+    """Register the keys in the PEM certificates for the host with the address `host`, which is empty if unknown.
 
-    Returns the content of `tls/register` for that host. Raises TrilithError.
+    Returns the content of the file `tls/register` for that host. Raises TrilithError.
     """
     keys = [key_in(ssl.PEM_cert_to_DER_cert(certificate.decode())) for certificate in certificates]
 
     def add(registry: Registry) -> Registry:
         if any(registry.is_withdrawn(key) for key in keys):
-            raise Refused("LockedOut", f"these keys of {host} were withdrawn; join again with an empty folder")
+            raise Refused("LockedOut", f"these keys of {host} were revoked; join again with an empty folder")
         return with_keys(registry, host, keys, own_sponsor(config))
 
     return encode_registry(await change_registry(config, meta, add) or Registry(config.cluster_id))
 
 
 async def withdraw_host(config: Config, meta: Metadata, addresses: Collection[str], chunkds: Collection[str]) -> bool:
-    """Revoke all keys of the host that has these addresses and chunk daemons. Returns whether that locks the host
-    out, which needs an enforced registry. Raises TrilithError."""
+    """Revoke all keys of the host that has these addresses and chunk daemons. Return whether that locks the host out,
+    which requires an enforced registry. Raises TrilithError."""
     registry = await change_registry(config, meta, lambda before: without_hosts(before, addresses, chunkds))
     return registry is not None and registry.enforced
 
 
 def rotation_advice() -> str:
-    """What the operator should do after a host's keys were revoked."""
+    """Return the advice on which secrets the operator should replace after a host's keys were revoked."""
     return (
         "The host still has the secrets that it was given. Unless you erase its drives, replace them, on any host:\n"
         "  the root key:     trilith key rotate-root --revoke\n"
@@ -128,13 +134,16 @@ def rotation_advice() -> str:
         "  then named keys:  trilith kms rotate NAME\n"
         "  then users' keys: trilith key add USER, and trilith key remove ACCESS_KEY\n"
         "  the certificate:  trilith certificate renew --new-authority, or trilith certificate set for your own\n"
-        "After a new authority, each client must fetch it, and each edge needs a new token.\n"
+        "If you create a new CA, each client must fetch its certificate, and each edge needs a new token.\n"
         "If the hosts run trilith autojoin, also put a new secret into its file on each remaining host."
     )
 
 
 def require_authority(config: Config) -> None:
-    """Wait until this host has the CA's key. Blocking. Raises Refused (NoAuthority)."""
+    """Wait briefly until this host has the CA's private key. Blocks; call it in a thread.
+
+    Raises Refused (NoAuthority) if the key does not arrive.
+    """
     folder = config.path(config.identity.tls)
     is_expected = (folder / "register").exists() and bool(config.api or config.steward)
     until = time.monotonic() + (_AUTHORITY_S if is_expected else 0)
@@ -142,8 +151,8 @@ def require_authority(config: Config) -> None:
         if time.monotonic() >= until:
             raise Refused(
                 "NoAuthority",
-                f"{folder} has no ca.key, which certifies new hosts and disks. Each running host with an API process "
-                "or a steward gets it from the others, from feature level 3 on (`trilith level`). If no host has it, "
-                "copy it from your backup into that folder",
+                f"{folder} has no ca.key, which is needed to sign the certificates of new hosts and disks. From "
+                "feature level 3 on (`trilith level`), each running host with an API process or a steward receives "
+                "it from the other hosts. If no host has it, copy it from your backup into that directory",
             )
         time.sleep(0.1)

@@ -1,11 +1,11 @@
-"""Lets the API processes of all hosts restart one at a time, each only when all others are healthy.
+"""Makes the API processes of all hosts restart one at a time, each only when all others are healthy.
 
-Each process has its phase in the report of its workers (`api.core.data.worker_reports`), so the turns need no write and
-no quorum. A process first publishes that it is leaving, and then reads the phases again. So of two processes that leave
-at the same moment, at least one notices the other and waits.
+Each process publishes its phase in the report of its workers (`api.core.data.worker_reports`), so the ordering needs no
+write and no quorum. A process first publishes that it is leaving, and then reads the phases again. So if two processes
+leave at the same moment, at least one detects the other and waits.
 
-A process that does not come back stops the restarts, so a bad setting costs one process. The others do not wait for a
-process that was down before the change, or for one whose whole host is down.
+A process that does not come back stops the restarts, so a bad setting takes down only one process. The others do not
+wait for a process that was down before the change, or for a process whose entire host is down.
 """
 
 from collections.abc import Collection, Mapping
@@ -19,20 +19,22 @@ from api.steward.host_sync.registration import own_gate
 from cluster.config import Config
 
 GATHER_S = 10.0
-"""How long the first restart waits for all processes to notice the change, which takes them about four seconds. Only a
-process that has noticed it misses one that fails to come back."""
+"""How long the first restart waits for all API processes to detect the changed settings, which takes them about four
+seconds. Only a process that has detected the change can notice that another one fails to come back."""
 
 STEADY_S = 2.0
-"""How long a new process serves before it counts as healthy, so that load balancers use it again."""
+"""How long a restarted process serves before it counts as healthy, so that load balancers have time to use it again."""
 
 STALLED_S = 120.0
-"""The restarts are stalled if no process has become healthy for this long (several times a slow restart)."""
+"""A rolling restart counts as stalled if no process has become healthy for this long, which is several times the
+duration of a slow restart."""
 
 ROUND_S = 0.5
 
 
 async def wait_for_turn(config: Config, nodes: Nodes) -> None:
-    """Return when this API process may restart. One that is not healthy itself needs no turn."""
+    """Wait until it is this API process's turn to restart. A process that is not healthy itself does not wait for a
+    turn."""
     own, me = nodes.workers, nodes.me.name
     names = {entry.key.name for entry in own_gate(config).current().active if entry.key.role == "api"}
     names = (names | {api.name for api in config.api}) - {me}
@@ -61,11 +63,12 @@ async def wait_for_turn(config: Config, nodes: Nodes) -> None:
 
 
 def _is_turn_of(name: str, others: Mapping[str, Phase], expected: Collection[str]) -> bool:
-    """Whether all `expected` processes serve, and none with an earlier name waits. Pure."""
+    """Return whether the process `name` may restart: all `expected` processes are healthy, and none with an earlier
+    name is waiting to restart. Does no I/O."""
     return all(others.get(one) == "serving" or (others.get(one) == "waiting" and one > name) for one in expected)
 
 
 def _hosted(nodes: Nodes) -> set[str]:
-    """The API processes of the hosts that have a responding disk."""
+    """Return the names of the API processes on the hosts that have a responding disk."""
     statuses = (nodes.last_status(node) for node in nodes.responding())
     return {name for status in statuses if status is not None for name in status.pollers.apis}

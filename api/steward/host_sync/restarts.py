@@ -1,8 +1,9 @@
-"""Brings changed settings into use: API processes and stewards exit, and their supervisor starts them again.
+"""Applies changed settings: API processes and stewards exit, and their supervisor starts them again.
 
-A change leaves a marker in the folder `run`. A process is out of date if it started before the marker was written. The
-API processes of all hosts restart one after another (`api.steward.host_sync.restart_order`). Members and chunk daemons
-are not restarted: they only read limits and timings, and the status names each host that needs a restart for those.
+A change leaves a marker file in the folder `run`. A process is out of date if it started before the marker was written.
+The API processes of all hosts restart one after another (`api.steward.host_sync.restart_order`). Members and chunk
+daemons are not restarted. They only read limits and timings, and the status lists each host that needs a restart for
+those.
 """
 
 import os
@@ -21,11 +22,11 @@ _CHECK_S = 1.0
 _SERVICES = "settings.changed"
 _ALL = "limits.changed"
 
-_STARTED = time.time()  # a process imports this module before it reads its configuration
+_STARTED = time.time()  # taken at import, which precedes the reading of the configuration
 
 
 def note_change(before: Config, after: Config) -> None:
-    """Mark the processes of this host as out of date, if the change concerns them. Raises OSError."""
+    """Mark the processes of this host as out of date if the configuration has changed. Raises OSError."""
     run = Path(after.base, RUN_NAME)
     if after != before:
         run.mkdir(mode=0o700, exist_ok=True)
@@ -35,7 +36,7 @@ def note_change(before: Config, after: Config) -> None:
 
 
 def needs_restart(config: Config) -> bool:
-    """Whether processes of this host use earlier settings, and will not restart by themselves."""
+    """Return whether processes of this host use outdated settings, and will not restart automatically."""
     run = Path(config.base, RUN_NAME)
     if read_pid(run / PID_FILE) is None:
         return _written(run / _SERVICES) > _STARTED
@@ -43,14 +44,15 @@ def needs_restart(config: Config) -> bool:
 
 
 def is_outdated(config: Config) -> bool:
-    """Whether the settings have changed since this process started."""
+    """Return whether the settings have changed since this process started."""
     return _STARTED < _written(Path(config.base, RUN_NAME, _SERVICES)) <= time.time()
 
 
 async def wait_until_outdated(config: Config, report: WorkerStates) -> None:
-    """Return when this process should exit, to be started with new settings. Without a supervisor that is never.
+    """Wait until this process should exit in order to be restarted with new settings. Without a supervisor, this never
+    returns.
 
-    The result of each check goes into `report`, for the command that waits for the restarts.
+    The result of each check is stored in `report`, for the command that waits for the restarts.
     """
     run = Path(config.base, RUN_NAME)
     while True:

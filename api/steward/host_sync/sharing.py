@@ -1,13 +1,14 @@
-"""Puts items (`api.steward.host_sync.items`) into the log, and applies those of the log to this host.
+"""Publishes items (`api.steward.host_sync.items`) to the log, and applies the log's items to this host.
 
-A host applies each version of an item once, and records that in `shared.json`. So an edit of its own files stays until
+A host applies each version of an item once, and records that in `shared.json`. So a local edit of its files stays until
 the item changes again, and the status reports the difference.
 
 A command that finds no leader changes its own host, and records the items as deferred. The host shares them once there
-is a leader. If another host has changed such an item meanwhile, the log wins.
+is a leader. If another host has changed such an item in the meantime, the log wins.
 
-A host from a fork of the cluster has applied versions that the log does not have. It takes the log's in their place,
-and keeps a copy of its cluster keys. If the log lacks such an item, the host reports that, and another host shares it.
+A host from a fork of the cluster has applied versions that the log does not have. It replaces them with the log's
+versions, and keeps a copy of its cluster keys. If the log lacks such an item, the host reports that, and another host
+shares it.
 """
 
 import os
@@ -38,12 +39,15 @@ from metaraft.protocol.node_keys import HostState, SharedFiles
 APPLIED_FILE = "shared.json"
 
 RENEWAL_CHECK_S = 3600.0
-"""How often an API process looks at the dates of the certificate for clients."""
+"""How often an API process checks whether the certificate for clients needs renewal."""
 
 
 class _Applied(msgspec.Struct, frozen=True):
-    """`deferred` has no content for an item of files, so that keys stay in their own files. `digests` has a hash
-    of each item's content at its applied version."""
+    """The content of `shared.json`: which version of each shared item this host has applied.
+
+    `deferred` has the local changes that are not shared yet. It omits the content of file items, so that keys stay in
+    their own files. `digests` has a hash of each item's content at its applied version.
+    """
 
     cluster_id: str
     versions: dict[str, int] = {}
@@ -53,17 +57,19 @@ class _Applied(msgspec.Struct, frozen=True):
 
 @contextmanager
 def _locked(config: Config) -> Iterator[None]:
-    """Wait until no other process of this host changes the shared files."""
+    """Hold the lock that prevents other processes of this host from changing the shared files."""
     with open(Path(config.base, f"{APPLIED_FILE}.lock"), "a") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         yield
 
 
 def own_recipient(config: Config) -> Recipient:
-    """The key with which this host opens the shared files. Blocking. Raises OSError, Refused (BadKeys).
+    """Return the key with which this host decrypts the shared files.
 
-    It lies beside the cluster key if it can. With the members' database it yields that key, which an operator may keep
-    off the drives of the data.
+    The key is stored next to the cluster key if possible. Together with the members' database it reveals the cluster
+    key, which an operator may want to keep off the data drives.
+
+    Blocks; call it in a thread. Raises OSError and Refused (BadKeys).
     """
     beside = config.path(config.identity.cluster_key).parent
     with _locked(config):
@@ -72,11 +78,13 @@ def own_recipient(config: Config) -> Recipient:
 
 
 def opened(synced: SyncState, recipient: Recipient) -> dict[str, bytes] | None:
-    """The items by name. None while this host waits for another to seal them for it. Raises Corrupt (BadSeal)."""
+    """Decrypt the shared items and return them by name, or None if no other host has encrypted them for this host yet.
+    Raises Corrupt (BadSeal)."""
     recipients = {entry.key.public for entry in synced.registry.recipients}
     if recipient.public not in recipients:
         return None
-    if recipients.isdisjoint(synced.files.wrapped):  # nothing was shared yet, or all hosts that could open it are gone
+    # Nothing was shared yet, or all hosts that could decrypt it are gone.
+    if recipients.isdisjoint(synced.files.wrapped):
         return {}
     return recipient.open(synced.files)
 
@@ -88,8 +96,11 @@ async def share(
     changes: Mapping[str, bytes],
     known: Mapping[str, int] | None = None,
 ) -> SharedFiles:
-    """Commit new contents of items, and seal all items for the present hosts. `known` has the versions on which the
-    changes rest. Raises Unavailable (ChangedElsewhere, NotShared), TrilithError."""
+    """Commit new contents of shared items, and encrypt all items for the current hosts.
+
+    `known` has the item versions on which the changes are based. Raises Unavailable if another host has changed such an
+    item (ChangedElsewhere) or this host cannot decrypt the items yet (NotShared), and TrilithError.
+    """
     for _ in range(ATTEMPTS):
         synced = await read_sync_state(config, meta)
         if synced is None or (items := opened(synced, recipient)) is None:
@@ -97,17 +108,24 @@ async def share(
         before, revision = synced.files.versions, synced.files.revision + 1
         for name in changes:
             if known is not None and name in items and before[name] != known.get(name):
-                raise Unavailable("ChangedElsewhere", f"another host has just changed the {name}; run this again")
+                raise Unavailable(
+                    "ChangedElsewhere", f"another host has just changed the {name}; run this command again"
+                )
         versions = {name: before[name] for name in items} | dict.fromkeys(changes, revision)
         files = seal({**items, **changes}, revision, versions, [one.key.public for one in synced.registry.recipients])
         with suppress_refused("TrustChanged"):
             await MetaCalls(meta, config.timings).commit(SetSharedFiles(files))
             return files
-    raise Unavailable("ChangedElsewhere", "other hosts keep changing the shared keys and settings; run this again")
+    raise Unavailable(
+        "ChangedElsewhere", "other hosts keep changing the shared keys and settings; run this command again"
+    )
 
 
 def defer(config: Config, changes: Mapping[str, bytes]) -> None:
-    """Change items on this host, for `deferred_changes`. Blocking. Raises as `write_items`."""
+    """Change items on this host only, and record them to be shared later (see `deferred_changes`).
+
+    Blocks; call it in a thread. Raises the errors of `write_items`.
+    """
     with _locked(config):
         write_items(config, changes)
         record = _read_applied(config)
@@ -116,7 +134,10 @@ def defer(config: Config, changes: Mapping[str, bytes]) -> None:
 
 
 def deferred_changes(config: Config, files: SharedFiles) -> dict[str, bytes]:
-    """The deferred items that have no newer version in the log. Blocking. Raises OSError."""
+    """Return the local changes that are still to be shared, except for items that have a newer version in the log.
+
+    Blocks; call it in a thread. Raises OSError.
+    """
     record = _read_applied(config)
     return {
         name: read_item(config, name) if files_of(config, name) else content
@@ -126,7 +147,10 @@ def deferred_changes(config: Config, files: SharedFiles) -> dict[str, bytes]:
 
 
 def foreign_items(config: Config, files: SharedFiles, items: Mapping[str, bytes]) -> list[str]:
-    """The items of which this host has applied a version that is not in `files`. Blocking. Raises OSError."""
+    """Return the items of which this host has applied a version that is not in `files`, as happens after a fork.
+
+    Blocks; call it in a thread. Raises OSError.
+    """
     record = _read_applied(config)
     return [
         name
@@ -137,7 +161,10 @@ def foreign_items(config: Config, files: SharedFiles, items: Mapping[str, bytes]
 
 
 def forget_items(config: Config, names: Collection[str]) -> None:
-    """Let `apply_shared` write these items again. Blocking. Raises OSError."""
+    """Forget which versions of these items were applied, so that `apply_shared` writes them again.
+
+    Blocks; call it in a thread. Raises OSError.
+    """
     with _locked(config):
         record = _read_applied(config)
         if CLUSTER_KEY in names and (file := files_of(config, CLUSTER_KEY)[0]).exists():
@@ -148,8 +175,11 @@ def forget_items(config: Config, names: Collection[str]) -> None:
 
 
 def apply_shared(config: Config, files: SharedFiles, recipient: Recipient) -> HostState:
-    """Write the items that have a new version, and compare the others. Blocking. Raises OSError, Corrupt (BadSeal),
-    Refused (BadConfig)."""
+    """Write the shared items that have a new version to this host, compare the others with the local files, and return
+    the host's state.
+
+    Blocks; call it in a thread. Raises OSError, Corrupt (BadSeal) and Refused (BadConfig).
+    """
     items, problems = recipient.open(files) or {}, []
     with _locked(config):
         record = _read_applied(config)
@@ -157,7 +187,8 @@ def apply_shared(config: Config, files: SharedFiles, recipient: Recipient) -> Ho
         new = [name for name in items if files.versions[name] > applied.get(name, 0)]
         if AUTHORITY in items and AUTHORITY not in new and not files_of(config, AUTHORITY)[0].exists():
             new.append(AUTHORITY)
-        settings = [name for name in new if name.startswith(SETTING)]  # only valid together
+        # Apply all settings in one step, since they may only be valid together.
+        settings = [name for name in new if name.startswith(SETTING)]
         for names in filter(None, [*([name] for name in new if name not in settings), settings]):
             try:
                 write_items(reloaded(config), {name: items[name] for name in names})
@@ -175,7 +206,7 @@ def apply_shared(config: Config, files: SharedFiles, recipient: Recipient) -> Ho
 
 
 async def renew_certificate(config: Config) -> float:
-    """A worker's step, which renews this host's certificate for clients if that is due."""
+    """Renew this host's certificate for clients if that is due, and return the seconds until the next check."""
 
     def renew() -> None:
         with _locked(config):
@@ -187,7 +218,7 @@ async def renew_certificate(config: Config) -> float:
 
 
 def late_hosts(synced: SyncState, versions: Mapping[str, int]) -> list[str]:
-    """The addresses of the hosts that have not reported these versions."""
+    """Return the addresses of the hosts that have not yet reported applying these item versions."""
     applied = {state.recipient: state.versions for state in synced.hosts}
     return sorted(
         {
@@ -218,4 +249,5 @@ def _read_applied(config: Config) -> _Applied:
 
 
 def _write_applied(config: Config, record: _Applied) -> None:
-    write_file(Path(config.base, APPLIED_FILE), msgspec.json.encode(record), 0o600)  # a setting may be a password
+    # Readable only by the owner, because a setting may be a password.
+    write_file(Path(config.base, APPLIED_FILE), msgspec.json.encode(record), 0o600)

@@ -1,8 +1,8 @@
-"""Fills a new registry, and enforces it once it has the keys of every process.
+"""Fills a new key registry, and enforces it once it has the keys of every process.
 
-Each member and each disk is asked for the keys of its host, at the address that the log has. So a host that was
-replaced before the registry began is not registered, and a host that is down only delays the enforcement. The disks
-of a new cluster may not be in the log yet, so they are asked at their configured addresses.
+Each member and each disk is queried for the keys of its host, at the address stored in the log. So a host that was
+replaced before the registry existed is not registered, and a host that is down only delays the enforcement. The disks
+of a new cluster may not be in the log yet, so they are queried at their configured addresses.
 """
 
 from contextlib import suppress
@@ -25,15 +25,16 @@ from metaraft.protocol.messages import Method as MemberMethod
 from metaraft.protocol.queries.chunks import GetSpace
 
 SERVERS = (MEMBER, CHUNK_DAEMON)
-"""The roles that have an address in the log."""
+"""The node roles whose addresses are stored in the metadata."""
 
 
 async def survey(config: Config, meta: MetaClient, me: NodeIdentity, sponsor: Sponsor) -> None:
-    """Register the keys that are reported. Enforce the registry if nothing is missing. Raises TrilithError."""
+    """Collect the keys of all hosts from the members and disks, and register them. Enforce the registry if no key is
+    missing. Raises TrilithError."""
     calls = MetaCalls(meta, config.timings)
     space = (await calls.read(GetSpace())).space
     places = {node.name: node.dial or node.listen for node in config.chunkd}
-    awaited = awaited_disks(space, config)  # their keys are registered when they return
+    awaited = awaited_disks(space, config)  # skip these disks; their keys are registered when they return
     disks = {
         disk.node: disk.address or places.get(disk.node, "") for disk in disks_in_use(space) if disk not in awaited
     }
@@ -62,9 +63,9 @@ async def survey(config: Config, meta: MetaClient, me: NodeIdentity, sponsor: Sp
 
 
 def with_reports(registry: Registry, reports: dict[str, HostKeys], asked: set[str], sponsor: Sponsor) -> Registry:
-    """The registry with the keys that nodes have reported, by their names. Pure.
+    """Return the registry with the keys added that the nodes in `reports` have reported. Does no I/O.
 
-    A node does not vouch for another member or disk, because its host may still have the key of one that has moved.
+    A node cannot vouch for another member or disk, because its host may still have the key of a node that has moved.
     """
     if registry.enforced:
         return registry

@@ -1,12 +1,12 @@
-"""Carries out one steward's part of a scan: reads pages of chunk rows, and counts, restores or moves their chunks.
+"""Runs one steward's part of a scan: reads pages of chunk rows, and checks, restores or moves their chunks.
 
 Rules:
 * The work on several pages overlaps, so that no disk waits for the slowest copy of a page. The number of chunks in
-  progress grows with the disks.
-* A cursor passes a page only when the work on that page and on all earlier pages is committed.
-* After a second failure, an additional search runs ahead for the chunks that lack two files or more. It may have twice
-  as many chunks in progress, and no other batch begins while it has any. It stores no cursor.
-* Unless the scan asks for all placements, they are computed only for the first chunks, which are a random sample, and
+  progress grows with the number of disks.
+* A cursor moves past a page only when the work on that page and on all earlier pages is committed.
+* After a second disk failure, an additional search runs ahead for the chunks that lack two or more files. It may have
+  twice as many chunks in progress, and no other batch starts while it has any. It stores no cursor.
+* Unless the scan requests all placements, they are computed only for the first chunks, which are a random sample, and
   for the chunks whose rows or disks show a fault.
 """
 
@@ -34,41 +34,47 @@ from metaraft.protocol.scans import SliceScan
 from metaraft.protocol.slices import SLICES, Share
 
 PAGE_MAX = 1000
-"""Replicated chunks or fragments in one page."""
+"""Maximum number of replicated chunks or fragments in one page of a scan."""
 
 BATCH_CHUNKS = 100
-"""Chunks that move together, so that their surplus files are dropped soon. Pages with fewer chunks to work on are
-joined while the disks are busy, so that they share their commits."""
+"""Maximum number of chunks that are moved as one batch, so that their surplus files are dropped soon. While the disks
+are busy, pages with fewer chunks to work on are merged, so that they share their commits."""
 
 BATCH_BYTES = 64 * MIB
-"""The size of a batch on few disks. A chunk that a daemon reports waits for the batches in progress."""
+"""The size of a repair batch in a cluster with few disks. It is limited because a chunk that a daemon reports must wait
+for the batches in progress."""
 
 CHUNKS_PER_DISK = 16
 BATCHES_MIN = 4
-"""An additional batch begins unless both limits of the work in progress are reached."""
+"""At least this many batches may run concurrently. More start as long as fewer than `CHUNKS_PER_DISK` chunks per disk
+are in progress."""
 
 REMEMBERED_MAX = 10_000
-"""The most chunks whose ids a count keeps, for each number of spare files."""
+"""Maximum number of chunk ids that a replica scan keeps for each level of remaining redundancy (number of spare
+files)."""
 
 SAMPLED_MAX = 10_000
-"""The chunks whose placement each scan computes."""
+"""Number of chunks whose placement each scan computes, as a sample of all chunks."""
 
 HEAD_START_S = 2.0
-"""The time that the search after a second failure has to itself."""
+"""After a second disk failure, the search for the most endangered chunks runs alone for this long before other repair
+starts."""
 
 READ_S_MAX = 0.01
-"""A longer read of a page has mostly waited, and does not lengthen the pause before the next read."""
+"""Cap on the read time of a page that counts towards the pause before the next read. A slower read has mostly been
+waiting."""
 
 
 def query_of(scan: Scan, disks: DiskSet) -> ListChunks:
-    """The query for the first page of a scan."""
+    """Return the metadata query for the first page of a scan."""
     if scan.chunks == "short":
         return ListChunks(limit=PAGE_MAX, lacking=1, absent=tuple(sorted(disks.absent)))
     return ListChunks(limit=PAGE_MAX, disks=tuple(sorted(disks.draining)) if scan.chunks == "draining" else scan.disks)
 
 
 class Scanner:
-    """One run over some slices. `checkpoint` is called between the steps; it may store the progress, or raise."""
+    """Runs a scan over some slices of the chunk ids. `checkpoint` is called between steps; it may store the progress,
+    or raise to stop the scan."""
 
     def __init__(
         self,
@@ -96,7 +102,10 @@ class Scanner:
         self._batch_ended = trio.Event()
 
     async def run(self, parts: Sequence[SliceScan]) -> None:
-        """Continue each part to its end, and keep it current. Raises what the metadata and `checkpoint` raise."""
+        """Scan each slice in `parts` from its cursor to its end, updating its cursor and tally.
+
+        Raises the errors of the metadata client and of `checkpoint`.
+        """
         if self._scan.step == "counting":
             for part in parts:
                 await (self._count_disks if self._scan.disks else self._count)(part)
@@ -132,13 +141,16 @@ class Scanner:
             part.cursor = page.cursor
 
     async def _count_disks(self, part: SliceScan) -> None:
-        """The first file that is missing or unknown ends the part, because another count must follow then."""
+        """Check that the scan's disks have the files that the metadata lists for them in one slice.
+
+        Stops at the first missing file or unresponsive disk, because another replica scan must follow in that case.
+        """
         while part.cursor is not None:
             page = await self._read(self._query, part, part.cursor)
             async with throttled():
                 missing, unanswered = await self._replicas.count_missing(page.chunks, self._scan.disks)
                 part.tally.missing, part.tally.unanswered = missing, sorted(unanswered)
-                part.tally.chunks += max(1, len(page.chunks))  # an empty page is progress too
+                part.tally.chunks += max(1, len(page.chunks))  # count an empty page as 1, so that it shows as progress
                 part.cursor = None if missing or unanswered else page.cursor
 
     async def _work(self, parts: Sequence[SliceScan], query: ListChunks, *, is_urgent: bool) -> None:
@@ -149,7 +161,8 @@ class Scanner:
                 while cursor is not None:
                     page = await self._read(query, part, cursor)
                     chunks += await self._select(page, part)
-                    part.tally.chunks += max(1, len(page.chunks))  # an empty page is progress too
+                    # Count an empty page as 1, so that it shows as progress.
+                    part.tally.chunks += max(1, len(page.chunks))
                     cursor = page.cursor
                     if cursor is not None and self._batches and len(chunks) < BATCH_CHUNKS:
                         continue
@@ -167,8 +180,11 @@ class Scanner:
         return min(size, BATCH_CHUNKS) if self._scan.step == "moving" else size
 
     async def _admit(self, batch: Sequence[ListedChunk], *, is_urgent: bool) -> list[ListedChunk]:
-        """Wait until an additional batch may begin, and return its chunks that are not in progress already. Other
-        batches wait for the urgent ones, which they would overtake in the queues of the disks and the ceiling."""
+        """Wait until another batch may start, and return those of its chunks that are not already in progress.
+
+        Normal batches wait for the urgent batches, which they would otherwise overtake in the queues of the disks and
+        the rate limiter.
+        """
         windows = 2 if is_urgent else 1
         chunks_max = windows * CHUNKS_PER_DISK * len(self._disks.places)
         while (self._urgent_batches and not is_urgent) or (
@@ -210,7 +226,7 @@ class Scanner:
         passed.set()
 
     async def _select(self, page: ChunksFound, part: SliceScan) -> Sequence[ListedChunk]:
-        """The chunks of a page that need work."""
+        """Return the chunks of a page that need work in this scan."""
         if self._scan.chunks != "all":
             return page.chunks
         _, plans = await self._examine(page, part)
@@ -223,8 +239,11 @@ class Scanner:
     async def _examine(
         self, page: ChunksFound, part: SliceScan
     ) -> tuple[list[Located], list[tuple[Located, ChunkPlan]]]:
-        """Locate the chunks of a page, and plan those that may need work. The pause follows the quicker of the last
-        two pages: busy disks slow down both, while a single slow page has waited for a daemon that hung."""
+        """Locate the chunks of a page, and plan those that may need work.
+
+        The pause afterwards is based on the faster of the last two pages: busy disks slow down both pages, while a
+        single slow page has only waited for a daemon that hung.
+        """
         began, before_s = trio.current_time(), self._located_s
         located = await self._replicas.locate(page.chunks)
         self._located_s = trio.current_time() - began
@@ -236,7 +255,7 @@ class Scanner:
         return located, self._replicas.plan(planned, self._disks)
 
     async def _read(self, query: ListChunks, part: SliceScan, cursor: bytes) -> ChunksFound:
-        """Read a page. The pauses are such that all stewards together take at most a third of a member's time."""
+        """Read a page of chunk rows, pausing so that all stewards together use at most a third of a member's time."""
         await self._checkpoint()
         async with self._reading:
             await trio.sleep_until(self._read_at)
@@ -245,12 +264,13 @@ class Scanner:
             page = await self._meta.read(query)
             if page.cursor is not None:
                 took_s = min(trio.current_time() - began, READ_S_MAX)
-                rests = 1 if query.lacking else SLEEP_PER_STEP  # three members share the pages of such a search
+                # Pause less, because three members share the pages of such a search.
+                rests = 1 if query.lacking else SLEEP_PER_STEP
                 self._read_at = trio.current_time() + rests * took_s / self._share.fraction
         note_progress()
         return page
 
 
 def _part_of(limit: int, part: SliceScan) -> int:
-    """What one part gets of a limit for all chunks."""
+    """Return one slice's portion of a limit that applies to all chunks."""
     return limit if part.number is None else limit // SLICES

@@ -1,8 +1,8 @@
-"""The worker by which each steward carries out the current scan in its own slices.
+"""The worker with which each steward runs the current scan on its own slices.
 
-The holder of the lease stores the scan in the progress of the repair, and waits until all slices have reached their
-ends (`api.steward.repair.progress`). Each slice has a row with its cursor and its tally, from which its next holder
-continues.
+The holder of the lease stores the scan in the repair progress, and waits until all slices are finished
+(`api.steward.repair.progress`). Each slice has a row with its cursor and its tally, from which the next steward to own
+the slice continues.
 """
 
 from itertools import batched
@@ -26,11 +26,12 @@ SAVE_S = 5.0
 """How often a steward stores the progress of its slices."""
 
 _SAVED_MAX = 16
-"""Slices in one command, which keeps it below 1 MiB with the longest lists of short chunks."""
+"""Maximum number of slices saved in one command. This keeps the command below 1 MiB even with the longest lists of
+under-replicated chunks."""
 
 
 class SharedScans:
-    """The scans in one share."""
+    """Runs the cluster's current repair scan on the slices in one steward's share."""
 
     def __init__(self, meta: MetaCalls, nodes: Nodes, replicas: Replicas, share: Share) -> None:
         self._meta = meta
@@ -43,7 +44,10 @@ class SharedScans:
         self._saving = trio.Lock()
 
     async def work(self) -> None:
-        """Finish the current scan, unless another one replaces it. Raises what the metadata raises."""
+        """Run the current scan on this steward's slices until it is finished or replaced by another scan.
+
+        Raises the errors of the metadata client.
+        """
         space = await self._nodes.space.read()
         if (scan := self._current(space)) is None:
             return
@@ -55,7 +59,10 @@ class SharedScans:
 
         async def checkpoint() -> None:
             if self._current(await self._nodes.space.read()) != scan:
-                raise Refused("DisksChanged", "the scan has ended, or was planned for other disks")
+                raise Refused(
+                    "DisksChanged",
+                    "the repair scan has ended, or the cluster's disks have changed since it was planned",
+                )
             if trio.current_time() >= self._saved_at + SAVE_S:
                 await self._save()
 

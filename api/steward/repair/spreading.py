@@ -1,8 +1,8 @@
-"""Chooses among all disks for the files of a lost disk. Pure.
+"""Spreads the repair of a lost disk's files over all disks. Does no I/O.
 
 The files of a replaced disk all belong on the replacement. The fragments of a lost disk may all belong on the few other
-disks of its zone. Those disks would limit the rate of the repair. So each file first goes to the disk with the best
-score whose zone has room for it, and moves to its own disk when no chunk lacks a file any more.
+disks of its zone. Those disks would limit the rate of the repair. So each file first goes to the best-scoring disk
+whose zone may hold another file of the chunk. It moves to its proper disk once no chunk lacks a file any more.
 """
 
 from collections import Counter
@@ -13,11 +13,13 @@ from api.steward.repair.replica_plan import ChunkPlan, DiskSet, ReplicaPlan
 from metaraft.protocol.model import Coded
 
 CHOICES_MIN = 4
-"""With fewer disks to choose from, the second copy of each file is not worth the gain."""
+"""Repair spreads a file only if it has at least this many disks to choose from. With fewer, the speedup is not worth
+copying each file twice."""
 
 
 def plan_spread(one: Located, disks: DiskSet, roomy: Set[bytes]) -> ChunkPlan | None:
-    """Plan the files that a chunk lacks on some of the `roomy` disks. None if the usual plan applies."""
+    """Plan a chunk's missing files on temporary targets among `roomy`, the disks with enough free space. Return None if
+    the normal plan applies."""
     chunk, zone_of = one.chunk, disks.zones.by_disk
     counting = [found.there - disks.absent for found in one.files]
     lacking = [max(0, chunk.copies - len(some)) for some in counting]

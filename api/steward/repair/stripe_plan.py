@@ -1,13 +1,13 @@
-"""Plans which fragments of a stripe to make, and which to drop as surplus. Pure.
+"""Plans which fragments of a stripe to create, and which to drop as surplus. Does no I/O.
 
-`api.steward.repair.replica_plan` says which disks count, and which are eligible. Rules:
+`api.steward.repair.replica_plan` defines which disks count, and which are eligible. Rules:
 
 * A stripe belongs on its first k+m eligible disks, its **home**. Any fragment may be on any of them, so a fragment that
-  has a disk of its own there never moves.
-* Each other fragment goes to a free disk of the home. It is copied if a disk has it, and otherwise decoded.
-* If the stripe would then not survive the loss of a zone, fragments are **doubled**: disks get additional ones until it
-  does. That needs more space than the scheme, so it leaves out the disks that are nearly full.
-* Nothing is dropped before each fragment has a disk of its own. Then all other files are surplus, unless the stripe
+  has a home disk to itself never moves.
+* Each other fragment goes to a free home disk. It is copied if a disk has it, and otherwise decoded.
+* If the stripe would then not survive the loss of a zone, fragments are **doubled**: disks get additional copies until
+  it does. That needs more space than the scheme, so nearly full disks are excluded.
+* Nothing is dropped before each fragment has a disk to itself. Then all other files are surplus, unless the stripe
   would not be durable without them.
 """
 
@@ -22,11 +22,11 @@ from metaraft.protocol.redundancy import assign, redundancy
 from metaraft.protocol.zones import Zones
 
 type _Layout = list[set[bytes]]
-"""The disks of each fragment."""
+"""For each fragment of a stripe, the set of disks that store it."""
 
 
 def plan_chunk(one: Located, disks: DiskSet, able: Set[bytes], nearly_full: Set[bytes] = frozenset()) -> ChunkPlan:
-    """Plan a chunk of any scheme."""
+    """Return the repair plan for a chunk, whether it is replicated or erasure-coded."""
     if one.chunk.fragments:
         return plan_stripe(one.chunk, [found.there for found in one.files], disks, able, nearly_full)
     plan = plan_replicas(one.chunk, one.files[0].there, disks, able)
@@ -36,16 +36,18 @@ def plan_chunk(one: Located, disks: DiskSet, able: Set[bytes], nearly_full: Set[
 def plan_stripe(
     stripe: ListedChunk, there: Sequence[Set[bytes]], disks: DiskSet, able: Set[bytes], nearly_full: Set[bytes]
 ) -> ChunkPlan:
-    """Plan the fragments of a stripe. `there` has the disks of each; those in `able` can take an additional one."""
+    """Return the repair plan for an erasure-coded stripe. `there` has the disks that store each fragment, and `able`
+    the disks that can accept another fragment."""
     scheme = stripe.scheme
-    assert isinstance(scheme, Coded), "only coded chunks have fragments"
+    assert isinstance(scheme, Coded), "only erasure-coded chunks have fragments"
     counting = [set(some & disks.zones.by_disk.keys() - disks.absent) for some in there]
     found = redundancy(scheme, counting)
     if found.state == "lost":
         return ChunkPlan(found.lacking, tuple(ReplicaPlan() for _ in counting))
     holding = set[bytes]().union(*counting)
     order = disks.order(stripe, holding | able)
-    home = sorted(order[: scheme.disks], key=able.__contains__)  # first the full disks, which cannot take another one
+    # Full disks first, since they can only keep the fragment that they have.
+    home = sorted(order[: scheme.disks], key=able.__contains__)
     layout = _at_home(stripe, counting, home, able)
     if not disks.zones.keeps(scheme, layout):
         roomy = [disk_id for disk_id in order if disk_id in able and disk_id not in nearly_full]
@@ -59,7 +61,7 @@ def plan_stripe(
     kept = _kept(scheme, counting, [*home, *others], disks.zones)
     if kept is None:
         return ChunkPlan(0, tuple(ReplicaPlan() for _ in counting))
-    # A row may also name a disk whose file is lost or in quarantine. Absent disks stay holders.
+    # A row may also list a disk whose file is lost or in quarantine. Absent disks stay holders.
     held = [{*file.holders, *has} - (has & disks.absent) for file, has in zip(stripe.fragments, there, strict=True)]
     pairs = zip(held, kept, strict=True)
     return ChunkPlan(
@@ -68,9 +70,10 @@ def plan_stripe(
 
 
 def _at_home(stripe: ListedChunk, counting: _Layout, home: Sequence[bytes], able: Set[bytes]) -> _Layout:
-    """The layout once the free disks of the home have their fragments. Those that no disk has come first.
+    """Return the layout after assigning fragments to the stripe's free home disks. Fragments that no disk has are
+    assigned first.
 
-    A disk that has lost a fragment gets the same one again, which replaces the corrupt file in its quarantine.
+    A disk that has lost a fragment gets the same fragment again, which replaces the corrupt file in its quarantine.
     """
     own = assign(counting, home)
     free = [disk_id for disk_id in home if disk_id not in own.values() and disk_id in able]
@@ -85,8 +88,8 @@ def _at_home(stripe: ListedChunk, counting: _Layout, home: Sequence[bytes], able
 
 
 def _kept(scheme: Coded, counting: _Layout, order: Sequence[bytes], zones: Zones) -> _Layout | None:
-    """The files to keep: one of each fragment, on the earliest disks of `order`, and those that durability needs.
-    None if the stripe is not durable even with all its files."""
+    """Choose the files to keep: one copy of each fragment, on the earliest disks of `order`, plus the copies that
+    durability needs. Return None if the stripe is not durable even with all its files."""
     if not zones.keeps(scheme, counting):
         return None
     own, kept = assign(counting, order), [set(some) for some in counting]

@@ -1,4 +1,4 @@
-"""Restores the chunks that writers have reported with too few replicas (`api.core.data.late_acks.ShortReports`).
+"""Restores the chunks that writers have reported as under-replicated (`api.core.data.late_acks.ShortReports`).
 
 A daemon keeps a report until the steward has handled it, so a new steward finds the remaining reports.
 """
@@ -16,20 +16,22 @@ from cluster.errors import TrilithError
 from cluster.limits import Timings
 
 TRIES = 3
-"""Attempts to copy a chunk, `timings.reconnect_s` apart. After these the chunk waits for a full scan."""
+"""Number of attempts to copy a reported chunk, `timings.reconnect_s` apart. After that, the chunk waits for a replica
+scan."""
 
 type Restore = Callable[[Sequence[bytes]], Awaitable[Work]]
-"""Restores the chunks with these ids."""
+"""A function that restores the missing replicas of the chunks with the given ids."""
 
 type OnLeft = Callable[[int], Awaitable[None]]
-"""Takes the number of chunks that still have too few replicas."""
+"""A callback that receives the number of chunks that are still under-replicated."""
 
 
 async def restore_short(nodes: Nodes, timings: Timings, restore: Restore, on_left: OnLeft) -> bool:
-    """Restore the chunks in one page of each daemon's reports, and return whether more reports wait.
+    """Restore the under-replicated chunks in one page of each daemon's reports, and return whether more reports are
+    waiting.
 
-    `on_left` is called if a chunk still has too few replicas, or has one that should move to another zone. Raises what
-    `restore` and `on_left` raise; the daemon then keeps its reports.
+    `on_left` is called if a chunk still has too few replicas, or has a replica that should move to another zone. Raises
+    the errors of `restore` and `on_left`; the daemon then keeps its reports.
     """
     reporting = {state.disk_id for state in nodes.status() if state.status is not None and state.status.short}
     waiting = False
@@ -49,7 +51,8 @@ async def restore_short(nodes: Nodes, timings: Timings, restore: Restore, on_lef
 
 
 async def confirm_count(nodes: Nodes, timings: Timings, triggers: CountTriggers) -> None:
-    """Tell the daemons that have lost reports when a count has made up for them. Until then the status is degraded."""
+    """Notify each daemon that has lost reports once a replica scan has covered the loss. Until then, the status is
+    degraded."""
     for node in nodes.responding():
         if (status := nodes.last_status(node)) and status.awaits_count and triggers.is_counted(status):
             with suppress(TrilithError):  # the next call tries again
@@ -57,7 +60,7 @@ async def confirm_count(nodes: Nodes, timings: Timings, triggers: CountTriggers)
 
 
 async def _restore_all(chunk_ids: Sequence[bytes], timings: Timings, restore: Restore, on_left: OnLeft) -> None:
-    """Restore the chunks, with retries."""
+    """Restore the chunks, retrying those that fail, and call `on_left` if work remains."""
     work = await restore(chunk_ids)
     crowded, without_disk = work.crowded, 0
     for _ in range(TRIES - 1):

@@ -1,1 +1,1 @@
-"""Stores the content of existing versions again: encrypted, or under another scheme."""
+"""Rewrites the content of existing object versions, to encrypt it or to store it under another scheme."""

@@ -30,41 +30,45 @@ from metaraft.protocol.queries.objects import ObjectFound
 _STEWARD = Principal("steward", "root")
 _NO_DIGESTS = ExpectedDigests(algorithms=())
 _OPENED = Encryption("s3", WrappedKey(b""))
-"""Marks a version as encrypted for a reader that gets its object key."""
+"""A placeholder that marks a version as encrypted, for a reader that is given the object key directly."""
 
 type Paced = Callable[[int], Awaitable[None]]
-"""Waits until this many bytes of content may be stored."""
+"""A rate limiter: waits until this many bytes of content may be stored."""
 
 
 class Content(Protocol):
-    """What a rewrite does with bytes and keys; the simulator has none. The methods raise the errors of the data path.
+    """The operations on data and keys that a rewrite needs. It is a protocol because the simulator has neither data nor
+    keys.
 
-    The chunks that a context yields count as committed if it is left without an error.
+    The methods raise the errors of the data path. The chunks that a context manager yields count as committed if it
+    exits without an error.
     """
 
     async def key(self, bucket: Bucket, key: str, drafted: Encryption | None) -> tuple[NewKey, bool]:
-        """An object key under the bucket's encryption, and whether it is the `drafted` one. Raises Unavailable."""
+        """Return an object key under the bucket's encryption, and whether it is the `drafted` key of an earlier
+        attempt. Raises Unavailable."""
 
     async def open_key(self, bucket: Bucket, key: str, version: Version) -> ObjectKey:
-        """The object key of an encrypted version. Raises Refused (KeyUnusable), Corrupt, Unavailable."""
+        """Unwrap and return the object key of an encrypted version. Raises Refused (KeyUnusable), Corrupt and
+        Unavailable."""
 
     def store(
         self, bucket: Bucket, source: Part, number: int, scheme: Scheme, key: ObjectKey | None, paced: Paced
     ) -> AbstractAsyncContextManager[tuple[Part, PendingChunks]]:
-        """Store a part in new chunks: compressed if the bucket says so, and encrypted with the `key`. A part that is
-        encrypted already must have that key."""
+        """Store a part in new chunks, compressed if the bucket is configured so, and encrypted with `key`. A part that
+        is already encrypted must use that same key."""
 
     def recode(
         self, bucket: Bucket, source: Scheme, chunk: ChunkRef, scheme: Scheme
     ) -> AbstractAsyncContextManager[PendingChunks]:
-        """Store the whole chunk of a reference under another scheme. It keeps its id."""
+        """Store the entire chunk that a reference points to under another redundancy scheme. The chunk keeps its id."""
 
     async def probe(self, bucket: Bucket, scheme: Scheme, chunk: ChunkRef) -> None:
-        """Read one verified block of a chunk."""
+        """Check that a chunk is readable, by reading one verified block of it."""
 
 
 class StoredContent:
-    """The `Content` of a cluster."""
+    """The real implementation of `Content`, which reads and writes the cluster's chunks."""
 
     def __init__(self, reader: Reader, writer: Writer, buffers: BufferPool, keys: ObjectKeys, timings: Timings) -> None:
         self._reader = reader
@@ -74,13 +78,17 @@ class StoredContent:
         self._timings = timings
 
     async def key(self, bucket: Bucket, key: str, drafted: Encryption | None) -> tuple[NewKey, bool]:
-        """See `Content`. The key leaves digests readable, because the version keeps its ETag."""
+        """Return an object key under the bucket's encryption, and whether it is the `drafted` key of an earlier
+        attempt.
+
+        The key leaves digests readable, because the version keeps its ETag.
+        """
         call, name = self._call(), (bucket.name, key)
         choice, kept = chosen(None, bucket), None
         if choice is None:
-            raise Refused("NotQueued", "the bucket has stopped encrypting")
+            raise Refused("NotQueued", "encryption has been turned off for the bucket")
         if drafted is not None:
-            with suppress(Refused, Corrupt):  # its named key was rotated or removed meanwhile
+            with suppress(Refused, Corrupt):  # the draft's named key was rotated or removed in the meantime
                 kept = await self._keys.open_draft(drafted, name, call)
         try:
             return await self._keys.new(choice, name, call, kept or ObjectKey()), kept is not None
@@ -88,12 +96,12 @@ class StoredContent:
             raise Unavailable(error.code, error.message) from error
 
     async def open_key(self, bucket: Bucket, key: str, version: Version) -> ObjectKey:
-        """See `Content`."""
+        """Unwrap and return the object key of an encrypted version. Raises Refused (KeyUnusable) if that is refused."""
         try:
             opened = await self._keys.open_version(version, (bucket.name, key), None, self._call())
         except Refused as error:
             raise Refused("KeyUnusable", error.message) from error
-        assert opened is not None, "the version is encrypted"
+        assert opened is not None, "an encrypted version must have an object key"
         return opened
 
     def _call(self) -> Call:
@@ -103,7 +111,8 @@ class StoredContent:
     async def store(
         self, bucket: Bucket, source: Part, number: int, scheme: Scheme, key: ObjectKey | None, paced: Paced
     ) -> AsyncIterator[tuple[Part, PendingChunks]]:
-        """See `Content`."""
+        """Read a part and store it in new chunks, encrypted with `key` if given. Yield the new part and its pending
+        chunks."""
         source_key = key if source.seal else None
         async with (
             self._open(bucket, source, source_key) as pieces,
@@ -127,7 +136,7 @@ class StoredContent:
     async def recode(
         self, bucket: Bucket, source: Scheme, chunk: ChunkRef, scheme: Scheme
     ) -> AsyncIterator[PendingChunks]:
-        """See `Content`."""
+        """Read a chunk and store the same bytes under another redundancy scheme. Yield the pending chunks."""
         size = chunk.chunk_bytes
         async with self._writer.pending(scheme, bucket.space) as pending:
             buffer = await self._buffers.acquire_for_upload(pending.buffer_bytes(size))
@@ -140,7 +149,10 @@ class StoredContent:
                         filled += len(piece)
                 chunk_id, hashes = await trio.to_thread.run_sync(name_chunk, buffer.view[:size])
                 if chunk_id != chunk.chunk_id:
-                    raise Corrupt("BadChunk", f"chunk {chunk.chunk_id.hex()} has changed in this process's memory")
+                    raise Corrupt(
+                        "BadChunk",
+                        f"chunk {chunk.chunk_id.hex()} was corrupted in the steward's memory after it was read",
+                    )
                 upload = await pending.store(NamedChunk(chunk_id, hashes, buffer, size))
             finally:
                 buffer.release()
@@ -148,7 +160,7 @@ class StoredContent:
             yield pending
 
     async def probe(self, bucket: Bucket, scheme: Scheme, chunk: ChunkRef) -> None:
-        """See `Content`."""
+        """Check that a chunk is readable, by reading one verified block of it."""
         async with self._open(bucket, _as_stored(chunk, scheme, 1)):
             note_progress()
 
@@ -160,19 +172,21 @@ class StoredContent:
 
 
 def _as_stored(chunk: ChunkRef, scheme: Scheme, size: int) -> Part:
-    """A part whose content is the first bytes of a chunk as they are stored, so compressed or encrypted."""
+    """Return a part whose content is the first `size` raw bytes of a chunk, without decompression or decryption."""
     return Part(size, b"", (ChunkRef(chunk.chunk_id, 0, size, chunk.chunk_bytes),), scheme)
 
 
 def _resealed(key: ObjectKey, number: int, old: Part, new: Part) -> Part:
-    """The new part with the digests from the seal of the old part, which may be stored nowhere else. Raises Corrupt if
-    the old part was sealed under another number."""
+    """Return the new part, resealed with the digests from the old part's seal, which may be stored nowhere else.
+
+    Raises Corrupt if the old part was sealed under another part number.
+    """
     before, after = (key.open_part(number, part.size, part.chunks, part.seal) for part in (old, new))
     return replace(new, seal=key.seal_part(number, new.size, new.chunks, before._replace(key=after.key)))
 
 
 class _PacedPieces:
-    """Pieces that come no faster than the pace allows. Unlike a generator, it needs no closing."""
+    """A rate-limited iterator over pieces of data. It is a class because, unlike a generator, it needs no closing."""
 
     def __init__(self, pieces: AsyncIterator[memoryview], paced: Paced) -> None:
         self._pieces = pieces

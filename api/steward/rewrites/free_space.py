@@ -1,6 +1,6 @@
-"""Decides whether and how fast the disks take the new files of rewrites. Clients and repair come first.
+"""Decides whether and how fast the disks accept the new files of rewrites. Clients and repair have priority.
 
-The old files of a version stay until garbage collection deletes them, so a rewrite takes space before it frees any.
+The old files of a version stay until garbage collection deletes them, so a rewrite uses space before it frees any.
 """
 
 from api.core.data.layout import capacity_of
@@ -15,14 +15,16 @@ from metaraft.protocol.rewrites import file_bytes
 from metaraft.protocol.zones import Zones
 
 FREE_SHARE = 0.5
-"""The share of the free space that the new files of one version may take."""
+"""The fraction of the free space that the new files of one rewritten version may use."""
 
 GARBAGE_SHARE = 0.25
-"""The share of the free space that rewrites may write while old files wait for their deletion."""
+"""While a disk is nearly full, rewrites may write at most this fraction of the free space during the time that old
+files wait for deletion."""
 
 
 class Room:
-    """The disks, as the rewrites of one steward see them. All stewards share the rate through `pace`."""
+    """Checks that the disks can accept a steward's rewrites, and limits their rate. All stewards share the rate through
+    `pace`."""
 
     def __init__(self, nodes: Nodes, config: Config, pace: Pace) -> None:
         self._nodes = nodes
@@ -30,21 +32,25 @@ class Room:
         self._pace = pace
 
     async def check(self, scheme: Scheme, content_bytes: int) -> None:
-        """Raises Unavailable (DisksDown) if new files would lack redundancy because disks are down, and Refused
-        (NoRoom) if they would take too much of the free space."""
+        """Check that the disks can accept `content_bytes` of new content under this scheme.
+
+        Raises Unavailable (DisksDown) if the new files would lack redundancy because disks are down, and Refused
+        (NoRoom) if they would use too much of the free space.
+        """
         disks = (await self._nodes.space.read()).disks
         taking = {disk.disk_id for disk in taking_disks(disks, scheme.pool)}
         up = taking & {node.disk_id for node in self._nodes.responding()}
         suffice = Zones.of(disks).carries(scheme, up) if isinstance(scheme, Coded) else len(up) >= scheme.disks
         if up != taking and not suffice:
             down = plural(len(taking - up), "disk")
-            raise Unavailable("DisksDown", f"with {down} down, new files would lack redundancy")
+            raise Unavailable("DisksDown", f"with {down} down, the rewritten data would lack redundancy")
         needed, capacity = file_bytes(scheme, content_bytes), capacity_of(self._nodes, taking)
         if capacity.bytes_total and needed > FREE_SHARE * capacity.bytes_free:
-            raise Refused("NoRoom", f"its new files need {needed} bytes, which is over half of the free space")
+            raise Refused("NoRoom", f"rewriting the object needs {needed} bytes, which is over half of the free space")
 
     async def wait(self, scheme: Scheme, content_bytes: int) -> None:
-        """Wait until this content may be stored. Near the end of the free space, the rate falls with that space."""
+        """Wait until the rate limit allows this much content to be stored. While a disk is nearly full, the rate falls
+        with the free space."""
         pool = Zones.of((await self._nodes.space.read()).disks).pool(scheme.pool)
         bytes_per_s = float(self._config.limits.rewrite_bytes_per_s(len(pool)))
         if any(node.nearly_full for node in self._nodes.status() if node.disk_id in pool):

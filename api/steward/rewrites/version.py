@@ -1,11 +1,11 @@
-"""Rewrites one queued version: stages its parts one after the other, and swaps the draft in.
+"""Rewrites one queued version: stages its parts one after the other as a draft, and then swaps the draft in.
 
-* A part that only changes its scheme is stored chunk by chunk, and needs no key. A part that has its scheme already is
-  staged without moving a byte.
+* A part that only changes its scheme is stored chunk by chunk, and needs no key. A part that already has the right
+  scheme is staged without moving any data.
 * A part that is to be encrypted, compressed or decompressed gets new chunks. They are staged in batches once the part
-  is complete, because a seal covers them all. An encrypted version keeps its object key.
+  is complete, because one seal covers them all. An encrypted version keeps its object key.
 * A draft of an earlier attempt is continued after its last complete part, if its chunks are still on the disks. They
-  may not be after the metadata was restored from a backup.
+  may be missing after the metadata was restored from a backup.
 """
 
 import hashlib
@@ -38,7 +38,8 @@ type _Visit = Callable[[int, Part], Awaitable[None]]
 
 @dataclass(frozen=True, slots=True)
 class Rewriter:
-    """What the rewrites of the steward of `epoch` share. Its methods raise the errors of the metadata client."""
+    """Rewrites object versions for the steward with this `epoch`. Its methods raise the errors of the metadata
+    client."""
 
     meta: MetaCalls
     content: Content
@@ -46,15 +47,22 @@ class Rewriter:
     epoch: int
 
     async def rewrite(self, bucket: str, listed: ListedQueued) -> None:
-        """Rewrite a version. Raises also the errors of `Content` and `Room`, and Refused (NotQueued)."""
+        """Rewrite one queued version of an object.
+
+        Raises Refused (NotQueued) if the version does not need this rewrite any more, and the errors of `Content` and
+        `Room`.
+        """
         found = await self.meta.read(GetQueued(bucket, listed.key, listed.revision))
-        if goal_of(found.bucket, found.version) != listed.queued.goal:  # the writer compresses as this bucket says
-            raise Refused("NotQueued", "the version has another goal by now")
+        # The goal must be current: the writer compresses by the bucket's settings.
+        if goal_of(found.bucket, found.version) != listed.queued.goal:
+            raise Refused(
+                "NotQueued", "the bucket's settings have changed since the object version was queued for a rewrite"
+            )
         await _Attempt(self, found.bucket, found.version, listed).run()
 
 
 class _Attempt:
-    """One attempt on one version."""
+    """One attempt to rewrite one object version."""
 
     def __init__(self, rewriter: Rewriter, bucket: Bucket, version: Version, listed: ListedQueued) -> None:
         self._rewriter = rewriter
@@ -90,11 +98,16 @@ class _Attempt:
                 await self._stage_part(number, part)
         if isinstance(version.body, Assembled):
             await self._each_part(version.body.upload_id, left, self._stage_part)
-        await self._rewriter.room.check(self._goal.scheme_of(version.size), 0)  # disks may have failed meanwhile
+        # Check again, because disks may have failed during the rewrite.
+        await self._rewriter.room.check(self._goal.scheme_of(version.size), 0)
         await self._swap(sizes, None)
 
     async def _refuse_outside_key(self) -> None:
-        """Raises Refused (ObjectLocked) before any byte moves. From level 4 on, the swap decides by state time too."""
+        """Refuse to encrypt a locked version with a key that is stored in Vault.
+
+        Raises Refused (ObjectLocked) before any data is moved. From feature level 4 on, the swap command also checks
+        this, by state time.
+        """
         lock, default = self._version.lock, self._bucket.encryption
         if lock is None or default is None or default.strength < 2:
             return
@@ -104,7 +117,7 @@ class _Attempt:
                 raise Refused("ObjectLocked", stays_plain(key.name))
 
     async def _each_part(self, upload_id: bytes, numbers: Sequence[int], visit: _Visit) -> None:
-        """Visit parts that have rows of their own, in order."""
+        """Call `visit` for each of the numbered parts of a multipart upload, in order."""
         while numbers:
             query = GetParts(upload_id, tuple(numbers[:LIST_LIMIT_MAX]), with_holders=False)
             parts = (await self._rewriter.meta.read(query)).parts
@@ -113,7 +126,7 @@ class _Attempt:
             numbers = numbers[len(parts) :]
 
     async def _is_intact(self, draft: Draft, numbers: Sequence[int]) -> bool:
-        """Whether the chunks of a draft's complete parts can be read."""
+        """Return whether the chunks of a draft's complete parts can still be read."""
 
         async def probe(_number: int, part: Part) -> None:
             for ref in part.chunks:
@@ -147,7 +160,8 @@ class _Attempt:
                     await self._stage(replace(command, start=start), (ref,), pending)
 
     async def _stage(self, command: StagePart, references: Sequence[ChunkRef], pending: PendingChunks | None) -> None:
-        """Stage references from `command.start` on. Acknowledgements that have become void are renewed once."""
+        """Add chunk references to the draft, starting at `command.start`. If their acknowledgements have expired, renew
+        them and retry once."""
         try:
             await self._stage_batches(command, references, pending)
         except Unavailable as error:
@@ -170,7 +184,7 @@ class _Attempt:
     # ---- swapping
 
     def _encrypted_inline(self, body: Inline) -> Inline:
-        assert self._key is not None, "an inline body is rewritten only to encrypt it"
+        assert self._key is not None, "an inline body is only rewritten in order to encrypt it, so there must be a key"
         attempt = PartAttempt(self._key.key, 1)
         data = attempt.key.apply(0, body.data)
         _, _, seal = attempt.finish(len(data), data, hashlib.md5(body.data, usedforsecurity=False).digest(), {})

@@ -1,11 +1,12 @@
-"""Works through the versions that wait for a rewrite. `metaraft.state.rewrites` has the rules.
+"""Works through the versions that are queued for a rewrite. `metaraft.state.rewrites` has the rules.
 
-The queue is in the metadata, and a version leaves it with its swap. So another steward continues without a cursor.
-Each steward rewrites the versions of its slices. Buckets take turns, a page of versions each.
+The queue is in the metadata, and a version leaves it when its rewritten content is swapped in. So another steward
+continues without a cursor. Each steward rewrites the versions of its slices. Buckets are served round-robin, one page
+of versions each.
 
-A version that cannot be rewritten, because a chunk is lost for example, is marked and retried ever more rarely. Any
-other error is an obstacle for the steward's slices of the bucket, such as a key that cannot be reached. Both are
-stored for the operator.
+A version that cannot be rewritten, for example because a chunk is lost, is marked and retried with exponential backoff.
+Any other error, such as an unreachable key, is an obstacle: it blocks all of the bucket's versions in the steward's
+slices. Both kinds of error are stored for the operator.
 """
 
 from collections.abc import Iterator
@@ -33,19 +34,21 @@ from metaraft.protocol.rewrites import RewriteProgress
 from metaraft.protocol.slices import Share
 
 POLL_S = 2.0
-"""How often a steward looks for queued versions. While there are none, all stewards together look that
-often."""
+"""How often a steward checks for versions queued for a rewrite. While there are none, this is the combined interval of
+all stewards."""
 
 OBSTACLE_S_MAX = 30.0
-"""The longest pause of a bucket after an obstacle."""
+"""The longest backoff after an error that blocks all rewrites in a bucket."""
 
 FAILED_S_MAX = 600.0
-"""The longest time between two attempts on a failed version (an attempt may read gigabytes in vain)."""
+"""The longest backoff between two attempts to rewrite a version that has failed. It is long because a futile attempt
+may read gigabytes."""
 
 SMALL_BYTES = MIB
 SMALL_AT_ONCE = 16
 LARGE_AT_ONCE = 2
-"""Versions in progress. Small ones cost mostly commits, and large ones take buffers."""
+"""Number of large versions that are rewritten concurrently. It is lower than `SMALL_AT_ONCE` because large versions
+need buffers, while small versions mostly cost commits."""
 
 _OVERTAKEN = frozenset(
     {
@@ -53,7 +56,8 @@ _OVERTAKEN = frozenset(
         *("PutAgain", "NamedKeyChanged", "NoSlices"),
     }
 )
-"""Something has changed during the attempt. The next pass finds the version again if it is still queued."""
+"""The error codes which mean that something changed during a rewrite attempt. The next pass finds the version again if
+it is still queued."""
 
 _OF_ONE_VERSION = frozenset(
     {"NoCopyReached", "NoRoom", "NotDurable", "BadBody", "EntityTooLarge", "ObjectLocked", "KeyUnusable"}
@@ -70,7 +74,7 @@ def rewriting_worker(meta: Metadata, nodes: Nodes, content: Content, config: Con
 
 @dataclass(slots=True)
 class _Retry:
-    """When something is due again. The pause doubles each time."""
+    """Tracks when the next retry is due, with exponential backoff."""
 
     pause_s_max: float
     due: float = 0.0
@@ -86,8 +90,11 @@ class _Retry:
 
 
 class _Pass:
-    """The position in a bucket's queue. `with_failed` says whether this pass includes the versions that have failed,
-    and `has_found` whether it has met a version of this steward."""
+    """The state of one pass through a bucket's rewrite queue.
+
+    `with_failed` says whether this pass includes the versions that have failed before. `has_found` says whether it has
+    found a version that belongs to this steward.
+    """
 
     def __init__(self) -> None:
         self.cursor = b""
@@ -107,7 +114,8 @@ class _Rewriting:
         self._done = 0
 
     async def step(self) -> float:
-        """Give each bucket one turn. Raises the errors of the metadata client."""
+        """Process one page of each bucket's rewrite queue, and return the seconds until the next step. Raises the
+        errors of the metadata client."""
         found = await self._meta.read_or(ListRewrites(), None)
         buckets = {} if found is None else found.buckets
         if self._done and not buckets:
@@ -123,14 +131,15 @@ class _Rewriting:
         return 0.0 if goes_on or self._done > done else POLL_S
 
     async def _turn(self, bucket: str, progress: RewriteProgress, this: _Pass) -> bool:
-        """Attempt the next page of a bucket's queue. Returns whether the pass goes on at once."""
+        """Try to rewrite the next page of a bucket's queue. Return whether the pass should continue immediately."""
         if not this.after_obstacle.is_due:
             return False
         if not this.cursor:
             this.with_failed, this.has_found = progress.failed > 0 and this.failed.is_due, False
             if progress.left == progress.failed and not this.with_failed:
                 return False
-        async with throttled(SLEEP_PER_STEP / self._share.fraction):  # all stewards together read as much as one
+        # Throttled so that all stewards together read as much as one would.
+        async with throttled(SLEEP_PER_STEP / self._share.fraction):
             page = await self._meta.read(ListQueued(bucket, this.cursor, epoch=self._share.epoch))
         this.has_found |= bool(page.versions)
         due = [one for one in page.versions if this.with_failed or not one.queued.error]
@@ -143,7 +152,8 @@ class _Rewriting:
             is_clear = bool(due) or not (this.cursor or this.has_found)
             if is_clear:
                 this.after_obstacle.failures = 0
-            if is_clear and progress.obstacles.of(self._share) != "":  # only a success would clear it otherwise
+            # Clear the stored error here; otherwise only a successful rewrite would.
+            if is_clear and progress.obstacles.of(self._share) != "":
                 await self._meta.commit(NoteRewriteError(bucket, "", 0, "", "", self._rewriter.epoch))
             return bool(this.cursor)
         await self._note_obstacle(bucket, progress, this.obstacle)
@@ -151,7 +161,7 @@ class _Rewriting:
         return False
 
     async def _attempt_all(self, bucket: str, versions: list[ListedQueued], this: _Pass) -> None:
-        """Attempt the versions, until one meets an obstacle."""
+        """Try to rewrite the versions concurrently, stopping at the first error that blocks the entire bucket."""
 
         async def work(waiting: Iterator[ListedQueued]) -> None:
             while this.obstacle is None and (listed := next(waiting, None)) is not None:

@@ -65,7 +65,7 @@ def test_any_bytes_as_a_header_are_refused(data: bytes) -> None:
 def test_an_id_length_or_hash_list_that_does_not_match_is_reported() -> None:
     chunk_id, hashes = chunk_format.name_chunk(b"x" * 70_000)
     for name, length, listed, words in [
-        (chunk_id[:31], 70_000, hashes, "has 32 bytes"),
+        (chunk_id[:31], 70_000, hashes, "must be 32 bytes long"),
         (chunk_id, 0, b"", "1 to"),
         (chunk_id, CHUNK_BYTES + 1, hashes, "1 to"),
         (chunk_id, 70_000, hashes[:32], "hash list"),

@@ -73,11 +73,13 @@ async def test_s32_a_change_reaches_a_returning_host_but_no_withdrawn_one_and_no
 
         files = await second.replace_root()
         await second.follow()
-        assert await second.notes() == ["127.0.0.1 has not received the present root key; it gets that when it runs"]
+        assert await second.notes() == [
+            "127.0.0.1 has not received the current root key; it will be updated when it is running"
+        ]
         await first.follow()
         assert (first.secret, await second.notes()) == (SECRET, [])
 
-        await until(lambda: "api-3 was withdrawn" in (third.meta.channel(1).failure or ""))
+        await until(lambda: "api-3 was revoked" in (third.meta.channel(1).failure or ""))
         assert own_recipient(third.config).open(files) is None
         authority = (first.folder / "tls/ca.key").read_bytes().splitlines()[1]
         for file in filter(lambda file: file.is_file(), (first.folder / "m1").rglob("*")):

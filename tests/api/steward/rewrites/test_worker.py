@@ -278,7 +278,7 @@ async def test_a_bucket_waits_for_its_key_and_for_its_disks(tmp_path):
         await stop_daemon(o, 0)
         await b.change(*ENCRYPT)
         await b.rewrite()
-        assert b.progress.obstacle == "with 1 disk down, new files would lack redundancy"
+        assert b.progress.obstacle == "with 1 disk down, the rewritten data would lack redundancy"
         assert not any(key[0] == Kind.PART for key, _ in o.meta.state.rows.items())
         await o.disks.start(0)
         await until(lambda: len(o.disks.nodes.responding()) == 6)
@@ -294,7 +294,7 @@ async def test_a_complete_draft_is_not_swapped_in_while_its_disks_are_down(tmp_p
         assert b.progress.staged_bytes == MIB
         await stop_daemon(o, 5)
         await b.rewrite()
-        assert b.progress.obstacle == "with 1 disk down, new files would lack redundancy"
+        assert b.progress.obstacle == "with 1 disk down, the rewritten data would lack redundancy"
         assert (await b.schemes("key"), await b.get("key")) == ([COPIES], content)
 
 
@@ -319,4 +319,4 @@ async def test_a_version_that_would_fill_the_disks_is_left_as_it_is(tmp_path, mo
         monkeypatch.setattr(free_space, "capacity_of", lambda *_: Capacity(GIB, 4 * MIB, 1))
         await b.rewrite()
         assert (await b.schemes("fits"), await b.schemes("too-large")) == ([CODED], [COPIES])
-        assert b.progress.failure.startswith("too-large: its new files need 3145728 bytes")
+        assert b.progress.failure.startswith("too-large: rewriting the object needs 3145728 bytes")
