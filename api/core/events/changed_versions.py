@@ -1,4 +1,5 @@
-"""Reads the version of a change, because a feed does not record content types and metadata."""
+"""Reads the object version that a change refers to, because the change feed does not record content types or
+metadata."""
 
 from collections.abc import Awaitable, Callable
 
@@ -12,7 +13,7 @@ from metaraft.protocol.queries.objects import GetObject, ObjectFound
 async def changed_version(
     read: Callable[[GetObject], Awaitable[ObjectFound]], bucket: str, change: Change
 ) -> Version | None:
-    """The changed version, unless it is gone."""
+    """Return the object version that a change created or modified, or None if the version has since been deleted."""
     if change.kind not in REMOVING:
         with suppress_refused("NoSuchBucket", "NoSuchKey", "NoSuchVersion"):
             found = await read(GetObject(bucket, change.key, False, Which(None if change.null else change.version)))

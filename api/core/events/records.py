@@ -1,4 +1,4 @@
-"""Changes as the event records of S3 and of MinIO. Pure.
+"""Converts changes to event records in the formats of S3 and MinIO. Does no I/O.
 
 Source: S3 User Guide, 'Event message structure' and 'Event notification types and destinations'.
 """
@@ -28,7 +28,7 @@ EVENTS: dict[ChangeKind, str] = {
     "restore": "ObjectRestore:Post",
     "restored": "ObjectRestore:Completed",
 }
-"""The event for each kind of change. S3 has none for a legal hold."""
+"""The S3 event name for each kind of change. S3 has no event for a legal hold."""
 
 MINIO_EVENTS: dict[ChangeKind, str] = EVENTS | {
     "expire": "ObjectRemoved:Delete",
@@ -38,12 +38,15 @@ MINIO_EVENTS: dict[ChangeKind, str] = EVENTS | {
     "retention": "ObjectCreated:PutRetention",
     "transition": "ObjectTransition:Complete",
 }
-"""The same events by MinIO's names."""
+"""The MinIO event name for each kind of change."""
 
 REMOVING = frozenset({"delete", "marker", "expire", "expire_marker"})
 
 _SERVICE = "s3.amazonaws.com"
-"""S3's principal and address for its own work. AWS's parsers accept no other word in place of an IP address."""
+"""The principal and source address that S3 reports for its own actions, such as lifecycle expiration.
+
+AWS's parsers accept no other text in place of an IP address.
+"""
 
 
 class EventSource(NamedTuple):
@@ -55,24 +58,24 @@ class EventSource(NamedTuple):
 
 
 def selects(event_type: str, name: str) -> bool:
-    """Whether a type such as `s3:ObjectCreated:*` includes the type `name`."""
+    """Return whether an event type such as `s3:ObjectCreated:*` includes the event `name`."""
     return event_type == name or (event_type.endswith(":*") and name.startswith(event_type[:-1]))
 
 
 def kinds_of(event_types: Iterable[str], names: Mapping[ChangeKind, str] = EVENTS) -> frozenset[ChangeKind]:
-    """The kinds of changes that event types select."""
+    """Return the kinds of changes that these event types select."""
     return frozenset(kind for one in event_types for kind, name in names.items() if selects(one, f"s3:{name}"))
 
 
 def event_record(change: Change, source: EventSource, configuration_id: str) -> dict[str, Any]:
-    """The record of a change whose kind is in `EVENTS`, as values for JSON."""
+    """Return the S3 event record for a change, ready for JSON encoding. The change's kind must be in `EVENTS`."""
     name, origin = EVENTS[change.kind], change.origin
     changed: dict[str, str | int] = {"key": quote_plus(change.key, safe="/")}
     if change.kind not in REMOVING:
         changed |= {"size": change.size, "eTag": change.etag.strip('"')}
     if change.versioned:
         changed["versionId"] = change.version_id
-    changed["sequencer"] = f"{change.revision:016X}"  # of one width, so that sequencers compare as text
+    changed["sequencer"] = f"{change.revision:016X}"  # fixed width, so that sequencers can be compared as strings
     return {
         "eventVersion": "2.1" if name.startswith(("ObjectCreated", "ObjectRemoved", "ObjectRestore")) else "2.3",
         "eventSource": "aws:s3",
@@ -97,7 +100,7 @@ def event_record(change: Change, source: EventSource, configuration_id: str) -> 
 
 
 def minio_record(change: Change, source: EventSource, configuration_id: str, version: Version | None) -> dict[str, Any]:
-    """As `event_record`, for a receiver that was written for MinIO. `version` is the changed one, if it exists."""
+    """Return the event record for a change in MinIO's format. `version` is the changed version, if it still exists."""
     record, address = event_record(change, source, configuration_id), change.origin.address
     record["s3"]["object"] |= {"key": quote_plus(change.key)} | minio_metadata(version)
     return record | {
@@ -110,7 +113,7 @@ def minio_record(change: Change, source: EventSource, configuration_id: str, ver
 
 
 def minio_metadata(version: Version | None) -> dict[str, Any]:
-    """The fields that MinIO adds to the object of a record."""
+    """Return the fields that MinIO adds to the `object` of an event record: content type and user metadata."""
     if version is None:
         return {}
     own = {_capitalized(f"x-amz-meta-{name}"): value for name, value in version.user_metadata.items()}

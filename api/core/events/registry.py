@@ -12,16 +12,16 @@ from metaraft.protocol.targets import Target
 
 
 async def read_targets(meta: MetaCalls) -> tuple[Target, ...]:
-    """All targets. Raises Unavailable."""
+    """Return all targets. Raises Unavailable if the metadata cannot be read."""
     found = await meta.read_or(ListTargets(), None)
     return () if found is None else found.targets
 
 
 async def reseal_targets(meta: MetaCalls, sealer: Sealer, warn: Callable[[str], None]) -> int:
-    """Encrypt the credentials of all targets with the current cluster key, and return how many needed that. `warn`
-    is told of those that no key decrypts.
+    """Re-encrypt the credentials of all targets with the current cluster key, and return how many targets were changed.
 
-    Raises Refused (TargetChanged, NoSuchTarget), Unavailable, OutcomeUnknown.
+    Calls `warn` for each target that no cluster key can decrypt. Raises Refused (TargetChanged, NoSuchTarget),
+    Unavailable, OutcomeUnknown.
     """
     count = 0
     for target in await read_targets(meta):

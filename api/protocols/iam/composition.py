@@ -1,4 +1,4 @@
-"""Composes the APIs of IAM and STS over the metadata and the keyring of an API process."""
+"""Builds the IAM and STS APIs on top of the metadata client and the keyring of an API process."""
 
 import time
 from collections.abc import Callable
@@ -40,8 +40,11 @@ def compose_iam(
     *,
     like_minio: bool = False,
 ) -> IamDialect:
-    """Both APIs. `now` is the wall clock, which signatures and sessions refer to; `get` reads the keys
-    of an issuer; `region` is the one that policies see."""
+    """Build the request handler for the IAM and STS APIs.
+
+    `now` is the wall clock, against which signatures and sessions are checked. `get` fetches the signing keys of an
+    OpenID Connect issuer. `region` is the value of the condition key `aws:RequestedRegion`.
+    """
     services = Services(meta, keyring, sealer, Gate(meta, keyring, like_minio=like_minio), now, region)
     assumption = RoleHandlers(Accounts(meta, keyring.root), Issuers(issuers, get), like_minio)
     tables = (users, access_keys, roles, identity_policies, policies, instance_profiles, account, absent, credentials)

@@ -1,7 +1,9 @@
 """The entry point of IAM and STS: `POST /` with a form, or `GET /` or `POST /` with the same parameters in the query.
 
-A request is signed for the service that its action belongs to, `iam` or `sts`, and a signature for S3 is refused here.
-The body is read before the signature is verified, because that covers its hash; so it is small and its memory bounded.
+A request must be signed for the service that its action belongs to, `iam` or `sts`. A signature for S3 is refused here.
+The signature covers the hash of the body, so the body is read before the signature is verified. For that reason, the
+size of each body and the memory for all bodies are limited.
+
 Source: IAM User Guide, 'Making HTTP query requests'.
 """
 
@@ -22,17 +24,19 @@ from cluster.errors import Refused, TrilithError
 from cluster.limits import KIB, MIB
 
 BODY_BYTES_MAX = 256 * KIB
-"""The largest policy with its white space has 24 KiB, three times that when it is percent-encoded."""
+"""The maximum size of a request body. The largest policy has 24 KiB including white space, and three times as much when
+it is percent-encoded."""
 
 BODIES_BYTES_MAX = 16 * MIB
-"""Of all requests that are being read."""
+"""The maximum total size of all request bodies that are being read at the same time."""
 
 _FORM = "application/x-www-form-urlencoded"
 _OTHER_PARAMETERS = frozenset({"Action", "Version"})
 
 
 def is_query_request(method: str, path: bytes, query: bytes, headers: Mapping[str, str]) -> bool:
-    """Whether a request is for IAM or STS. S3 has no forms of this type, and no such parameters."""
+    """Return whether a request is for IAM or STS. S3 requests never use URL-encoded forms or the parameters `Action`
+    and `Version`."""
     if path not in (b"/", b""):
         return False
     if method == "POST" and headers.get("content-type", "").partition(";")[0].strip().lower() == _FORM:
@@ -42,7 +46,7 @@ def is_query_request(method: str, path: bytes, query: bytes, headers: Mapping[st
 
 
 class IamDialect:
-    """Handles requests of IAM and STS. Its methods never raise a TrilithError."""
+    """Handles IAM and STS requests. Its methods turn a TrilithError into an error response and never raise it."""
 
     def __init__(self, services: Services, operations: Operations) -> None:
         self.services = services
@@ -50,7 +54,7 @@ class IamDialect:
         self._memory = DocumentMemory(BODIES_BYTES_MAX)
 
     async def handle(self, request: Request) -> Response:
-        """The response to a request, also for an error."""
+        """Handle a request and return its response, which is an error response if the request fails."""
         service: Service = "iam"
         try:
             request, body = await self._with_hash(request)
@@ -64,11 +68,12 @@ class IamDialect:
         return result_response(service, action, result, request.request_id)
 
     def error(self, error: TrilithError, request_id: str, _method: str, _path: bytes) -> Response:
-        """The response to a request that failed before it reached the dialect."""
+        """Return the error response for a request that failed before it reached `handle`."""
         return error_response("iam", error, request_id)
 
     async def _with_hash(self, request: Request) -> tuple[Request, bytes]:
-        """The request with the hash of its body in the header that S3 has for it, and the body."""
+        """Read the body, and return it with a copy of the request whose S3 payload hash header is set to the body's
+        SHA-256."""
         if request.length is not None and request.length > BODY_BYTES_MAX:
             raise _too_large()
         with self._memory.buffer() as data:
@@ -102,7 +107,8 @@ class IamDialect:
         return await operation.handler(IamRequest(action, given, call, facts, self.services, operation.service))
 
     async def _sender(self, request: Request, service: Service) -> Principal:
-        """Who has signed a request, with the policies in force."""
+        """Verify the signature of a request, and return the principal who signed it, with the principal's current
+        policies."""
         claim = parse(request, services=(service,))
         if claim is None:
             raise Refused("MissingAuthenticationToken", "Request is missing Authentication Token")
@@ -113,12 +119,19 @@ class IamDialect:
         )
         session = principal.session
         if service == "iam" and session is not None and not session.has_own_rights:
-            raise Refused("InvalidClientTokenId", "session credentials of a user cannot call IAM, those of a role can")
+            raise Refused(
+                "InvalidClientTokenId",
+                "a user's temporary credentials cannot call IAM; use an access key or the credentials of a role",
+            )
         return principal
 
 
 def _parameters(request: Request, body: bytes) -> dict[str, str]:
-    """The parameters in query and body. One may be in both, with the same value. Raises Refused (ValidationError)."""
+    """Return the parameters from the query string and the body.
+
+    Raises Refused (ValidationError) if they are malformed, or if a parameter has different values in the query and the
+    body.
+    """
     try:
         in_query, in_body = parse_query(request.query), parse_query(body)
     except Refused as error:
@@ -130,4 +143,4 @@ def _parameters(request: Request, body: bytes) -> dict[str, str]:
 
 
 def _too_large() -> Refused:
-    return Refused("RequestEntityTooLarge", f"a request to IAM has at most {BODY_BYTES_MAX} bytes")
+    return Refused("RequestEntityTooLarge", f"the body of an IAM or STS request must not exceed {BODY_BYTES_MAX} bytes")

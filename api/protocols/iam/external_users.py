@@ -1,4 +1,4 @@
-"""Finds the principal of an external user's session or access key, by the rules in force."""
+"""Builds the principal for the session or access key of an LDAP or OpenID Connect user, using the current policies."""
 
 from api.core.access.external import ExternalUser, LdapUser, stand_in_name
 from api.core.access.identities import compiled, session_facts
@@ -14,7 +14,7 @@ from metaraft.protocol.client import AccessMetadata
 
 
 class ExternalUsers:
-    """`account` is root's."""
+    """Builds the principals of LDAP and OpenID Connect users. `account` is the canonical id of the root account."""
 
     def __init__(self, config: Config, meta: AccessMetadata, account: str) -> None:
         self.ldap = LdapUsers(config, meta, account)
@@ -23,22 +23,24 @@ class ExternalUsers:
         self._account = account
 
     async def open(self, user: ExternalUser, session: Session | None, key_policy: str, deadline: float) -> Principal:
-        """The principal has no `aws:username`, by which it could pass for an IAM user.
+        """Return the principal of an external user, with the user's current policies.
 
-        Raises Refused (InvalidCredentials, AccessDenied), Unavailable.
+        The principal has no `aws:username`, so that it cannot impersonate an IAM user. Raises Refused
+        (InvalidCredentials, AccessDenied) if the user has lost access, and Unavailable if the directory or the metadata
+        cannot be read.
         """
         rights, number = Rights(self._meta, self._account, deadline), account_id(self._account)
         if isinstance(user, LdapUser):
             kind, unique = "ldap", user.name
             await self.ldap.add_rights(rights, user, session.issued_s if session else 0)
         else:
-            from api.protocols.iam.external.web import add_rights  # most clusters have no issuer
+            from api.protocols.iam.external.web import add_rights  # imported lazily: most clusters do not use OIDC
 
             kind, unique = "oidc", stand_in_name(user)
             await add_rights(rights, user, self._issuers)
         if not rights.policies:
-            raise Refused("InvalidCredentials", f"{user.name} has no policy")
-        for key in ("ldap:groups", "jwt:groups"):  # MinIO's policies have one more name for both
+            raise Refused("InvalidCredentials", f"the user {user.name} has no policy")
+        for key in ("ldap:groups", "jwt:groups"):  # MinIO's policies use aws:groups for either key
             if key in rights.facts:
                 rights.facts["aws:groups"] = rights.facts[key]
             elif key in rights.unknown:
@@ -56,8 +58,8 @@ class ExternalUsers:
             key_policy=compiled(key_policy, "identity") if key_policy else None,
             facts={"aws:userid": sender, **rights.facts, **(session_facts(session) if session else {})},
         )
-        if needed := ", ".join(sorted(rights.unknown & caller.condition_keys)):  # a Deny may rest on them
-            reason = f"a policy depends on {needed}, which is not known for these credentials"
+        if needed := ", ".join(sorted(rights.unknown & caller.condition_keys)):  # a Deny may depend on these keys
+            reason = f"a policy depends on the condition key {needed}, which is not known for these credentials"
             raise unavailable(reason) if kind == "ldap" else Refused("InvalidCredentials", reason)
         return Principal(
             self._account,

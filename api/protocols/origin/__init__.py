@@ -1,1 +1,1 @@
-"""The cluster's side of the edge protocol: it registers edges, decides their requests, and sends them blocks."""
+"""The cluster's side of the edge protocol: it registers edges, authorizes their requests, and sends them blocks."""

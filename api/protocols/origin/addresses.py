@@ -15,8 +15,11 @@ ORIGINS_MAX = 16
 
 
 class Listener(NamedTuple):
-    """Where the object port of this host listens. `chain` is the file of its certificates, if it speaks TLS, and
-    `authority` that of the cluster's own authority, if that has issued them. `public_url` is the cluster's setting."""
+    """The address and TLS files of this host's object port.
+
+    `chain` is the certificate chain file, if the port uses TLS. `authority` is the certificate file of the cluster's
+    own CA, if that CA issued the chain. `public_url` is the setting `s3.public_url`.
+    """
 
     address: str
     port: int
@@ -26,7 +29,10 @@ class Listener(NamedTuple):
 
 
 def own_listener(config: Config, name: str, port: int) -> Listener:
-    """The listener of an API process for other machines, which may have been opened since it started. Reads files."""
+    """Return the listener through which other machines reach an API process.
+
+    It reads the configuration file again, because a public listener may have been opened since the process started.
+    """
     own, folder = next(api for api in config.api if api.name == name), config.path(config.identity.tls)
     address, s3 = parse_listen(own.object_listen)[0], config.s3
     with suppress(OSError, Refused):
@@ -39,7 +45,10 @@ def own_listener(config: Config, name: str, port: int) -> Listener:
 
 
 def check_origin(url: str) -> str:
-    """A URL without the slash at its end. Raises Refused (InvalidArgument) unless it is only a scheme and a host."""
+    """Validate an origin URL, and return it without a trailing slash.
+
+    Raises Refused (InvalidArgument) unless the URL has only a scheme, a host and optionally a port.
+    """
     with suppress(ValueError):
         parts = urlsplit(url)
         is_bare = url.removesuffix("/") == f"{parts.scheme}://{parts.netloc}" and parts.username is None
@@ -49,9 +58,9 @@ def check_origin(url: str) -> str:
 
 
 def token_origins(listener: Listener, hosts: Collection[str]) -> tuple[tuple[str, ...], bool]:
-    """The origins of a new token, and whether the edge must keep to them. Reads files.
+    """Return the origin URLs for a new edge token, and whether the edge must use only those URLs. Reads files.
 
-    A public URL that is just the object port of one host does not count, because the edge would fail with that host.
+    A public URL that is just the object port of one host is ignored, because the edge would fail when that host fails.
     """
     public, found = listener.public_url, default_origins(listener, hosts)
     is_one_host = public in found and urlsplit(public).hostname in hosts
@@ -59,8 +68,11 @@ def token_origins(listener: Listener, hosts: Collection[str]) -> tuple[tuple[str
 
 
 def default_origins(listener: Listener, hosts: Iterable[str]) -> tuple[str, ...]:
-    """The URLs of the object port on the `hosts` of a cluster, which a cluster on one machine does not know. If the
-    certificate is valid for none of these hosts, the URLs have its names instead. Reads files."""
+    """Return the URLs of the object port on each of the `hosts`, or on this machine's addresses if there are none.
+
+    A cluster on one machine has no host addresses. If the certificate is not valid for any of the hosts, the URLs use
+    the certificate's names instead. Reads files.
+    """
     found = [listener.address]
     if not is_loopback(listener.address):
         is_any = listener.address in ("0.0.0.0", "::")  # noqa: S104 - binds nothing
@@ -74,8 +86,12 @@ def default_origins(listener: Listener, hosts: Iterable[str]) -> tuple[str, ...]
 
 
 def own_certificates(chain: Path | None) -> str:
-    """What an edge must trust, as PEM: the last certificate of the chain, which is the nearest to the authority and
-    outlasts a renewal. Reads the file, which may also have a private key."""
+    """Return the certificate that an edge must trust, as PEM. Reads the chain file, which may also contain a private
+    key.
+
+    The result is the last certificate of the chain, because it is the closest to the CA and stays valid after a
+    renewal.
+    """
     from cryptography import x509
     from cryptography.hazmat.primitives.serialization import Encoding
 

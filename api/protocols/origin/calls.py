@@ -11,17 +11,17 @@ from cluster.errors import Refused
 from metaraft.protocol.commands.edges import EdgeReport
 
 REPORT = "report"
-"""Takes an `EdgeReport`. Its result is the names or addresses of the cluster's hosts."""
+"""The name of the call that sends an `EdgeReport`. It returns the names or addresses of the cluster's hosts."""
 
 EVICTIONS = "evictions"
-"""Takes a revision, or 0 at first. Its result is `Evictions`."""
+"""The name of the call that polls for `Evictions`. Its argument is the last revision seen, or 0 at first."""
 
 POLLED = tuple(CALL_PATH + name.encode() for name in (REPORT, EVICTIONS))
-"""The paths of the calls that edges make all the time."""
+"""The paths of the calls that edges poll continuously."""
 
 
 class Evictions(msgspec.Struct, frozen=True, array_like=True):
-    """The tags of all that has changed up to a revision of a cluster; None if anything may have."""
+    """The cache tags of everything that has changed up to `revision`. `tags` is None if anything may have changed."""
 
     cluster_id: str
     revision: int
@@ -29,7 +29,10 @@ class Evictions(msgspec.Struct, frozen=True, array_like=True):
 
 
 class RegisterCalls:
-    """Each handler takes the request of an admitted edge and its message. It raises Refused, Unavailable."""
+    """Handles the report and eviction calls of edges.
+
+    Each handler receives the request of an authenticated edge and its body. The handlers raise Refused, Unavailable.
+    """
 
     def __init__(self, registry: Registry, cluster_id: str, space: SpaceView) -> None:
         self._space = space
@@ -39,14 +42,15 @@ class RegisterCalls:
     async def report(self, request: Request, message: bytes) -> Response:
         report = replace(decode(message, EdgeReport), address=request.client)
         if any(isinstance(count, int) and not 0 <= count < 1 << 62 for count in astuple(report)):
-            raise Refused("InvalidArgument", "a count of the report is out of range")
+            raise Refused("InvalidArgument", "a counter in the edge's report is out of range")
         await self._registry.report(request.edge, report, request.deadline)
         hosts = {host_of_disk(disk) for disk in disks_in_use(await self._space.read())}
         return Response(200, body=encode(sorted(hosts - {""})))
 
     async def evictions(self, request: Request, message: bytes) -> Response:
-        request.notes.operation = "EdgePoll"  # its duration is a wait
+        request.notes.operation = "EdgePoll"  # logged separately: a long poll's duration is mostly waiting
         found = await self._registry.evictions(decode(message, int))
-        await self._registry.check(request.headers[CREDENTIAL], request.deadline, fresh=False)  # removed meanwhile
+        # The edge may have been removed during the wait.
+        await self._registry.check(request.headers[CREDENTIAL], request.deadline, fresh=False)
         body = encode(Evictions(self._cluster_id, found.revision, found.tags))
         return Response(200, body=body, length=len(body))

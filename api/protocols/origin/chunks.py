@@ -1,4 +1,4 @@
-"""Gives edges the references of a response's body, and the blocks that their tickets allow."""
+"""Sends edges the chunk references of a response body, and the blocks that their tickets allow them to read."""
 
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import aclosing, asynccontextmanager
@@ -31,7 +31,7 @@ from metaraft.protocol.queries.objects import GetObject, ObjectFound
 
 
 class Chunks:
-    """The methods raise what the metadata and the reader raise."""
+    """Serves chunk references and blocks to edges. Errors of the metadata client and the chunk reader propagate."""
 
     def __init__(self, meta: Metadata, reader: Reader, tickets: Tickets) -> None:
         self._meta = meta
@@ -39,7 +39,8 @@ class Chunks:
         self.tickets = tickets
 
     async def references(self, request: Request, found: ObjectFound, span: Span, start: int = 0) -> References:
-        """The references for a span of a plain version in chunks, from byte `start` of the span on."""
+        """Return the chunk references for a byte range of an unencrypted, chunked version, starting `start` bytes into
+        the range."""
 
         async def ask[T](query: Query[T]) -> T:
             return await self._meta.read(query, deadline=request.deadline, trace_id=request.request_id)
@@ -64,11 +65,14 @@ class Chunks:
         return References(span.stop - span.start, start, chunks, self.tickets.issue(request.edge, download))
 
     async def get_references(self, request: Request, message: bytes) -> Response:
-        """The call `references`. As at the origin, the decision that began a download stands until it ends."""
+        """Handle an edge's call `references`.
+
+        The request is not authorized again: as at the origin, a download stays authorized until it finishes.
+        """
         call = decode(message, GetReferences)
         grant = self.tickets.check(request.edge, call.ticket, DownloadGrant)
         if not 0 <= call.start < grant.stop - grant.start:
-            raise Refused("InvalidArgument", f"the body has no byte {call.start}")
+            raise Refused("InvalidArgument", f"the offset {call.start} is outside the response body")
         which = Which(None if grant.null else grant.revision)
         query = GetObject(grant.bucket, grant.key, False, which, grant.start + call.start)
         try:
@@ -82,11 +86,11 @@ class Chunks:
         return Response(200, body=encode(references))
 
     async def get_blocks(self, request: Request, message: bytes) -> Response:
-        """The call `blocks`."""
+        """Handle an edge's call `blocks`: return the chunk's hash list, followed by the requested blocks."""
         call = decode(message, GetBlocks)
         grant = self.tickets.check(request.edge, call.ticket, ChunkGrant)
         if not grant.first <= call.first < call.stop <= grant.stop:
-            raise Refused("InvalidArgument", f"the ticket is not for the blocks {call.first} to {call.stop}")
+            raise Refused("InvalidArgument", f"the edge's ticket does not cover the blocks {call.first} to {call.stop}")
         start, stop = call.first * BLOCK_BYTES, min(call.stop * BLOCK_BYTES, grant.chunk_bytes)
         whole = Segment(grant.chunk_id, 0, grant.chunk_bytes, grant.scheme, grant.chunk_bytes)
         found, hashes = await self._reader.find_chunk(grant.space, whole, request.request_id)

@@ -1,4 +1,4 @@
-"""What lists, the status and the metrics show of edges. Pure."""
+"""Builds the information about edges that listings, the status and the metrics show. Does no I/O."""
 
 from msgspec.structs import asdict
 

@@ -1,7 +1,8 @@
-"""Admits the requests of edges at the object port.
+"""Authenticates and handles the requests of edges on the object port.
 
-The ordinary handlers decide a forwarded request, with the client's address and TLS as the edge reports them. The gate
-then only replaces a body of plain chunks by its references. Without a valid credential no header of an edge counts.
+The ordinary handlers process a forwarded request, using the client's address and TLS version as reported by the edge.
+The gate then only replaces a body of unencrypted chunks with references to those chunks. The headers of an edge are
+ignored unless the request has a valid edge credential.
 """
 
 import ipaddress
@@ -32,11 +33,13 @@ from api.runtime.http.messages import Handler, Request, Response
 from cluster.errors import Refused, TrilithError
 
 _READS = frozenset({"GET", "HEAD"})
-"""These read the metadata anyway. So their credential is checked without a query, before and after the handler."""
+"""The HTTP methods that read the metadata anyway. For these, the edge's credential is checked without an extra query,
+both before and after the handler."""
 
 
 class EdgeGate:
-    """Stands before `handler`. `calls` has the handlers of the edges' own requests, by name."""
+    """Middleware in front of `handler` that handles requests from edges. `calls` maps each edge call's name to its
+    handler."""
 
     def __init__(self, handler: Handler, registry: Registry, chunks: Chunks, own: RegisterCalls) -> None:
         self._handler = handler
@@ -50,7 +53,10 @@ class EdgeGate:
         }
 
     async def admit(self, request: Request) -> Request:
-        """The request as the edge has received it. Raises Refused (InvalidEdgeToken, InvalidHeader)."""
+        """Authenticate the edge that sent a request, if any, and return the request with the original client's address.
+
+        Raises Refused (InvalidEdgeToken, InvalidHeader) if the edge's credential or client header is invalid.
+        """
         credential = request.headers.get(CREDENTIAL)
         if credential is None:
             return request
@@ -62,18 +68,19 @@ class EdgeGate:
         return replace(request, client=client, scheme=scheme, tls_version=tls_version, edge=edge, claimed=claimed)
 
     def handle(self, request: Request) -> Awaitable[Response]:
-        """The response to a request that was admitted."""
+        """Handle a request that `admit` has returned: a direct request, a forwarded request, or an edge's own call."""
         if not request.edge:
             return self._handler(request)
         return self._call(request) if CALL in request.headers else self._forwarded(request)
 
     async def _forwarded(self, request: Request) -> Response:
-        # The error for a wrong signature shows each header that the client claims to have signed.
+        # Remove the edge's headers, because a signature error would echo any header that the client claims to have
+        # signed.
         headers = {name: value for name, value in request.headers.items() if not name.startswith(PREFIX)}
         response = await self._handler(replace(request, headers=headers))
         if request.method in _READS:
             await self._registry.check(request.headers[CREDENTIAL], request.deadline, fresh=False)
-        if forbids_storing(request.headers):  # without tags and references, an edge caches nothing
+        if forbids_storing(request.headers):  # the edge caches nothing if it gets no tags and references
             return response.with_headers(((BODY, "content"),))
         if request.notes.cache_tags and response.status in (200, 206, 304):
             response = response.with_headers(((TAGS, " ".join(map(str, request.notes.cache_tags))),))
@@ -90,7 +97,7 @@ class EdgeGate:
         name = request.headers[CALL]
         try:
             if name not in self.calls:
-                raise Refused("NotImplemented", f"the origin has no call {name[:80]!r}")
+                raise Refused("NotImplemented", f"the origin does not support the edge call {name[:80]!r}")
             response = await self.calls[name](request)
         except TrilithError as error:
             response = Response(status_of(error), ((ERROR, "1"),), encode(error.to_wire()), error_code=error.code)
@@ -100,14 +107,16 @@ class EdgeGate:
 def _with_message(handler: Callable[[Request, bytes], Awaitable[Response]]) -> Handler:
     async def handle(request: Request) -> Response:
         if request.length is None or request.length > MESSAGE_BYTES_MAX:
-            raise Refused("InvalidArgument", f"a call has a Content-Length of at most {MESSAGE_BYTES_MAX} bytes")
+            raise Refused(
+                "InvalidArgument", f"an edge call must have a Content-Length of at most {MESSAGE_BYTES_MAX} bytes"
+            )
         return await handler(request, b"".join([piece async for piece in request.body]))
 
     return handle
 
 
 def _client(header: str) -> tuple[str, str, str]:
-    """Address, scheme and version of TLS."""
+    """Parse the edge's client header, and return the client's address, URL scheme and TLS version."""
     address, _, rest = header.partition(" ")
     scheme, _, tls_version = rest.partition(" ")
     try:
@@ -115,5 +124,5 @@ def _client(header: str) -> tuple[str, str, str]:
     except ValueError:
         scheme = ""
     if scheme not in ("http", "https"):
-        raise Refused("InvalidHeader", f"{CLIENT} must have an address, and then http or https")
+        raise Refused("InvalidHeader", f"the header {CLIENT} must contain an IP address, followed by http or https")
     return address, scheme, tls_version

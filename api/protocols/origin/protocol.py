@@ -1,11 +1,12 @@
-"""What an edge and its origin send to each other, over the origin's object port.
+"""The protocol between an edge and its origin, which runs over the origin's object port.
 
-An edge forwards a client's request unchanged, with its own credential and the client's address. If the response would
-have bytes of plain chunks, the origin sends its status and headers with `References` as the body. The edge fetches the
-blocks that it lacks by the call `blocks`, for which each reference has a ticket.
+An edge forwards a client's request unchanged, and adds its own credential and the client's address. If the response
+body would consist of unencrypted chunks, the origin sends the status and headers with `References` as the body. The
+edge then fetches the blocks that it lacks with the call `blocks`. Each reference has a ticket that authorizes this
+call.
 
-A call is a POST with a MessagePack body. The edge removes all headers with `PREFIX` from what it forwards, in both
-directions. So a client can neither make a call nor see a reference.
+A call is a POST with a MessagePack body. The edge removes all headers that start with `PREFIX` from what it forwards,
+in both directions. So a client can neither make a call nor see a reference.
 """
 
 import msgspec
@@ -20,34 +21,43 @@ CREDENTIAL = PREFIX
 """Request header: the secret part of the edge's token."""
 
 CLIENT = f"{PREFIX}-client"
-"""Request header: the client's address, its scheme and perhaps its version of TLS, separated by spaces."""
+"""Request header: the client's address, its URL scheme and optionally its TLS version, separated by spaces."""
 
 CLAIMED = f"{PREFIX}-claimed"
-"""Request header: the addresses of `Request.claimed`, separated by spaces."""
+"""Request header: the unverified client addresses in `Request.claimed`, separated by spaces."""
 
 FRAMES = f"{PREFIX}-frames"
-"""Request header: `zstd` if the edge reads compressed chunks. Any other edge gets their content, as a client does."""
+"""Request header: `zstd` if the edge can read compressed chunks. Other edges receive decompressed content, like a
+client."""
 
 CALL = f"{PREFIX}-call"
-"""Request header: the name of a call. The request is then the edge's own."""
+"""Request header: the name of a call. It marks a request as the edge's own, rather than forwarded from a client."""
 
 CALL_PATH = b"/_edge/"
-"""The path of a call is this and its name, for the logs alone. No bucket has such a name."""
+"""The prefix of a call's URL path, followed by the call's name. It only serves the logs, and is not a valid bucket
+name."""
 
 BODY = f"{PREFIX}-body"
-"""Response header: `references` or `content`. It also shows that the origin has read the headers above."""
+"""Response header: the kind of body, `references` or `content`. It also confirms that the origin speaks the edge
+protocol."""
 
 TAGS = f"{PREFIX}-tags"
-"""Response header of a read that the edge may answer alone next time: the tags that evict it, with spaces between."""
+"""Response header: the cache tags that evict this response, separated by spaces.
+
+It is set on reads that the edge may answer from its cache without contacting the origin.
+"""
 
 ERROR = f"{PREFIX}-error"
-"""Response header of a call that has failed. The body is a `WireError`."""
+"""Response header: marks a call as failed. The body is then a `WireError`."""
 
 MESSAGE_BYTES_MAX = MIB
-"""Size of the body of a call, and of `References`."""
+"""The maximum size of a call's request body, and of an encoded `References` message."""
 
 REFERENCES_MAX = 1024
-"""References in one message: 8 GiB of whole chunks in about 170 KB, or 270 KB if they are compressed."""
+"""The maximum number of references in one message.
+
+That many full-size chunks are 8 GiB. Their references need about 170 KB, or 270 KB if the chunks are compressed.
+"""
 
 TICKET_S = 600
 """How long the ticket of a chunk is valid."""
@@ -57,20 +67,25 @@ DOWNLOAD_S = 86400
 
 
 class Reference(ChunkRef, frozen=True, array_like=True):
-    """A reference whose `ticket` allows fetching its blocks. An older edge cannot decode one with frames, and so fails
-    if a version is compressed during its download."""
+    """A chunk reference with a `ticket` that allows the edge to fetch the chunk's blocks.
+
+    An older edge cannot decode a reference with compression frames, and so fails if a version is compressed during its
+    download.
+    """
 
     ticket: bytes
 
     def cover(self, start: int, stop: int) -> tuple[int, int]:
-        """The start and stop of the stored bytes that have the bytes [start, stop) of the chunk's content."""
+        """Return the range of stored, possibly compressed bytes that contains the bytes [start, stop) of the chunk's
+        content."""
         return (start, stop) if self.frames is None else self.frames.cover(start, stop)
 
 
 class References(msgspec.Struct, frozen=True, array_like=True):
-    """Consecutive references from byte `start` of a response's body on, which has `size` bytes in all.
+    """Consecutive chunk references for a response body of `size` bytes, beginning at byte `start`.
 
-    `ticket` allows asking for the references of any byte of that body, and so for new tickets of chunks.
+    `ticket` allows the edge to request the references for any offset in that body, and thereby to get new chunk
+    tickets.
     """
 
     size: int
@@ -80,14 +95,14 @@ class References(msgspec.Struct, frozen=True, array_like=True):
 
 
 class GetReferences(msgspec.Struct, frozen=True, array_like=True):
-    """The call `references`. Its result is `References` from byte `start` of the body on."""
+    """The request of the call `references`. The result is the `References` that begin at byte `start` of the body."""
 
     ticket: bytes
     start: int
 
 
 class GetBlocks(msgspec.Struct, frozen=True, array_like=True):
-    """The call `blocks`. Its result is the chunk's hash list, followed by the blocks [first, stop)."""
+    """The request of the call `blocks`. The result is the chunk's hash list, followed by the blocks [first, stop)."""
 
     ticket: bytes
     first: int
@@ -98,7 +113,7 @@ encode = msgspec.msgpack.Encoder().encode
 
 
 def decode[T](message: bytes, shape: type[T]) -> T:
-    """Raises Refused (InvalidArgument)."""
+    """Decode a MessagePack message of the edge protocol. Raises Refused (InvalidArgument) if it is malformed."""
     try:
         return msgspec.msgpack.decode(message, type=shape)
     except UNDECODABLE as error:

@@ -1,5 +1,4 @@
-"""The origin's side of the registry: checks the credentials of edges, stores their reports, and tells them what to
-evict."""
+"""The origin's registry of edges: checks their credentials, stores their reports, and sends them cache evictions."""
 
 import hmac
 
@@ -15,35 +14,37 @@ from metaraft.protocol.iam.changes import edge_subject
 from metaraft.protocol.queries.edges import EdgesFound, EvictionsFound, ListEdges, ReadEvictions
 
 REPORT_S = 5.0
-"""How often a busy edge reports. The origin stores no more than twice as many reports."""
+"""The interval between the reports of a busy edge. The origin stores at most two reports per interval."""
 
 IDLE_REPORT_S = 30.0
-"""How often an edge reports that has nothing new to report."""
+"""The interval between the reports of an idle edge."""
 
 HEARTBEAT_S = 0.8
-"""The origin answers a request for evictions after this time, even if there are none."""
+"""The time after which the origin answers a long poll for evictions, even if there are none."""
 
 _PAUSE_S = 0.1
-"""The least time between two queries for one edge, while other feeds are busy."""
+"""The minimum interval between two eviction queries for one edge, which limits polling while unrelated feeds change."""
 
 
 class Registry:
-    """The edges, for one API process. Each method raises the errors of the metadata client. `read_s` is the time that
-    one query gets. `waiting` is the number of requests that wait for evictions."""
+    """An API process's view of the registered edges. The methods raise the errors of the metadata client.
+
+    `read_s` is the timeout of one query. `waiting` is the number of requests that are waiting for evictions.
+    """
 
     def __init__(self, meta: AccessMetadata, read_s: float) -> None:
         self._meta = meta
         self._read_s = read_s
         self._watch = FeedWatch(meta, read_s)
-        self._digests: dict[str, tuple[bytes, int]] = {}  # of registered edges, with the access revision
+        self._digests: dict[str, tuple[bytes, int]] = {}  # secret digest and access revision, by edge name
         self._reported_at: dict[str, float] = {}
         self.waiting = 0
 
     async def check(self, credential: str, deadline: float, *, fresh: bool = True) -> str:
-        """The name of the edge that has this credential. Raises Refused (InvalidEdgeToken).
+        """Check an edge's credential, and return the edge's name. Raises Refused (InvalidEdgeToken) if it is not valid.
 
-        Without `fresh`, the result is only as new as this process's latest read of the metadata, and usually costs no
-        query. So a caller that reads the metadata anyway calls it so, and again after that read.
+        Without `fresh`, the result is only as recent as this process's last read of the metadata, and usually needs no
+        query. So a caller that reads the metadata anyway passes `fresh=False`, and checks again after that read.
         """
         name, _, secret = credential.partition(":")
         digest, (known, revision) = digest_of(secret), self._digests.get(name, (b"", 0))
@@ -58,17 +59,20 @@ class Registry:
         else:
             self._digests.pop(name, None)
             self._reported_at.pop(name, None)
-        raise Refused("InvalidEdgeToken", "the cluster does not know this edge's token; the edge may have been removed")
+        raise Refused(
+            "InvalidEdgeToken", "the cluster does not recognize this edge's token; the edge may have been removed"
+        )
 
     async def report(self, name: str, report: EdgeReport, deadline: float) -> None:
-        """Store the report of an authenticated edge, unless its last one is very recent."""
+        """Store the report of an authenticated edge, unless its previous report is very recent."""
         now = trio.current_time()
         if name not in self._reported_at or now - self._reported_at[name] >= REPORT_S / 2:
             self._reported_at[name] = now
             await self._meta.commit(ReportEdge(name, report), deadline=deadline)
 
     async def evictions(self, after: int) -> EvictionsFound:
-        """What edges must evict after a revision. Waits up to `HEARTBEAT_S` for something."""
+        """Return the cache tags that edges must evict for changes after a revision. Waits up to `HEARTBEAT_S` if there
+        are none."""
         until = trio.current_time() + HEARTBEAT_S
         while True:
             found = await self._meta.read(ReadEvictions(after), deadline=trio.current_time() + self._read_s)
@@ -85,5 +89,5 @@ class Registry:
 
 
 async def read_edges(meta: MetaCalls, name: str | None = None) -> EdgesFound:
-    """All edges, or the one of that name. Raises Unavailable."""
+    """Return all edges, or only the edge with this name. Raises Unavailable if the metadata cannot be read."""
     return await meta.read_or(ListEdges(name), EdgesFound((), 0, 0))

@@ -1,4 +1,4 @@
-"""The JSON bodies about edges on the operator port, shared by the server and the `trilith` command."""
+"""The JSON bodies of the operator API for edges, shared by the server and the `trilith` command."""
 
 from typing import Literal
 
@@ -6,15 +6,18 @@ import msgspec
 
 
 class NewEdge(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The body that adds an edge. `origins` are the URLs at which the edge reaches the object port, by default those
-    that the cluster knows of itself."""
+    """The body of a request that adds an edge.
+
+    `origins` are the URLs at which the edge reaches the object port. By default, the cluster uses its own known
+    addresses.
+    """
 
     name: str
     origins: tuple[str, ...] = ()
 
 
 class EdgeAdded(msgspec.Struct, frozen=True):
-    """A new edge. Only this response has its `token`."""
+    """A newly added edge. The `token` is returned only in this response."""
 
     name: str
     token: str
@@ -22,12 +25,14 @@ class EdgeAdded(msgspec.Struct, frozen=True):
 
 
 class EdgeFacts(msgspec.Struct, frozen=True):
-    """An edge as of its last report, from `last_seen`. It is `new` before its first report, and `silent` if its reports
-    have ended.
+    """The state of an edge as of its last report, at the time `last_seen`.
 
-    The counts are since its process started, `up_s` before the report. `hits` are reads whose bytes were all in its
-    cache, and `local` those of them that it answered without the origin. `hit_rate` is the share of hits in all reads
-    that it could cache, or None without any. `size_bytes` is the size of its cache.
+    `state` is `new` before the first report, and `silent` if the edge has stopped reporting.
+
+    The counters begin at the start of the edge's process, which was `up_s` seconds before the report. `hits` counts the
+    reads that were served entirely from the cache, and `local` counts the hits that needed no request to the origin.
+    `hit_rate` is the share of hits among all cacheable reads, or null if there were none. `size_bytes` is the capacity
+    of the cache.
     """
 
     name: str
@@ -48,6 +53,6 @@ class EdgeFacts(msgspec.Struct, frozen=True):
 
 
 class EdgeList(msgspec.Struct, frozen=True):
-    """All edges, by name."""
+    """All edges, sorted by name."""
 
     edges: list[EdgeFacts]

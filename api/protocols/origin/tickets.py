@@ -1,6 +1,6 @@
-"""Tickets: proof that an edge was allowed to read something, which every API process can check without a query.
+"""Tickets, which prove that an edge is authorized to read something. Any API process can check one without a query.
 
-A ticket is a grant with a keyed hash under the cluster key. It is valid for one edge, until it expires.
+A ticket is a grant plus a keyed hash under the cluster key. It is valid for one edge, until it expires.
 """
 
 import time
@@ -17,14 +17,17 @@ _MARK_BYTES = 16
 
 
 class Grant(msgspec.Struct, frozen=True, array_like=True):
-    """`expires_s` is in Unix seconds."""
+    """The permission that a ticket carries. `expires_s` is its expiry time in Unix seconds."""
 
     expires_s: int
 
 
 class ChunkGrant(Grant, frozen=True, array_like=True, tag="chunk"):
-    """Allows reading the blocks [first, stop) of one chunk. Its other blocks may belong to another object alone,
-    because the copy of a range shares the chunks of its source."""
+    """Allows reading the blocks [first, stop) of one chunk.
+
+    The chunk's other blocks may belong only to another object, because a copy of a byte range shares the chunks of its
+    source.
+    """
 
     space: int
     chunk_id: bytes
@@ -35,7 +38,7 @@ class ChunkGrant(Grant, frozen=True, array_like=True, tag="chunk"):
 
 
 class DownloadGrant(Grant, frozen=True, array_like=True, tag="download"):
-    """Allows getting the references for the bytes [start, stop) of one version."""
+    """Allows requesting the chunk references for the bytes [start, stop) of one object version."""
 
     bucket: str
     bucket_id: int
@@ -54,12 +57,16 @@ class Tickets:
         self.now = now
 
     def issue(self, edge: str, grant: Grant) -> bytes:
-        """The ticket of a grant."""
+        """Return a ticket that gives a grant to one edge."""
         encoded = encode(grant)
         return self._sealer.mark(_marked(edge, encoded)) + encoded
 
     def check[G: Grant](self, edge: str, ticket: bytes, shape: type[G]) -> G:
-        """The grant of a ticket. Raises Refused (InvalidTicket, InvalidArgument)."""
+        """Verify a ticket and return its grant.
+
+        Raises Refused: InvalidTicket if it has expired or was not issued to this edge, and InvalidArgument if it is
+        malformed.
+        """
         mark, encoded = ticket[:_MARK_BYTES], ticket[_MARK_BYTES:]
         if not self._sealer.has_mark(_marked(edge, encoded), mark):
             raise Refused("InvalidTicket", f"the ticket was not issued to the edge {edge}")
@@ -70,5 +77,8 @@ class Tickets:
 
 
 def _marked(edge: str, grant: bytes) -> str:
-    """Marks are also made of users' secrets, which never contain a NUL."""
+    """Return the text that a ticket's keyed hash covers.
+
+    It begins with a NUL to separate it from users' secrets, which are hashed with the same key and never contain a NUL.
+    """
     return f"\0edge ticket\0{edge}\0{grant.hex()}"

@@ -1,4 +1,4 @@
-"""The token of an edge: all that its process needs to reach the origin, as one word. Pure.
+"""The edge token: a single string with everything that an edge needs to reach the origin. Does no I/O.
 
 The cluster stores only a hash of the secret. The secret is random, so a fast hash is enough.
 """
@@ -15,8 +15,11 @@ _PREFIX = "trilith-edge-1."
 
 
 class Token(msgspec.Struct, frozen=True, array_like=True):
-    """`origins` are the URLs of the object port. The edge trusts `certificates` (PEM) beside the authorities of its
-    system. With `is_fixed` it uses no other hosts of the cluster."""
+    """The decoded token of an edge.
+
+    `origins` are the URLs of the object port. The edge trusts `certificates` (PEM) in addition to the system's CAs. If
+    `is_fixed` is set, the edge uses only `origins` and no other hosts of the cluster.
+    """
 
     name: str
     secret: str
@@ -26,7 +29,7 @@ class Token(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def credential(self) -> str:
-        """What the edge sends with each request to the origin."""
+        """The credential that the edge sends with each request to the origin, as `NAME:SECRET`."""
         return f"{self.name}:{self.secret}"
 
     def text(self) -> str:
@@ -37,14 +40,14 @@ class Token(msgspec.Struct, frozen=True, array_like=True):
 
 
 def parse_token(text: str) -> Token:
-    """Raises Refused (BadEdgeToken)."""
+    """Decode an edge token. Raises Refused (BadEdgeToken) if it is malformed or truncated."""
     before, _, encoded = text.strip().partition(_PREFIX)
     try:
         token = msgspec.msgpack.decode(base64.urlsafe_b64decode(encoded + "=="), type=Token)
     except (ValueError, *UNDECODABLE):
         token = None
     if before or token is None or not token.origins:
-        message = f"this is not a whole token of an edge; `trilith edge add NAME` prints one, which begins {_PREFIX}"
+        message = f"this is not a complete edge token; `trilith edge add NAME` prints one, which begins with {_PREFIX}"
         raise Refused("BadEdgeToken", message)
     return token
 
@@ -54,5 +57,5 @@ def new_secret() -> str:
 
 
 def digest_of(secret: str) -> bytes:
-    """What the cluster stores of a secret."""
+    """Return the hash of an edge's secret, which the cluster stores instead of the secret."""
     return blake3(secret.encode(), derive_key_context="trilith 2026 edge token v1").digest()

@@ -32,11 +32,11 @@ class Notifications:
         self._sealer = sealer
 
     async def get(self, bucket: str, call: Call) -> list[Rule]:
-        """The rules of a bucket. Raises Refused (NoSuchBucket)."""
+        """Return the notification rules of a bucket. Raises Refused (NoSuchBucket)."""
         return rules_of((await self._read(bucket, call))[1])
 
     async def put(self, bucket: str, rules: Sequence[Rule], call: Call, *, test: bool) -> None:
-        """Replace the rules. A target that stays keeps its undelivered events.
+        """Replace the notification rules of a bucket. A target that remains in use keeps its undelivered events.
 
         With `test`, each target whose rules are new or changed must first acknowledge S3's test event.
 
@@ -46,7 +46,7 @@ class Notifications:
         check_rules(rules)
         found, stored = await self._read(bucket, call)
         before = rules_of(stored)
-        if not rules and not before:  # also succeeds at a level that has no notifications
+        if not rules and not before:  # succeeds even if the cluster's level is too low for notifications
             return
         targets = await self._usable(found, rules, before, call)
         if test:
@@ -56,7 +56,10 @@ class Notifications:
         await commit(self._meta, command, call, call.commit_key("SetNotifications", bucket, "", command))
 
     async def change(self, bucket: str, edit: Callable[[list[Rule]], list[Rule]], call: Call) -> list[Rule]:
-        """Replace the rules by an `edit` of the present ones, without a test, and return them. Raises as `put`."""
+        """Apply `edit` to a bucket's current rules, store the result and return it. No test event is sent.
+
+        Retries if the rules change concurrently. Raises Refused (NoSuchBucket, InvalidArgument, LevelTooLow).
+        """
         while True:
             found, stored = await self._read(bucket, call)
             before = rules_of(stored)
@@ -69,7 +72,11 @@ class Notifications:
                 return rules
 
     async def _by_kind(self, rules: Sequence[Rule], call: Call) -> Sequence[Rule]:
-        """MinIO allows one id for several kinds of targets, so its `ID:KIND` prefers a target named `ID-KIND`."""
+        """Return the rules with each MinIO ARN `ID:KIND` pointed at the target named `ID-KIND`, if such a target
+        exists.
+
+        This is needed because MinIO allows the same id for targets of different kinds.
+        """
         if not any(rule.is_for_minio for rule in rules):
             return rules
         known = {one.name for one in await read_targets(MetaCalls(self._meta, until=call.deadline))}
@@ -77,14 +84,18 @@ class Notifications:
         return [replace(rule, target=name) if rule.is_for_minio and name in known else rule for rule, name in named]
 
     async def _read(self, name: str, call: Call) -> tuple[Bucket, dict[str, bytes]]:
-        """A bucket, and its encoded rules for each target."""
+        """Return a bucket and its encoded rules, keyed by target name."""
         bucket = (await read(self._meta, GetBucket(name), call)).bucket
-        state = (await read(self._meta, GetFeed(name), call)).state if bucket.feed else None  # older members lack it
+        # Older members do not support GetFeed.
+        state = (await read(self._meta, GetFeed(name), call)).state if bucket.feed else None
         subscribers = () if state is None else (one.subscription.subscriber for one in state.subscriptions)
         return bucket, {one.name: one.config for one in subscribers}
 
     async def _usable(self, bucket: Bucket, rules: Sequence[Rule], before: list[Rule], call: Call) -> dict[str, Target]:
-        """The targets of the rules. The error for a target that the caller may not use is that for a missing one."""
+        """Check that the bucket may use the target of each rule, and return the targets by name.
+
+        A forbidden target causes the same error as a missing target.
+        """
         known = {
             one.name: one for one in await read_targets(MetaCalls(self._meta, until=call.deadline)) if one.kind != "s3"
         }
@@ -97,8 +108,11 @@ class Notifications:
         return {rule.target: known[rule.target] for rule in rules}
 
     async def _test(self, bucket: str, rules: Sequence[Rule], targets: dict[str, Target], call: Call) -> None:
-        """S3 sends no test event to a function, and MinIO sends none at all. Only root learns the cause of a failure,
-        which names addresses."""
+        """Send the test event to the targets, and raise Refused (InvalidArgument) if one of them fails.
+
+        Function ARNs are skipped, as in S3. MinIO ARNs and formats are skipped, because MinIO sends no test events.
+        Only root sees the cause of a failure, because the cause contains addresses.
+        """
         tested = [rule for rule in rules if rule.service != "CloudFunction" and not rule.is_for_minio]
         arns = {one.target: one.arn for one in tested if one.target in targets and targets[one.target].format == "aws"}
         failed: dict[str, str] = {}
@@ -107,7 +121,9 @@ class Notifications:
             try:
                 await send_test(targets[name], self._sealer, bucket, call.trace_id)
             except TrilithError as error:
-                failed[name] = error.message if call.principal.kind == "root" else "it did not take the test event"
+                failed[name] = (
+                    error.message if call.principal.kind == "root" else "the target did not accept the test event"
+                )
 
         began = trio.current_time()
         async with trio.open_nursery() as nursery:

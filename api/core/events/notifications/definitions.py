@@ -1,4 +1,4 @@
-"""Turns what an operator gives for a target into the row that stores it."""
+"""Validates an operator's settings for a target, and converts them to the stored Target."""
 
 import re
 from contextlib import suppress
@@ -31,31 +31,34 @@ _KIND_OF_FIELD = dict.fromkeys((*_OF_STORES, "session_token"), "s3") | {"signing
 
 
 def kind_of(url: str) -> TargetKind:
-    """Raises Refused (InvalidArgument)."""
+    """Return the kind of target that a URL's scheme selects. Raises Refused (InvalidArgument) for an unknown scheme."""
     scheme, separator, _ = url.partition("://")
     if not separator or scheme.lower() not in _SCHEMES:
-        raise _invalid(f"a target's URL begins with one of {', '.join(f'{one}://' for one in _SCHEMES)}")
+        raise _invalid(f"a target's URL must begin with one of {', '.join(f'{one}://' for one in _SCHEMES)}")
     return cast(TargetKind, _SCHEMES[scheme.lower()])
 
 
 def url_of(target: Target) -> str:
-    """The URL as an operator gives it, without credentials."""
+    """Return a target's URL in the form that an operator enters, without credentials."""
     return f"{_S3}{target.url}/{target.bucket}" if target.kind == "s3" else target.url
 
 
 def changed(target: Target, change: TargetChange, sealer: Sealer) -> Target:
-    """A target with the fields of a change, except `allow`. It imports the sender and reads files, so it blocks.
+    """Return a copy of a target with all fields of a change applied, except `allow`.
 
-    Raises Refused (InvalidArgument, MissingExtra, NoClusterKey). No message quotes the URL, which may have a password.
+    Blocks, because it imports the sender and reads files; call it in a thread. Raises Refused (InvalidArgument,
+    MissingExtra, NoClusterKey). The errors never quote the URL, which may contain a password.
     """
     given = {name: value for name, value in msgspec.structs.asdict(change).items() if value is not UNSET}
     if "url" in given:
         given = _from_url(given.pop("url"), target.kind) | given
     for name, kind in _KIND_OF_FIELD.items():
         if name in given and target.kind != kind:
-            raise _invalid(f"only a target of the kind {kind} has {name}; this one is of the kind {target.kind}")
+            raise _invalid(
+                f"only a target of the kind {kind} has the setting {name}; this target is of the kind {target.kind}"
+            )
     if given.get("user", target.user) != target.user:
-        given.setdefault("session_token", "")  # a token belongs to one access key
+        given.setdefault("session_token", "")  # the old session token is not valid for a new access key
     secret_fields = {name: value for name, value in given.items() if name in Destination.__dataclass_fields__}
     destination = replace(_opened(target, sealer, is_replaced="secret" in given), **secret_fields)
     if target.kind == "webhook" and not destination.signing_secret:
@@ -63,9 +66,9 @@ def changed(target: Target, change: TargetChange, sealer: Sealer) -> Target:
     if target.kind != "s3":
         load(target.kind).check(destination)
     elif not (_ACCESS_KEY.fullmatch(destination.user) and _ACCESS_KEY.fullmatch(destination.secret)):
-        raise _invalid("another store needs an access key as the user, and its secret key")
+        raise _invalid("an S3 target needs an access key as its user, and the secret key as its secret")
     if destination.session_token and not _ACCESS_KEY.fullmatch(destination.session_token):
-        raise _invalid("a session token is printable ASCII without spaces")
+        raise _invalid("a session token must consist of printable ASCII characters without spaces")
     if destination.ca or destination.certificate:
         tls_context(destination.ca, destination.certificate)
     public = {name: given[name] for name in ("url", "user", "ca", "format", *_OF_STORES) if name in given}
@@ -84,32 +87,42 @@ def changed(target: Target, change: TargetChange, sealer: Sealer) -> Target:
 
 def _check_options(target: Target) -> None:
     if not _REGION.fullmatch(target.region) or not 0 <= target.bytes_per_s < 1 << 63:
-        raise _invalid("a region has up to 63 letters, digits and hyphens, and a bandwidth is a number of bytes")
+        raise _invalid(
+            "the region must have at most 63 letters, digits and hyphens, and the bandwidth must be a non-negative "
+            "number of bytes"
+        )
     if target.kind == "s3" and target.format != "aws":
-        raise _invalid("only a target for notifications has a format; this one is another store")
+        raise _invalid("only a notification target has a message format; this target is an S3 store")
     if not set(target.losses) <= set(LOSSES):
-        raise _invalid(f"the losses that a target can allow are {', '.join(LOSSES)}")
+        raise _invalid(f"unknown loss: a target can allow replicas to lack only {', '.join(LOSSES)}")
     if target.virtual_host and _ADDRESS.fullmatch(urlsplit(target.url).hostname or ""):
-        raise _invalid("a virtual host needs a URL with a name instead of an address")
+        raise _invalid("virtual-host addressing needs a URL with a host name instead of an IP address")
 
 
 def _opened(target: Target, sealer: Sealer, *, is_replaced: bool) -> Destination:
-    """A target with its secrets in clear. If no cluster key opens them, only new secrets may replace them."""
+    """Return a target's destination with its secrets decrypted.
+
+    If no cluster key can decrypt them, raises Refused unless `is_replaced` says that the caller supplies new secrets.
+    """
     if target.sealed:
         try:
             return destination_of(target, sealer)
         except Refused as error:
             if not is_replaced:
-                raise Refused(error.code, f"{error.message}; give its secrets again, or an empty secret") from None
+                raise Refused(
+                    error.code, f"{error.message}; provide the target's secrets again, or set an empty secret"
+                ) from None
     return Destination(target.url, target.user, ca=target.ca)
 
 
 def _from_url(text: str, kind: TargetKind) -> dict[str, str]:
-    """The fields that a URL sets. A login without a password is a token."""
+    """Parse a target's URL into the fields that it sets. A user name without a password is treated as a token."""
     if kind_of(text) != kind:
-        raise _invalid(f"the URL must stay one of the kind {kind}; add another target for another kind")
+        raise _invalid(f"the new URL must also be of the kind {kind}; to use a different kind, add another target")
     if len(text) > URL_CHARACTERS_MAX or not text.isprintable() or "#" in text:
-        raise _invalid(f"a target's URL has at most {URL_CHARACTERS_MAX} printable characters, and %23 for each #")
+        raise _invalid(
+            f"a target's URL must have at most {URL_CHARACTERS_MAX} printable characters, with each # written as %23"
+        )
     try:
         url = urlsplit(text)
     except ValueError:
@@ -123,12 +136,12 @@ def _from_url(text: str, kind: TargetKind) -> dict[str, str]:
         return fields | {"url": f"{url.scheme}://{places}{url.path}{'?' if url.query else ''}{url.query}"}
     bucket = _BUCKET.fullmatch(url.path)
     if bucket is None or url.query:
-        raise _invalid(f"the URL of another store is {_S3}https://HOST[:PORT]/BUCKET")
+        raise _invalid(f"the URL of an S3 target must have the form {_S3}https://HOST[:PORT]/BUCKET")
     return fields | {"url": f"{url.scheme.removeprefix(_S3)}://{places}", "bucket": bucket[1]}
 
 
 def _is_place(text: str) -> bool:
-    with suppress(ValueError):  # also an empty or long label of a name
+    with suppress(ValueError):  # IDNA encoding also rejects an empty or overlong DNS label
         place = urlsplit(f"//{text}")
         return bool((place.hostname or "").encode("idna")) and place.port != 0
     return False

@@ -1,7 +1,6 @@
-"""Sends the changes of subscriptions to their targets, in the steward. `api.core.feed.follower` keeps order and
-cursors.
+"""Delivers events to notification targets. Runs in the steward; `api.core.feed.follower` handles ordering and cursors.
 
-All buckets of a target share one sender, and so its connections. Different targets share nothing.
+All buckets that use a target share one sender and its connections. Different targets share nothing.
 """
 
 from collections.abc import AsyncIterator
@@ -26,12 +25,15 @@ from metaraft.protocol.queries.targets import GetTarget
 from metaraft.protocol.targets import MessageFormat, Target
 
 PARALLEL = 32
-"""Events of one bucket that are on their way to one target."""
+"""The maximum number of events in flight from one bucket to one target."""
 
 
 @dataclass(slots=True)
 class _Shared:
-    """The sender of a target, or the `error` of opening it, once it is `ready`. It is closed with its last user."""
+    """A reference-counted sender for one target, which is closed when its last user releases it.
+
+    Once `ready` is set, either `sender` is open or `error` says why opening it failed.
+    """
 
     users: int = 0
     sender: Sender | None = None
@@ -41,7 +43,7 @@ class _Shared:
 
 
 class Deliveries:
-    """Opens the handlers of notifications, once `run` has started."""
+    """Creates the feed handlers that deliver notifications. `run` must have started before a handler is opened."""
 
     _nursery: trio.Nursery
 
@@ -52,14 +54,14 @@ class Deliveries:
         self._shared: dict[Target, _Shared] = {}
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Hold the senders until cancelled."""
+        """Run the nursery in which the senders stay open, until cancelled."""
         async with trio.open_nursery() as self._nursery:
             task_status.started()
             await trio.sleep_forever()
 
     @asynccontextmanager
     async def open_handler(self, feed: Feed, subscription: Subscription) -> AsyncIterator[Handler]:
-        """The handler of one generation of a subscription. A change of the target begins a new generation.
+        """Yield the handler for one generation of a subscription. Changing the target starts a new generation.
 
         Raises Refused (MissingExtra, NoClusterKey), and the errors of the metadata client.
         """
@@ -78,7 +80,7 @@ class Deliveries:
         try:
             await shared.ready.wait()
             if shared.sender is None:
-                assert shared.error is not None, "a sender is ready when it is open or has failed"
+                assert shared.error is not None, "a ready sender must either be open or have an error"
                 raise shared.error
             yield shared.sender
         finally:
@@ -124,7 +126,7 @@ class _Notifier:
 
     async def handle(self, change: Change) -> None:
         rule_id = self._selector.rule_for(change)
-        assert rule_id is not None, "only wanted changes are handled"
+        assert rule_id is not None, "handle() must only receive changes that wants() accepted"
         bucket = self._source.bucket
         if self._format == "minio":
             record = minio_record(change, self._source, rule_id, await changed_version(self._meta.read, bucket, change))
@@ -134,5 +136,5 @@ class _Notifier:
         await self._sender.send(event_message(self._stream, self._generation, bucket, change, body))
 
     async def handle_gap(self, gap: Gap) -> None:
-        if self._format == "aws":  # a receiver for MinIO would reject the notice, which would hold back all events
+        if self._format == "aws":  # a MinIO-format receiver would reject the gap notice, blocking all later events
             await self._sender.send(gap_message(self._stream, self._source.bucket, self._generation, gap))

@@ -1,4 +1,4 @@
-"""How far the notifications of each target have come."""
+"""Reports the delivery progress and lag of each notification target."""
 
 from collections.abc import Iterable
 
@@ -14,12 +14,12 @@ type Subscribed = tuple[Feed, SubscriptionState]
 
 
 async def subscriptions_by_target(meta: Metadata, deadline: float) -> dict[str, list[Subscribed]]:
-    """The subscriptions of all buckets by target, including deleted buckets. Raises Unavailable."""
+    """Read the subscriptions of all buckets, including deleted buckets, keyed by target name. Raises Unavailable."""
     return by_target(await read_feeds(MetaCalls(meta, until=deadline)))
 
 
 def by_target(feeds: Iterable[FeedState]) -> dict[str, list[Subscribed]]:
-    """The subscriptions for notifications in some feeds."""
+    """Return the notification subscriptions in these feeds, grouped by target name."""
     found: dict[str, list[Subscribed]] = {}
     for one in feeds:
         for state in one.subscriptions:
@@ -28,7 +28,7 @@ def by_target(feeds: Iterable[FeedState]) -> dict[str, list[Subscribed]]:
 
 
 def deliveries(subscriptions: Iterable[Subscribed]) -> list[Delivery]:
-    """The state of each subscription, in the order of the buckets' names."""
+    """Return the delivery state of each subscription, sorted by bucket name."""
     return sorted((_delivery(feed, state) for feed, state in subscriptions), key=lambda one: one.bucket)
 
 

@@ -1,4 +1,4 @@
-"""The messages that a target gets: events, S3's test event, and the notice of a gap."""
+"""The messages that are sent to a target: events, S3's test event, and gap notices."""
 
 import hashlib
 import secrets
@@ -17,24 +17,29 @@ from metaraft.protocol.feed import Change, Gap
 from metaraft.protocol.targets import Target
 
 TEST_S = 20.0
-"""The limit of a test. Each sender gives up earlier, with a better reason."""
+"""The timeout for sending a test event. Each sender times out earlier, with a more specific error."""
 
 _encode = msgspec.json.Encoder().encode
 
 
 def stream_id(cluster_id: str, target: str) -> str:
-    """The start of the ids of a target's messages. Several targets may lead to one receiver that drops repeated ids."""
+    """Return the prefix for the ids of a target's messages.
+
+    The prefix differs between targets, because several targets may share a receiver that drops duplicate ids.
+    """
     return f"{cluster_id[:8]}_{hashlib.sha256(target.encode()).hexdigest()[:12]}"
 
 
 def event_message(stream: str, generation: int, bucket: str, change: Change, body: dict[str, Any]) -> Message:
-    """The event of a change. Its revision identifies it in a cluster, and a restored cluster has another id."""
+    """Return the message for a change. Its id is unique: revisions are unique in a cluster, and a restore changes the
+    cluster id."""
     replayed = generation if change.revision < generation else 0
     return Message(f"event_{stream}_{change.revision:016x}", f"{bucket}/{change.key}", _encode(body), replayed)
 
 
 def gap_message(stream: str, bucket: str, generation: int, gap: Gap) -> Message:
-    """The notice that events of a bucket are missing or undone, in the form of the test event."""
+    """Return a notice that some of a bucket's events were lost or rolled back. It has the same format as S3's test
+    event."""
     notice = {
         "Service": "Trilith",
         "Event": "trilith:Gap",
@@ -49,7 +54,7 @@ def gap_message(stream: str, bucket: str, generation: int, gap: Gap) -> Message:
 
 
 async def send_test(target: Target, sealer: Sealer, bucket: str, request_id: str) -> None:
-    """Send S3's test event on a connection of its own. Raises Refused, Unavailable."""
+    """Send S3's test event to a target over a new connection. Raises Refused or Unavailable if that fails."""
     event: dict[str, object] = {
         "Service": "Amazon S3",
         "Event": "s3:TestEvent",
@@ -64,7 +69,7 @@ async def send_test(target: Target, sealer: Sealer, bucket: str, request_id: str
     failure: TrilithError | None = Unavailable("TargetFailed", f"the target did not respond within {TEST_S:.0f} s")
     with trio.move_on_after(TEST_S):
         async with kind.connect(destination) as sender:
-            try:  # a sender's nursery would wrap the error in a group
+            try:  # catch here, because the sender's nursery would wrap the error in an ExceptionGroup
                 await sender.send(Message(f"test_{secrets.token_hex(12)}", f"{bucket}/", _encode(event)))
                 failure = None
             except TrilithError as error:

@@ -1,13 +1,13 @@
-"""The notification rules of a bucket: what is valid, which changes a rule selects, and how rules are stored. Pure.
+"""The notification rules of a bucket: their validation, the changes that they select, and their storage. Does no I/O.
 
-A bucket has one subscription for each target that its rules name. The subscription has the name of the target, and
-stores the rules for that target. So rules and cursors change in one command.
+A bucket has one subscription for each target that its rules refer to. The subscription is named after the target, and
+stores the rules for that target. So a single command changes both the rules and the cursors.
 
-S3 refuses rules that overlap, and leaves it to SNS to reach several receivers. Here only the rules for one target must
-not overlap. A target gets at most one event for each change.
+S3 refuses overlapping rules, and relies on SNS to reach several receivers. In Trilith, only the rules for the same
+target must not overlap. A target receives at most one event for each change.
 
-A rule with an ARN of MinIO follows MinIO: its filters have wildcards and no encoding, it may overlap with other rules,
-and it may also name events that are never sent.
+A rule with a MinIO ARN behaves as in MinIO: its filters may have wildcards and are not URL-encoded, it may overlap with
+other rules, and it may list events that are never sent.
 
 Source: S3 User Guide, 'Configuring event notifications using object key name filtering'.
 """
@@ -27,7 +27,7 @@ from metaraft.protocol.feed import Change, ChangeKind, Subscriber
 from metaraft.protocol.targets import MessageFormat, Target
 
 RULES_MAX = 100
-"""Rules of one bucket, as in S3."""
+"""The maximum number of notification rules per bucket, as in S3."""
 
 ID_CHARACTERS_MAX = 255
 
@@ -37,7 +37,7 @@ _NEVER = (
     "s3:ObjectAnnotation:Put",
     "s3:ObjectAnnotation:Delete",
 )
-"""Types of S3 for what cannot happen here. A rule may name them."""
+"""S3 event types that never occur in Trilith. A rule may still list them."""
 
 _NO_READS = "; reads cause no events, so leave them out, as in `mc event add --event put,delete`"
 
@@ -59,22 +59,22 @@ _UNSENT_OF_MINIO = tuple(
     }.items()
     for name in names.split()
 )
-"""MinIO's types that are never sent. `mc event add` and `mc watch` ask for reads by default."""
+"""MinIO event types that Trilith never sends. `mc event add` and `mc watch` request the read events by default."""
 
 _REPEATED = (
     "An object key name filtering rule defined with overlapping prefixes, overlapping suffixes, or overlapping "
     "combinations of prefixes and suffixes for the same event types."
 )
-"""`mc event add --ignore-existing` recognizes a repeated rule by these words."""
+"""MinIO's error message for a duplicate rule. `mc event add --ignore-existing` matches this exact text."""
 
 type Service = Literal["Queue", "Topic", "CloudFunction"]
 
 
 class Rule(msgspec.Struct, frozen=True, array_like=True):
-    """Sends the `events` of some keys to a target.
+    """A notification rule, which sends the `events` of the matching keys to a target.
 
-    `arn`, `service` and the names in `filters` are kept as the client wrote them, so that it reads back what it wrote.
-    `position` is the rule's place among all rules of the bucket.
+    `arn`, `service` and the names in `filters` are stored exactly as the client sent them, so that the client reads
+    back what it wrote. `position` is the rule's index among all rules of the bucket.
     """
 
     id: str
@@ -105,10 +105,10 @@ _decode = msgspec.msgpack.Decoder(tuple[Rule, ...]).decode
 
 
 class Selector:
-    """The rules of one subscription, prepared for many changes.
+    """Matches changes against the precompiled rules of one subscription.
 
-    A filter matches as it is written, and also by its meaning in S3 (form-encoded) or in MinIO (with wildcards). A rule
-    that matches as it is written comes first.
+    A filter matches literally, and also as S3 (form-encoded) or MinIO (with wildcards) would interpret it. A rule that
+    matches literally takes precedence.
     """
 
     def __init__(self, config: bytes, format_: MessageFormat) -> None:
@@ -119,7 +119,7 @@ class Selector:
         ]
 
     def rule_for(self, change: Change) -> str | None:
-        """The id of the rule that selects a change, or None."""
+        """Return the id of the first rule that matches a change, or None."""
         for rule_id, kinds, matches in () if change.origin.quiet else self._rules:
             if change.kind in kinds and matches(change.key):
                 return rule_id
@@ -127,18 +127,18 @@ class Selector:
 
 
 def wildcard_filter(prefix: str, suffix: str) -> Callable[[str], bool]:
-    """A test of keys for MinIO's filters, in which `*` stands for any text."""
+    """Return a predicate that matches keys against MinIO's prefix and suffix filters, in which `*` matches any text."""
     start, end = (Glob(Wildcard.MANY if one == "*" else one for one in text) for text in (f"{prefix}*", f"*{suffix}"))
     return lambda key: start.matches(key) and end.matches(key)
 
 
 def rules_of(stored: Mapping[str, bytes]) -> list[Rule]:
-    """The rules in the `config` of each subscription of a bucket, in their order."""
+    """Decode the rules stored in a bucket's subscriptions, and return them in their original order."""
     return sorted((rule for config in stored.values() for rule in _decode(config)), key=lambda rule: rule.position)
 
 
 def subscribers_of(rules: Sequence[Rule], targets: Mapping[str, Target]) -> tuple[Subscriber, ...]:
-    """The subscriptions that store rules."""
+    """Group rules by target, and return one subscriber for each target with its encoded rules."""
     by_target: dict[str, list[Rule]] = {}
     for position, rule in enumerate(rules):
         by_target.setdefault(rule.target, []).append(msgspec.structs.replace(rule, position=position))
@@ -146,9 +146,12 @@ def subscribers_of(rules: Sequence[Rule], targets: Mapping[str, Target]) -> tupl
 
 
 def check_rules(rules: Sequence[Rule]) -> None:
-    """Raises Refused (InvalidArgument), with the messages of S3 where it has one."""
+    """Check that each rule is valid, and that the rules do not conflict with each other.
+
+    Raises Refused (InvalidArgument), with S3's message where S3 has one.
+    """
     if len(rules) > RULES_MAX:
-        raise invalid(f"A bucket has at most {RULES_MAX} notification configurations", "Id", rules[RULES_MAX].id)
+        raise invalid(f"A bucket can have at most {RULES_MAX} notification configurations", "Id", rules[RULES_MAX].id)
     for rule in rules:
         _check_rule(rule)
     for first, second in combinations(rules, 2):
@@ -168,25 +171,27 @@ def check_rules(rules: Sequence[Rule]) -> None:
 
 
 def is_supported(event: str) -> bool:
-    """Whether a rule may name a type of event."""
+    """Return whether a notification rule may list this event type."""
     return event != "s3:*" and (any(selects(event, name) for name in _TYPES) or bool(kinds_of([event], MINIO_EVENTS)))
 
 
 def is_known(event: str) -> bool:
-    """Whether S3 or MinIO has a type of event, even if it is never sent here."""
+    """Return whether this event type exists in S3 or MinIO, even if Trilith never sends it."""
     return is_supported(event) or (event != "s3:*" and any(selects(event, name) for name in _UNSENT_OF_MINIO))
 
 
 def invalid(message: str, name: str, value: str) -> Refused:
-    """The error for the element `name` of a configuration."""
+    """Return the error for an invalid element `name` in a notification configuration."""
     return Refused("InvalidArgument", message, detail={"ArgumentName": name, "ArgumentValue": value[:600]})
 
 
 def _check_rule(rule: Rule) -> None:
     if not 0 < len(rule.id) <= ID_CHARACTERS_MAX:
-        raise invalid(f"An ID has 1 to {ID_CHARACTERS_MAX} characters", "Id", rule.id)
+        raise invalid(
+            f"The ID of a notification configuration must have 1 to {ID_CHARACTERS_MAX} characters", "Id", rule.id
+        )
     if not 0 < len(rule.events) <= 2 * len(_TYPES):
-        raise invalid(f"A configuration has 1 to {2 * len(_TYPES)} events", "Id", rule.id)
+        raise invalid(f"A notification configuration must have 1 to {2 * len(_TYPES)} events", "Id", rule.id)
     is_allowed = is_known if rule.is_for_minio and any(map(is_supported, rule.events)) else is_supported
     for event in rule.events:
         if not is_allowed(event):
@@ -204,7 +209,11 @@ def _check_rule(rule: Rule) -> None:
 
 
 def _kinds(rule: Rule, format_: MessageFormat) -> frozenset[ChangeKind]:
-    """A type that both stores have, such as `s3:ObjectCreated:*`, has MinIO's meaning only in MinIO's format."""
+    """Return the kinds of changes that a rule's event types select.
+
+    A type that exists in both S3 and MinIO, such as `s3:ObjectCreated:*`, has MinIO's meaning only if the target uses
+    MinIO's format.
+    """
     of_minio = [event for event in rule.events if format_ == "minio" or not kinds_of([event])]
     return kinds_of(rule.events) | kinds_of(of_minio, MINIO_EVENTS)
 

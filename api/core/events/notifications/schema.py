@@ -15,21 +15,21 @@ EVENT_WORDS = {
     "restored": "s3:ObjectRestore:*",
     "tagged": "s3:ObjectTagging:*",
 }
-"""The short words for types of events."""
+"""The short aliases for S3 event types, such as `created`."""
 
 WITHOUT_VERSIONING = (
-    "Without versioning there, each replica overwrites the one before, and deleting an object here deletes its replica"
-    " for good, unless the rule leaves out delete markers (`trilith replication add --no-deletes`)"
+    "Without versioning on the target bucket, each replica overwrites the previous one, and deleting an object here "
+    "permanently deletes its replica, unless the rule excludes delete markers (`trilith replication add --no-deletes`)"
 )
-"""The end of each warning about the versioning of another store."""
+"""The explanation at the end of each warning that a replication target's bucket is not versioned."""
 
 
 class TargetChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """The body of a request that changes a target. An absent field keeps its value, and an empty one removes it.
+    """The body of a request that changes a target. An absent field keeps its value, and an empty field clears it.
 
-    `url` may contain `USER:SECRET@`. `allow` has names of users, or `*`. An empty `signing_secret` is generated.
-    `losses` names what the replicas in another store may lack: `encryption`, `tags`, `lock` or `headers`.
-    `format` is the format of the messages for notifications.
+    `url` may contain `USER:SECRET@`. `allow` lists user names, or `*` for all users. If `signing_secret` is empty, a
+    new one is generated. `losses` lists what the replicas in another store are allowed to lack: `encryption`, `tags`,
+    `lock` or `headers`. `format` is the message format of notifications.
     """
 
     url: str | UnsetType = UNSET
@@ -59,10 +59,11 @@ class NewTarget(TargetChange, frozen=True, forbid_unknown_fields=True, kw_only=T
 
 
 class Delivery(msgspec.Struct):
-    """How far the changes of a bucket have been sent to a target.
+    """The progress of delivering a bucket's changes to a target.
 
-    `lag` changes are unfinished, the oldest for `lag_s`. `failing` keys wait for another attempt. `delivered` and
-    `failures` count attempts, and `missed` the changes that were skipped or trimmed. `error` is the latest one.
+    `lag` is the number of undelivered changes, and `lag_s` is the age of the oldest. `failing` is the number of keys
+    that are waiting for a retry. `delivered` and `failures` count delivery attempts. `missed` counts the changes that
+    were skipped or trimmed from the feed. `error` is the most recent error.
     """
 
     bucket: str
@@ -77,7 +78,8 @@ class Delivery(msgspec.Struct):
 
 
 class TargetEntry(msgspec.Struct, kw_only=True):
-    """A target without its credentials. Only the response that generated a `signing_secret` has it."""
+    """A target without its credentials. `signing_secret` appears only in the response to the request that generated
+    it."""
 
     name: str
     arn: str
@@ -104,7 +106,10 @@ class TargetList(msgspec.Struct):
 
 
 class Ability(msgspec.Struct):
-    """Whether a feature `works` at another store; null if the test cannot tell. `note` says why not."""
+    """The result of testing one feature of another store.
+
+    `works` is null if the test was inconclusive. `note` explains why the feature does not work.
+    """
 
     name: str
     works: bool | None
@@ -112,14 +117,15 @@ class Ability(msgspec.Struct):
 
 
 class Examined(msgspec.Struct):
-    """What another store can do, and a warning about its bucket."""
+    """The result of probing another store: the features that it supports, and any warning about its bucket."""
 
     abilities: list[Ability] = []
     warning: str = ""
 
 
 class Tested(msgspec.Struct):
-    """The result of a test. A failure is no error of the request, which a client would repeat."""
+    """The result of testing a target. A failed test is reported here rather than as an HTTP error, which clients would
+    retry."""
 
     ok: bool
     seconds: float
@@ -129,22 +135,26 @@ class Tested(msgspec.Struct):
 
 
 class Replay(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The body of a request that repeats events. `since` is a time in ISO 8601."""
+    """The body of a request that sends past events again. `since` is a time in ISO 8601 format."""
 
     since: str
     bucket: str = ""
 
 
 class Skip(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The body of a request that gives up the oldest event of each failing bucket, or `all` undelivered events."""
+    """The body of a request that discards the oldest event of each failing bucket, or with `all` every undelivered
+    event."""
 
     all: bool = False
     bucket: str = ""
 
 
 class Moved(msgspec.Struct, omit_defaults=True):
-    """The cursor of a bucket was moved. A skip gives up `changes`, the first of them for `key`. If the feed does not
-    reach back as far as a replay asked, it `begins` at this time."""
+    """The result of a skip or replay for one bucket.
+
+    After a skip, `changes` is the number of discarded changes, and `key` is the object key of the first. After a
+    replay, `begins` is the time of the oldest available change, if the feed does not reach back to the requested time.
+    """
 
     bucket: str
     changes: int = 0
@@ -157,7 +167,7 @@ class MovedList(msgspec.Struct):
 
 
 class RuleEntry(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A notification rule of a bucket. `target` is a name."""
+    """A notification rule of a bucket. `target` is the name of the target that receives the events."""
 
     id: str
     target: str
@@ -171,6 +181,6 @@ class RuleList(msgspec.Struct):
 
 
 def default_rule_id(target: str, prefix: str, suffix: str) -> str:
-    """The same target and filters give the same id, so that a rule replaces the earlier one."""
+    """Return a rule id derived from the target and the filters, so that adding the same rule again replaces it."""
     digest = hashlib.sha256(repr((prefix, suffix)).encode()).hexdigest()[:6]
     return f"{target}-{digest}" if prefix or suffix else target

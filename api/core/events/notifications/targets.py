@@ -1,4 +1,4 @@
-"""The operator's operations on targets."""
+"""The operations with which an operator manages notification and replication targets."""
 
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
@@ -33,7 +33,7 @@ from metaraft.protocol.queries.users import GetUser
 from metaraft.protocol.targets import ALL_ACCOUNTS, Target
 
 ALLOWED_MAX = 100
-"""Users that a target may name."""
+"""The maximum number of users in a target's allow list."""
 
 _ROOT = "root"
 
@@ -55,22 +55,28 @@ class Targets:
         """
         blank = Target(new.name, definitions.kind_of(new.url), "", accounts=(call.principal.name,), blocks=new.blocks)
         if new.blocks and blank.kind == "s3":
-            raise Refused("InvalidArgument", "replication never misses a change, so it need not block writes")
+            raise Refused(
+                "InvalidArgument",
+                "a replication target cannot be set to block writes, because replication never misses a change",
+            )
         return await self._store(blank, new, call)
 
     async def change(self, name: str, change: TargetChange, call: Call) -> TargetEntry:
-        """Change a target, which keeps its undelivered events. Raises as `add`."""
+        """Change a target's settings. The target keeps its undelivered events. Raises the same errors as `add`."""
         return await self._store(await self._find(name, call), change, call)
 
     async def remove(self, name: str, call: Call, *, force: bool) -> None:
-        """With `force`, also remove its notification rules and give up their events. Raises Refused (TargetInUse)."""
+        """Remove a target. With `force`, also remove its notification rules and discard their undelivered events.
+
+        Raises Refused (TargetInUse) if a rule still uses the target.
+        """
         await self._meta.require_level(3, "a target")
         for _, state in (await subscriptions_by_target(self._meta, call.deadline)).get(name, ()) if force else ():
             await commit(self._meta, RemoveSubscription(state.subscription.id), call)
         await commit(self._meta, RemoveTarget(name), call, call.commit_key("RemoveTarget", "", name, None))
 
     async def entries(self, call: Call) -> list[TargetEntry]:
-        """All targets, with the state of their notifications."""
+        """Return all targets, each with the delivery state of its notifications."""
         used = await subscriptions_by_target(self._meta, call.deadline)
         return [
             replace(await self._entry(target, call), buckets=deliveries(used.get(target.name, ())))
@@ -78,7 +84,7 @@ class Targets:
         ]
 
     async def test(self, name: str, call: Call) -> Tested:
-        """Send S3's test event from this process, or try out another store."""
+        """Test a target from this process: send S3's test event, or for an S3 target probe the store's features."""
         target, began, error, found = await self._find(name, call), trio.current_time(), "", Examined()
         try:
             if target.kind == "s3":
@@ -92,7 +98,10 @@ class Targets:
         )
 
     async def replay(self, name: str, since: str, bucket: str, call: Call) -> list[Moved]:
-        """Send the events since a time again, as far as the feeds reach back. Raises Refused (InvalidArgument)."""
+        """Send all events since a given time again, as far back as the change feeds reach.
+
+        Raises Refused (InvalidArgument) if `since` is not a valid time.
+        """
         since_ms = parse_iso_ms(since)
         if since_ms is None:
             raise Refused("InvalidArgument", f"since is {since[:40]!r}; it must be a time such as 2030-01-31T12:00Z")
@@ -106,7 +115,10 @@ class Targets:
         return moved
 
     async def skip(self, name: str, skip: Skip, call: Call) -> list[Moved]:
-        """Give up events. A bucket without a failing or, for `all`, an undelivered event is left out."""
+        """Discard undelivered events, and return what was discarded in each bucket.
+
+        Buckets without a failing event (or with `all`, without an undelivered event) are omitted.
+        """
         newest = (await read(self._meta, GetSpace(), call)).space.revision
         moved = []
         for feed, state in await self._subscriptions(name, skip.bucket, call):
@@ -119,7 +131,8 @@ class Targets:
                 through, skipped = oldest.revision, Moved(feed.bucket, 1, oldest.key)
             else:
                 continue
-            key = call.commit_key("SkipChanges", feed.bucket, name, feed.bucket_id)  # a retry must not skip another
+            # A retry must not skip a second event.
+            key = call.commit_key("SkipChanges", feed.bucket, name, feed.bucket_id)
             await commit(self._meta, SkipChanges(subscription.id, through), call, key)
             moved.append(skipped)
         return moved
@@ -129,7 +142,7 @@ class Targets:
         return (await read(self._meta, GetTarget(name), call)).targets[0]
 
     async def _subscriptions(self, name: str, bucket: str, call: Call) -> list[tuple[Feed, SubscriptionState]]:
-        """Raises Refused (NoSuchRule) if there is none."""
+        """Return a target's subscriptions, in one bucket or in all. Raises Refused (NoSuchRule) if there are none."""
         await self._find(name, call)
         found = (await subscriptions_by_target(self._meta, call.deadline)).get(name, ())
         if chosen := [(feed, state) for feed, state in found if bucket in ("", feed.bucket)]:
@@ -141,18 +154,21 @@ class Targets:
         if change.session_token or change.virtual_host or change.losses:
             await self._meta.require_level(4, "a session token, a virtual host or an allowed loss")
         if change.format == "minio":
-            await self._meta.require_level(4, "MinIO's format")
+            await self._meta.require_level(4, "MinIO's message format")
         began = trio.current_time()
         target = await trio.to_thread.run_sync(definitions.changed, before, change, self._sealer)
         call.note_answered(began)
         if change.allow is not UNSET:
             if len(change.allow) > ALLOWED_MAX:
-                raise Refused("InvalidArgument", f"a target allows at most {ALLOWED_MAX} users, or all by `*`")
+                raise Refused(
+                    "InvalidArgument",
+                    f"a target's allow list can have at most {ALLOWED_MAX} users; use `*` to allow all users",
+                )
             accounts = {call.principal.name} | {await self._account(user, call) for user in change.allow}
             target = replace(target, accounts=tuple(sorted(accounts)))
         key = call.commit_key("SetTarget", "", target.name, (target.url, not before.revision))
         await commit(self._meta, SetTarget(target), call, key)
-        stored = await self._find(target.name, call)  # after a retry, it has the secret of the first attempt
+        stored = await self._find(target.name, call)  # after a retry, this holds the first attempt's secret
         entry = await self._entry(stored, call)
         is_generated = change.signing_secret == "" or (change.signing_secret is UNSET and not self._opens(before))
         if stored.kind == "webhook" and is_generated:
@@ -182,7 +198,7 @@ class Targets:
             if account in (ALL_ACCOUNTS, call.principal.name):
                 allow.append(ALL_ACCOUNTS if account == ALL_ACCOUNTS else _ROOT)
                 continue
-            with suppress(Refused):  # a removed user
+            with suppress(Refused):  # skips a user who has been removed
                 allow.append((await read(self._meta, GetUser(account), call)).user.name)
         return TargetEntry(
             name=target.name,

@@ -1,10 +1,10 @@
-"""Senders: each delivers messages to one kind of target.
+"""Senders, each of which delivers messages to one kind of target.
 
-A kind is a module of this package with two functions:
+Each kind is a module of this package with two functions:
 
-* `check(destination)` raises `Refused` if the destination cannot be meant, without connecting to it.
-* `connect(destination)` is an async context manager that gives a `Sender`. Entering it does not fail because the
-  target is down: a sender connects when it needs to, also after a failure.
+* `check(destination)` raises `Refused` if the destination is invalid. It does not connect.
+* `connect(destination)` is an async context manager that yields a `Sender`. Entering it succeeds even if the target is
+  down, because a sender connects on demand, and reconnects after a failure.
 """
 
 from contextlib import AbstractAsyncContextManager
@@ -26,16 +26,17 @@ KINDS = {
     "redis": "redis",
     "rediss": "redis",
 }
-"""The kind of target for each scheme of a URL. A scheme with an additional `s` uses TLS."""
+"""The kind of target for each URL scheme. A scheme with an extra `s` at the end uses TLS."""
 
 
 @dataclass(frozen=True, slots=True)
 class Destination:
-    """Where messages go. `url` has no credentials. `secret` is a password if there is a `user`, and otherwise a token.
+    """The address and the decrypted credentials of a target.
 
-    `ca` has the authorities to trust instead of the system's. `certificate` is a client's certificate followed by its
-    key. Both are PEM text. A webhook signs each message with `signing_secret`. A temporary key of another store has a
-    `session_token`.
+    `url` contains no credentials. `secret` is a password if `user` is set, and otherwise a token. `ca` contains the CA
+    certificates to trust instead of the system's. `certificate` is a client certificate followed by its private key.
+    Both are PEM text. A webhook signs each message with `signing_secret`. `session_token` belongs to temporary
+    credentials for an S3 target.
     """
 
     url: str
@@ -49,9 +50,10 @@ class Destination:
 
 @dataclass(frozen=True, slots=True)
 class Message:
-    """A JSON `body`. A repeated delivery has the same `id`. A broker keeps the order of each `key`, `BUCKET/KEY`.
+    """A message with a JSON `body`. A redelivery has the same `id`. Brokers keep the order within each `key`
+    (`BUCKET/KEY`).
 
-    `generation` distinguishes a repetition that the operator has asked for, which a broker must not drop.
+    `generation` marks a replay that the operator requested, so that a broker does not drop it as a duplicate.
     """
 
     id: str
@@ -62,9 +64,10 @@ class Message:
 
 class Sender(Protocol):
     async def send(self, message: Message) -> None:
-        """Return once the target has acknowledged the message, or raise `Unavailable` with a reason for the operator.
+        """Send a message, and return once the target has acknowledged it.
 
-        Many tasks may send at once. The caller limits the wait by cancelling, and repeats the message.
+        Raises `Unavailable` with a reason for the operator. Many tasks may send concurrently. The caller applies its
+        own timeout by cancelling, and retries the message.
         """
 
 
@@ -75,7 +78,7 @@ class SenderKind(Protocol):
 
 
 def load(kind: str) -> SenderKind:
-    """The module of a kind. Raises `Refused` if its library is not installed."""
+    """Import and return the sender module for a kind of target. Raises `Refused` if its library is not installed."""
     try:
         return import_module(f"{__name__}.{kind}")
     except ModuleNotFoundError as error:

@@ -1,12 +1,12 @@
-"""Messages to an exchange of an AMQP 0-9-1 broker, such as RabbitMQ.
+"""Sends messages to an exchange of an AMQP 0-9-1 broker, such as RabbitMQ.
 
-A message is persistent, and counts as acknowledged if the broker confirms it and has not returned it: a broker also
-confirms a message that no queue took.
+Messages are persistent. A message counts as acknowledged if the broker confirms it and has not returned it, because a
+broker also confirms a message that reached no queue.
 
-AMQP drops no repeated message, so two rules keep repetitions rare:
-* A broker that is short of memory or disk blocks the connection, and takes the messages in it later. So that connection
-  stays open, and the repetition of such a message only waits for its first confirmation.
-* If one queue of an exchange rejects a message, the other queues still take it. So the whole target then pauses.
+AMQP does not deduplicate messages, so two rules keep duplicates rare:
+* A broker that is low on memory or disk space blocks the connection, and accepts the pending messages later. So the
+  connection stays open, and a retry of such a message only waits for the original's confirmation.
+* If one queue of an exchange rejects a message, the other queues still accept it. So the entire target then pauses.
 """
 
 import asyncio
@@ -33,7 +33,7 @@ _NAME_BYTES_MAX = 255
 _PERSISTENT = 2
 
 _FULL_QUEUE, _FULL_EXCHANGE = Backoff(0.25, 5.0), Backoff(5.0, 600.0)
-"""The pauses after a rejection."""
+"""The backoff after the broker rejects a message, for a target that is a queue and for one that is an exchange."""
 
 
 def connect(destination: Destination) -> AbstractAsyncContextManager[Sender]:
@@ -45,9 +45,11 @@ def check(destination: Destination) -> BrokerUrl:
     url = parse_url(destination.url, form=_FORM, port=port, options=["queue", "exchange", "routing_key"])
     named = {option for option, value in url.options.items() if value}
     if named not in ({"queue"}, {"exchange"}, {"exchange", "routing_key"}):
-        raise invalid_url("it needs either a queue or an exchange", _FORM)
+        raise invalid_url("it must specify either a queue or an exchange", _FORM)
     if any(len(name.encode()) > _NAME_BYTES_MAX for name in (url.path, *url.options.values())):
-        raise invalid_url(f"a name has more than {_NAME_BYTES_MAX} bytes", _FORM)
+        raise invalid_url(
+            f"a virtual host, queue, exchange or routing key is longer than {_NAME_BYTES_MAX} bytes", _FORM
+        )
     return url
 
 
@@ -73,11 +75,12 @@ class _Connection:
         self._channel: Channel | None = None
         self._tags = count(1)
         self._waiting: dict[int, tuple[str, asyncio.Future[Any]]] = {}
-        """The id and result of each unconfirmed message, by its tag. The tag 0 is a step of the opening."""
+        """The id and the future of each unconfirmed message, by delivery tag. Tag 0 is used while opening or
+        closing."""
         self._published: dict[Message, asyncio.Future[Any]] = {}
-        """The results that no caller has received yet."""
+        """The futures of published messages whose result no caller has received yet."""
         self._blocked: asyncio.Future[str] = asyncio.Future()
-        """Has the broker's reason while the connection is blocked."""
+        """A future that is set to the broker's reason while the broker blocks the connection."""
 
     @property
     def is_open(self) -> bool:
@@ -89,7 +92,7 @@ class _Connection:
 
     async def _open(self, host: str, port: int) -> None:
         parameters = _parameters(self._destination, *self._server, self._url.path or "/")
-        parameters.host, parameters.port = host, port  # TLS keeps the name of the server
+        parameters.host, parameters.port = host, port  # TLS still verifies the original server name
         opened = self._expect(0)
         self._connection = connection = AsyncioConnection(
             parameters, partial(set_if_pending, opened), self._closed, self._closed
@@ -115,7 +118,9 @@ class _Connection:
         if result is not None:
             await asyncio.wait([result, blocked], return_when=asyncio.FIRST_COMPLETED)
         if result is None or not result.done():
-            raise BrokerError(f"the broker blocks all publishers ({blocked.result()}); free its memory or its disk")
+            raise BrokerError(
+                f"the broker blocks all publishers ({blocked.result()}); free some memory or disk space on the broker"
+            )
         self._published.pop(message, None)
         result.result()
 
@@ -156,7 +161,7 @@ class _Connection:
                 result.set_result(None)
             else:
                 result.set_exception(failure)
-                result.exception()  # otherwise asyncio logs it if no caller waits
+                result.exception()  # marks the exception as retrieved, so that asyncio does not log it
 
     async def close(self) -> None:
         connection = self._connection
@@ -168,5 +173,5 @@ class _Connection:
                 with suppress(BrokerError):  # the channel closes first, and then the connection
                     await self._expect(0)
         finally:
-            if not connection.is_closed:  # pika has no public way to end a connection whose broker does not respond
+            if not connection.is_closed:  # pika has no public way to abort a connection to an unresponsive broker
                 connection._adapter_disconnect_stream()

@@ -1,4 +1,5 @@
-"""What the senders for brokers share: their URLs, and a thread for their libraries, none of which runs under trio."""
+"""Code shared by the broker senders: URL parsing, and an asyncio thread for their libraries, which do not run on
+trio."""
 
 import asyncio
 import contextlib
@@ -17,15 +18,19 @@ from cluster.errors import Refused, Unavailable
 from cluster.limits import BROKER_WAIT_S
 
 _PARALLEL_MAX = 1024
-"""Messages in progress to one target, of all its buckets."""
+"""The maximum number of messages in flight to one target, across all buckets."""
 
 _SERVERS_IN_WAIT = 3
-"""Up to this many servers share `BROKER_WAIT_S` to accept a connection. Additional ones get as long as these."""
+"""The number of servers among which `BROKER_WAIT_S` is divided to get the connect timeout of each server.
+
+With more servers than this, each server still gets the same timeout.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class BrokerUrl:
-    """`SCHEME://HOST[:PORT][,HOST[:PORT]...]/PATH?OPTION=VALUE`. An IPv6 host has no brackets here."""
+    """A parsed broker URL, `SCHEME://HOST[:PORT][,HOST[:PORT]...]/PATH?OPTION=VALUE`. IPv6 hosts are stored without
+    brackets."""
 
     servers: tuple[tuple[str, int], ...]
     path: str
@@ -33,7 +38,7 @@ class BrokerUrl:
 
 
 def parse_url(url: str, *, form: str, port: int, options: Collection[str] = ()) -> BrokerUrl:
-    """Split a URL, whose servers have `port` unless they name one. `form` shows the operator a right URL."""
+    """Parse a broker URL. `port` is the default port, and `form` is the expected format, which errors show."""
     rest, _, query = url.partition("://")[2].partition("?")
     hosts, _, path = rest.partition("/")
     try:
@@ -45,16 +50,16 @@ def parse_url(url: str, *, form: str, port: int, options: Collection[str] = ()) 
         raise invalid_url("a host is missing", form)
     given = dict(parse_qsl(query, keep_blank_values=True))
     if unknown := sorted(given.keys() - set(options)):
-        raise invalid_url(f"there is no option {unknown[0]!r}", form)
+        raise invalid_url(f"the option {unknown[0]!r} is not supported", form)
     return BrokerUrl(found, unquote(path), given)
 
 
 def invalid_url(reason: str, form: str) -> Refused:
-    return Refused("InvalidArgument", f"the target's URL is not valid: {reason}. Its form is {form}")
+    return Refused("InvalidArgument", f"the target's URL is not valid: {reason}. The expected format is {form}")
 
 
 class BrokerError(Exception):
-    """A failure in words for the operator."""
+    """A broker failure with a message that is meant for the operator."""
 
 
 def set_if_pending[T](result: asyncio.Future[T], value: T) -> None:
@@ -63,7 +68,7 @@ def set_if_pending[T](result: asyncio.Future[T], value: T) -> None:
 
 
 class Connection(Protocol):
-    """One connection to a broker, which lives in asyncio. It is opened once, and is closed also if that failed."""
+    """One connection to a broker, which runs in asyncio. It is opened once, and is closed even if opening failed."""
 
     @property
     def is_open(self) -> bool: ...
@@ -71,14 +76,16 @@ class Connection(Protocol):
     async def open(self) -> None: ...
 
     async def publish(self, message: Message) -> None:
-        """Return once the broker has acknowledged the message. After TimeoutError the next server is used."""
+        """Publish a message, and return once the broker has acknowledged it. A TimeoutError causes a switch to the next
+        server."""
 
     async def close(self) -> None: ...
 
 
 @contextlib.asynccontextmanager
 async def in_thread(*servers: Callable[[], Connection]) -> AsyncIterator[Sender]:
-    """A sender whose connections live in an asyncio loop of their own. Each of `servers` makes a connection."""
+    """Yield a sender whose connections run on an asyncio loop in a separate thread. `servers` are connection
+    factories."""
     loop, stopped = asyncio.new_event_loop(), asyncio.Event()
     publisher = _Publisher(servers)
 
@@ -98,26 +105,26 @@ async def in_thread(*servers: Callable[[], Connection]) -> AsyncIterator[Sender]
 
 
 class _Publisher:
-    """Publishes through one connection at a time. All that wait for a connection share one attempt to open it."""
+    """Publishes through one connection at a time. All tasks that wait for a connection share one attempt to open it."""
 
     def __init__(self, servers: Collection[Callable[[], Connection]]) -> None:
-        self._servers = deque(servers)  # the next one to try is the first
+        self._servers = deque(servers)  # ordered so that the next server to try is first
         self._connection: Connection | None = None
         self._opening: asyncio.Task[Connection] | None = None
         self._silent = False
 
     async def publish(self, message: Message) -> Unavailable | None:
-        """Returns the error if the message was not acknowledged."""
+        """Publish a message. Return None if the broker acknowledged it, and otherwise the error."""
         try:
             connection = await self._connected()
             try:
                 await asyncio.wait_for(connection.publish(message), BROKER_WAIT_S)
             except TimeoutError:
-                self._silent |= connection is self._connection  # a cut link closes no socket
+                self._silent |= connection is self._connection  # a broken network link does not close the socket
                 raise
         except Overloaded as error:
             return error
-        except Exception as error:  # noqa: BLE001 - no failure of a library may end the steward
+        except Exception as error:  # noqa: BLE001 - a failure in a library must not stop the steward
             kind = Overloaded if isinstance(error, TimeoutError) else Unavailable
             return kind("TargetUnavailable", _reason(error, BROKER_WAIT_S))
         return None
@@ -127,7 +134,8 @@ class _Publisher:
             if self._connection is not None and self._connection.is_open and not self._silent:
                 return self._connection
             self._opening = asyncio.create_task(self._reconnect())
-            self._opening.add_done_callback(lambda task: task.cancelled() or task.exception())  # if nobody waits
+            # Avoids asyncio's log warning.
+            self._opening.add_done_callback(lambda task: task.cancelled() or task.exception())
         return await asyncio.shield(self._opening)
 
     async def _reconnect(self) -> Connection:
@@ -149,7 +157,7 @@ class _Publisher:
     async def disconnect(self) -> None:
         connection, self._connection = self._connection, None
         if connection is not None:
-            with contextlib.suppress(Exception):  # it is broken, or of no additional use
+            with contextlib.suppress(Exception):  # the connection is broken or is being discarded anyway
                 await asyncio.wait_for(connection.close(), 1)
 
 

@@ -1,7 +1,8 @@
-"""What IAM has and this store does not: console passwords, MFA devices, SSH keys, certificates, SAML providers.
+"""Handlers for IAM features that Trilith lacks: console passwords, MFA devices, SSH keys, certificates, SAML providers.
 
-None of these can be created. So their lists are empty, and an action on one gets NoSuchEntity, as in an AWS account
-that has none. Tools ask for them before they delete a user, and go on only after exactly these responses.
+None of these can be created. So their lists are empty, and any other action on them fails with NoSuchEntity, as in an
+AWS account that has none. Tools request them before they delete a user, and continue only after exactly these
+responses.
 """
 
 from functools import partial
@@ -13,19 +14,22 @@ from metaraft.protocol.iam.queries import GetEntity
 
 
 async def list_nothing(element: str, request: IamRequest) -> str:
-    """An empty list."""
+    """Authorize the request and return an empty list in the XML element `element`."""
     await _authorize(request)
     return members(element, []) + more(None)
 
 
 async def find_nothing(what: str, request: IamRequest) -> None:
-    """Raises Refused (NoSuchEntity)."""
+    """Authorize the request, then raise Refused (NoSuchEntity), because no entity of the requested type can exist."""
     await _authorize(request)
-    raise Refused("NoSuchEntity", f"there is no such {what}: this store has none")
+    raise Refused("NoSuchEntity", f"there is no such {what}: Trilith does not support this IAM feature")
 
 
 async def _authorize(request: IamRequest) -> None:
-    """Raises Refused (AccessDenied; NoSuchEntity for the user that the request names)."""
+    """Check that the caller may perform the action, and that the user in `UserName` exists if that parameter is set.
+
+    Raises Refused (AccessDenied, NoSuchEntity).
+    """
     if request.given.get("UserName"):
         await request.authorize(request.entity("user"))
         await request.read(GetEntity(request.entity("user")))
@@ -43,7 +47,7 @@ _LISTS = {
     "ListSigningCertificates": "Certificates",
     "ListVirtualMFADevices": "VirtualMFADevices",
 }
-"""The element with the list, by action."""
+"""The name of the XML element that contains the list, for each list action."""
 
 _ACTIONS = {
     "account alias": "DeleteAccountAlias",
@@ -66,7 +70,7 @@ _ACTIONS = {
     "signing certificate": "UpdateSigningCertificate DeleteSigningCertificate",
     "SSH public key": "GetSSHPublicKey UpdateSSHPublicKey DeleteSSHPublicKey",
 }
-"""The actions on each thing."""
+"""The names of the actions on each unsupported type of entity, separated by white space."""
 
 OPERATIONS: Operations = {
     **{action: operation(partial(list_nothing, element), ANY_PARAMETERS) for action, element in _LISTS.items()},

@@ -1,8 +1,8 @@
 """Access keys (IAM: CreateAccessKey, UpdateAccessKey, GetAccessKeyLastUsed, ...).
 
-The secret is in the response to CreateAccessKey alone. It is derived from the idempotency key, if the client sent one,
-so that a retry whose first attempt succeeded returns the same access key. A caller whose own key expires can neither
-create nor activate a key that outlasts it.
+Only the response to CreateAccessKey contains the secret key. If the client sent an idempotency key, the credentials are
+derived from it, so that a retry whose first attempt succeeded returns the same access key. A caller whose own key
+expires can neither create nor activate a key that expires later.
 """
 
 import base64
@@ -29,15 +29,23 @@ from metaraft.protocol.iam.queries import GetIdentity, ListAccessKeys
 
 
 def _owner(request: IamRequest) -> Entity:
-    """The user whose keys are meant: by default the one who asks. A root user is only found without an account."""
+    """Return the user whose access keys the request refers to, which is the caller by default.
+
+    For a root user, the returned entity has an empty account, because root users are stored without an account.
+    """
     if "UserName" in request.given and request.given["UserName"] != request.caller.facts.get("aws:username"):
         return request.entity("user")
     return Entity("user", "" if request.caller.kind == "root" else request.account, request.own_name)
 
 
 async def _authorize(request: IamRequest, owner: Entity, access_key: str = "", *, gives: bool = False) -> None:
-    """Raises Refused (AccessDenied); NoSuchEntity if the access key is another user's. `gives`: somebody gets the
-    permissions of the user. Who may not do this learns neither whether the user exists nor whether the key does."""
+    """Check that the caller may perform the request's action on the access keys of `owner`.
+
+    `gives` means that the action grants somebody the owner's permissions. An unauthorized caller finds out neither
+    whether the user exists nor whether the key exists.
+
+    Raises Refused: AccessDenied, or NoSuchEntity if the access key belongs to another user.
+    """
     is_other = False
 
     async def find() -> Resource:
@@ -66,15 +74,22 @@ async def _authorize(request: IamRequest, owner: Entity, access_key: str = "", *
 
 
 async def _rights_of_external(request: IamRequest, stand_in: Entity) -> Sequence[Policy]:
-    """What a key of an external user gives beyond the caller's permissions. Its groups may have any policy."""
+    """Return the policies that an access key of an external user may grant beyond the caller's own permissions.
+
+    The result is empty if the caller is that user and has no key policy or session policy. Otherwise it is all
+    permissions, because the user's groups may have any policy.
+    """
     principal = await request.services.gate.caller(request.call)
     is_limited = principal.caller.key_policy is not None or principal.caller.session_policies
     return () if principal.external and principal.user_name == stand_in.name and not is_limited else ALL_RIGHTS
 
 
 async def _exists(request: IamRequest, access_key: str) -> bool:
-    """Whether anybody has the access key. If nobody has it, the command finds that out, unless it is a retry of the one
-    that has deleted it."""
+    """Return whether any user has this access key.
+
+    If no user has it, the caller still commits its command. The command then reports the missing key, unless it is a
+    retry of the command that deleted the key.
+    """
     with suppress_refused("NoSuchAccessKey"):
         await request.peek(GetIdentity(access_key))
         return True
@@ -82,7 +97,7 @@ async def _exists(request: IamRequest, access_key: str) -> bool:
 
 
 async def create_access_key(request: IamRequest) -> str:
-    """CreateAccessKey."""
+    """Handle the IAM action CreateAccessKey."""
     owner = _owner(request)
     made, sealer = _credentials(request, owner), request.services.sealer
     sealed = sealer.seal(made.secret_key, made.access_key)
@@ -90,28 +105,33 @@ async def create_access_key(request: IamRequest) -> str:
     found = await request.read(ListAccessKeys(owner))
     stored = next((key for key in found.keys if key.access_key == made.access_key), None)
     if stored is None:
-        raise Refused("NoSuchEntity", "the access key was deleted meanwhile")
+        raise Refused(
+            "NoSuchEntity", "the new access key was deleted by another request immediately after it was created"
+        )
     return group("AccessKey", shown.access_key(stored, made.secret_key))
 
 
 async def add_key(
     request: IamRequest, owner: Entity, key: AccessKey, external: ExternalUser | None = None
 ) -> AccessKey:
-    """Authorize and add a key. Returns it with its expiry, which is no later than the caller's.
+    """Authorize the request and add an access key. Return the key with its expiry, which is no later than the caller's.
 
-    `external` is the user for whom the `owner` stands in, unless that is the caller. A missing stand-in is created.
+    If `owner` is the stand-in (the placeholder IAM user) of an LDAP or OpenID Connect user other than the caller,
+    `external` must be that user. The stand-in is created if it does not exist.
     """
     await _authorize(request, owner, gives=True)
     if owner.name == request.call.principal.user_name:
         external = external or request.call.principal.external
     if external is not None:
-        await request.services.meta.require_level(LEVEL, "An access key for a user of LDAP or an issuer")
+        await request.services.meta.require_level(LEVEL, "An access key for an LDAP or OpenID Connect user")
         user = User(owner.name, new_id("user"), owner.name, "", account=owner.account, path=stand_in_path(external))
         with suppress_refused("EntityAlreadyExists"):
             await request.commit(CreateUser(user))
         key = msgspec.structs.replace(key, external=encode_user(external))
-    elif is_stand_in(owner.name):  # such a key would outlive the person's entry in the directory
-        raise invalid("this user stands for a person of LDAP or an issuer, who creates keys after signing in")
+    elif is_stand_in(owner.name):  # the key would stay valid after the user is removed from the directory
+        raise invalid(
+            "this IAM user is a placeholder for an LDAP or OpenID Connect user, who must sign in to create access keys"
+        )
     expires_ms = min(filter(None, (key.expires_ms, await _own_expiry_ms(request))), default=0)
     key = msgspec.structs.replace(key, expires_ms=expires_ms)
     await request.commit(AddAccessKey(key, owner.account))
@@ -119,13 +139,15 @@ async def add_key(
 
 
 async def _own_expiry_ms(request: IamRequest) -> int:
-    """When the caller's access key expires, or the one that its session was made with; 0: never."""
+    """Return the expiry time of the caller's access key, or of the key that created the caller's session. 0 means
+    never."""
     key = await request.key_behind()
     return 0 if key is None or math.isinf(key.expires_at) else round(key.expires_at * 1000)
 
 
 def _credentials(request: IamRequest, owner: Entity) -> Credentials:
-    """A new access key: random, or for a client's idempotency key always the same."""
+    """Generate a new access key and secret key. They are derived from the client's idempotency key, or random without
+    one."""
     call = request.call
     seed = call.commit_key("iam:CreateAccessKey", "", owner.name, (request.caller.arn, "credentials"))
     if seed is None:
@@ -134,22 +156,24 @@ def _credentials(request: IamRequest, owner: Entity) -> Credentials:
     first, second, third = (mark(f"CreateAccessKey {part} {seed.hex()}") for part in ("id", "secret 1", "secret 2"))
     access_key = "AKIA" + base64.b32encode(first).decode()[:16]
     secret = base64.urlsafe_b64encode(second + third[:14]).decode()
-    return Credentials(access_key, secret[0].replace("-", "_") + secret[1:])  # or else commands take it for an option
+    # command-line tools would parse a leading hyphen as an option.
+    return Credentials(access_key, secret[0].replace("-", "_") + secret[1:])
 
 
 async def list_access_keys(request: IamRequest) -> str:
-    """ListAccessKeys."""
+    """Handle the IAM action ListAccessKeys."""
     owner = _owner(request)
     await _authorize(request, owner)
     found: tuple[AccessKey, ...] = ()
-    with suppress_refused(*["NoSuchEntity"] if is_stand_in(owner.name) else []):  # the first key creates a stand-in
+    # An external user has no IAM user until the first key is created.
+    with suppress_refused(*["NoSuchEntity"] if is_stand_in(owner.name) else []):
         found = (await request.read(ListAccessKeys(owner))).keys
     keys, end = request.page(found, lambda key: key.access_key)
     return members("AccessKeyMetadata", [shown.access_key(key) for key in keys]) + end
 
 
 async def update_access_key(request: IamRequest) -> None:
-    """UpdateAccessKey."""
+    """Handle the IAM action UpdateAccessKey, which activates or deactivates a key."""
     access_key, status = request.text("AccessKeyId"), request.text("Status")
     if status not in ("Active", "Inactive"):
         raise invalid(f"Status is {status[:40]!r}; it must be Active or Inactive")
@@ -157,8 +181,10 @@ async def update_access_key(request: IamRequest) -> None:
 
 
 async def change_key(request: IamRequest, owner: Entity, change: ChangeAccessKey) -> None:
-    """Authorize and commit a change. Whoever activates a key, or changes its secret, policy or expiry, may give
-    somebody the permissions of its user."""
+    """Authorize and commit a change to an access key.
+
+    Activating a key, or changing its secret, policy or expiry, counts as granting the permissions of the key's user.
+    """
     renews = (change.sealed_secret, change.policy, change.expires_ms) != (None, None, None)
     gives = renews or bool(change.active)
     await _authorize(request, owner, change.access_key, gives=gives)
@@ -168,27 +194,31 @@ async def change_key(request: IamRequest, owner: Entity, change: ChangeAccessKey
 
 
 async def _require_not_outlasting(request: IamRequest, change: ChangeAccessKey, *, renews: bool) -> None:
-    """Raises Refused (AccessDenied) if a renewed or inactive key expires later than the caller's; NoSuchAccessKey."""
+    """Check that a change does not renew or activate a key that expires later than the caller's own key.
+
+    Raises Refused: AccessDenied if it does, or NoSuchAccessKey.
+    """
     limit_ms = await _own_expiry_ms(request)
     if not limit_ms:
         return
     found = await request.read(GetIdentity(change.access_key))
     expires_ms = found.key.expires_ms if change.expires_ms is None else change.expires_ms
     if (renews or not found.key.active) and not 0 < expires_ms <= limit_ms:
-        reason = "the access key would outlast that of the caller"
+        reason = "the access key would expire later than the caller's own access key"
         request.call.notes.refuse(reason)
         raise refusal(request.caller, f"iam:{request.action}", arn_of(found.user), reason)
 
 
 async def delete_access_key(request: IamRequest) -> None:
-    """DeleteAccessKey."""
+    """Handle the IAM action DeleteAccessKey."""
     access_key = request.text("AccessKeyId")
     await _authorize(request, _owner(request), access_key)
     await request.commit(RemoveAccessKey(access_key))
 
 
 async def get_access_key_last_used(request: IamRequest) -> str:
-    """GetAccessKeyLastUsed. Keys of other accounts are treated as those that do not exist."""
+    """Handle the IAM action GetAccessKeyLastUsed. A key of another account is treated like a key that does not
+    exist."""
     access_key = request.text("AccessKeyId")
 
     async def find() -> Resource:

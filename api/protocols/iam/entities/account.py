@@ -1,4 +1,4 @@
-"""The account as a whole (IAM: GetAccountSummary)."""
+"""The IAM action GetAccountSummary, which reports the entity counts and quotas of an account."""
 
 from api.protocols.iam.protocol.request import IamRequest, Operations, operation
 from api.protocols.s3.protocol.xml import element, group
@@ -35,7 +35,7 @@ _QUOTAS = {
 
 
 async def get_account_summary(request: IamRequest) -> str:
-    """GetAccountSummary."""
+    """Handle the IAM action GetAccountSummary."""
     await request.authorize_arn()
     kinds: dict[str, EntityKind] = {"Users": "user", "Groups": "group", "Roles": "role", "Policies": "policy"}
     counts = {name: await _count(request, kind) for name, kind in kinds.items()}

@@ -1,6 +1,9 @@
-"""The managed policies that every account has (`arn:aws:iam::aws:policy/NAME`): those of AWS that are about S3 and IAM,
-as documents of our own with the same effect here, three of Trilith, and five with the names and effects of MinIO's. One
-is stored when it is attached for the first time."""
+"""The built-in managed policies that every account has (`arn:aws:iam::aws:policy/NAME`).
+
+They include AWS's policies for S3 and IAM, rewritten as our own documents with the same effect here, three policies
+specific to Trilith, and five with the names and effects of MinIO's. A built-in policy is stored in the metadata when it
+is first attached.
+"""
 
 import json
 
@@ -17,7 +20,7 @@ from metaraft.protocol.iam.commands import CreatePolicy
 from metaraft.protocol.iam.model import AWS_ACCOUNT, Entity, ManagedPolicy, PolicyVersion
 from metaraft.protocol.iam.queries import GetEntity, GetPolicyDocument
 
-_CREATED_MS = 1_767_225_600_000  # 2026-01-01: the day is only shown
+_CREATED_MS = 1_767_225_600_000  # 2026-01-01, an arbitrary creation date that is only displayed
 
 
 def _allow(*actions: str, on: str | tuple[str, ...] = "*") -> str:
@@ -39,49 +42,56 @@ _CLUSTER_READS = ("trilith:ReadNamedKeys", "trilith:ReadStatus", "trilith:ReadTa
 _BUCKETS = ("arn:aws:s3:::*",)
 
 OF_MINIO = {
-    "consoleAdmin": ("The same as ClusterAdministrator.", _allow("*", "trilith:*")),
-    "diagnostics": ("Reading the status and the metrics of the cluster.", _allow("trilith:ReadStatus")),
+    "consoleAdmin": ("Grants the same permissions as ClusterAdministrator.", _allow("*", "trilith:*")),
+    "diagnostics": ("Allows reading the status and the metrics of the cluster.", _allow("trilith:ReadStatus")),
     "readonly": (
-        "Reading objects, without listing them.",
+        "Allows reading objects, but not listing them.",
         _allow("s3:GetBucketLocation", "s3:GetObject", "s3:GetObjectVersion", on=_BUCKETS),
     ),
-    "readwrite": ("Everything with buckets and objects.", _allow("s3:*", on=_BUCKETS)),
-    "writeonly": ("Uploading objects.", _allow("s3:PutObject", on=_BUCKETS)),
+    "readwrite": ("Allows all actions on buckets and objects.", _allow("s3:*", on=_BUCKETS)),
+    "writeonly": ("Allows uploading objects.", _allow("s3:PutObject", on=_BUCKETS)),
 }
 
 DOCUMENTS: dict[str, tuple[str, str]] = OF_MINIO | {
-    "AWSDenyAll": ("Denies everything.", json.dumps(_DENY_ALL)),
-    "AdministratorAccess": ("Everything in the account.", _allow("*")),
-    "AmazonS3FullAccess": ("Everything with buckets and objects.", _allow("s3:*")),
-    "AmazonS3ReadOnlyAccess": ("Reading buckets and objects.", _allow("s3:Get*", "s3:List*")),
-    "ClusterAdministrator": ("Administering the cluster, and everything in the account.", _allow("*", "trilith:*")),
+    "AWSDenyAll": ("Denies all actions.", json.dumps(_DENY_ALL)),
+    "AdministratorAccess": ("Allows all actions in the account.", _allow("*")),
+    "AmazonS3FullAccess": ("Allows all actions on buckets and objects.", _allow("s3:*")),
+    "AmazonS3ReadOnlyAccess": ("Allows reading buckets and objects.", _allow("s3:Get*", "s3:List*")),
+    "ClusterAdministrator": (
+        "Allows administering the cluster, and all actions in the account.",
+        _allow("*", "trilith:*"),
+    ),
     "ClusterReadOnly": (
-        "Looking at the cluster, its users and the names of buckets; no objects.",
+        "Allows viewing the cluster, its users and the names of buckets, but not objects.",
         _allow(*_CLUSTER_READS, "iam:Get*", "iam:List*", "s3:ListAllMyBuckets"),
     ),
-    "IAMFullAccess": ("Everything with users, groups, roles and policies.", _allow("iam:*")),
-    "IAMReadOnlyAccess": ("Reading users, groups, roles and policies.", _allow("iam:Get*", "iam:List*")),
-    "IAMUserChangePassword": ("Changing one's own password.", _allow("iam:ChangePassword")),
+    "IAMFullAccess": ("Allows all actions on users, groups, roles and policies.", _allow("iam:*")),
+    "IAMReadOnlyAccess": ("Allows reading users, groups, roles and policies.", _allow("iam:Get*", "iam:List*")),
+    "IAMUserChangePassword": ("Allows users to change their own password.", _allow("iam:ChangePassword")),
     "ManageOwnKeys": (
-        "Creating, changing and deleting one's own access keys.",
+        "Allows users to create, change and delete their own access keys.",
         _allow("iam:*AccessKey*", on=OWN_USER),
     ),
-    "PowerUserAccess": ("Everything except changes of users, groups, roles and policies.", json.dumps(_POWER_USER)),
+    "PowerUserAccess": (
+        "Allows all actions except changing users, groups, roles and policies.",
+        json.dumps(_POWER_USER),
+    ),
     "ReadOnlyAccess": (
-        "Reading everything in the account.",
+        "Allows reading everything in the account.",
         _allow("s3:Get*", "s3:List*", "iam:Get*", "iam:List*", "sts:GetCallerIdentity"),
     ),
 }
-"""Description and document by name."""
+"""The description and the document of each built-in policy, by policy name."""
 
 
 def replaces_built_in(name: str) -> bool:
-    """Whether commands prefer an account's policy of this name to the built-in one, as MinIO does."""
+    """Return whether an account's policy with this name takes precedence over the built-in policy in commands, as in
+    MinIO."""
     return name.lower() in map(str.lower, OF_MINIO)
 
 
 def aws_policy(name: str) -> ManagedPolicy | None:
-    """The policy of that name, or None."""
+    """Return the built-in policy with this name, or None."""
     if name not in DOCUMENTS:
         return None
     return ManagedPolicy(
@@ -96,7 +106,7 @@ def aws_policy(name: str) -> ManagedPolicy | None:
 
 
 async def read_policy(request: IamRequest, policy: Entity) -> ManagedPolicy:
-    """A managed policy. Raises Refused (NoSuchEntity)."""
+    """Return a managed policy, either built in or stored. Raises Refused (NoSuchEntity) if it does not exist."""
     of_aws = policy.account == AWS_ACCOUNT
     found = aws_policy(policy.name) if of_aws else (await request.read(GetEntity(policy))).policy
     if found is None:
@@ -105,22 +115,31 @@ async def read_policy(request: IamRequest, policy: Entity) -> ManagedPolicy:
 
 
 async def managed_policy(request: IamRequest, policy: Entity) -> Policy:
-    """The version in force of a managed policy, for a decision. Raises Refused (NoSuchEntity)."""
+    """Return the compiled default version of a managed policy, for an authorization decision.
+
+    Raises Refused (NoSuchEntity) if the policy does not exist.
+    """
     if policy.account == AWS_ACCOUNT and policy.name in DOCUMENTS:
         return compiled(DOCUMENTS[policy.name][1], "identity")
     return compiled((await request.peek(GetPolicyDocument(policy))).document, "identity")
 
 
 def own_policy(request: IamRequest) -> Entity:
-    """The policy that an action is to change. Raises Refused (AccessDenied) for those of AWS_ACCOUNT."""
+    """Return the policy in the parameter `PolicyArn`, for an action that modifies it.
+
+    Raises Refused (AccessDenied) if it is a built-in policy.
+    """
     policy = parse_policy_arn(request.text("PolicyArn"), request.account)
     if policy.account == AWS_ACCOUNT:
-        raise Refused("AccessDenied", f"the policy {policy.name} belongs to all accounts and cannot be changed")
+        raise Refused("AccessDenied", f"the policy {policy.name} is built in and cannot be changed")
     return policy
 
 
 async def store_aws_policy(request: IamRequest, policy: Entity) -> None:
-    """Store a policy of AWS_ACCOUNT that may not have been attached yet. Raises Refused (NoSuchEntity, LevelTooLow)."""
+    """Store a built-in policy in the metadata unless it is already stored. Does nothing for other policies.
+
+    Raises Refused (NoSuchEntity, LevelTooLow).
+    """
     found = aws_policy(policy.name) if policy.account == AWS_ACCOUNT else None
     if found is None:
         return

@@ -24,12 +24,12 @@ from metaraft.protocol.iam.queries import EntityFound, GetEntity, GetPolicyDocum
 
 
 async def put_inline(kind: EntityKind, request: IamRequest) -> None:
-    """Put...Policy."""
+    """Handle PutUserPolicy, PutGroupPolicy and PutRolePolicy."""
     entity, name = request.entity(kind), check_name("PolicyName", request.text("PolicyName"), "policy")
     policy = await request.policy("PolicyDocument")
 
     async def given(_found: EntityFound) -> Sequence[Policy]:
-        # A policy that denies everything frees nothing, whatever it replaces.
+        # A policy that denies everything cannot unblock any action, whichever policy it replaces.
         return [policy, *(() if policy.text == DISABLING_POLICY else await _freed(request, entity, name))]
 
     await request.authorize(entity, given)
@@ -37,11 +37,11 @@ async def put_inline(kind: EntityKind, request: IamRequest) -> None:
 
 
 async def delete_inline(kind: EntityKind, request: IamRequest) -> None:
-    """Delete...Policy."""
+    """Handle DeleteUserPolicy, DeleteGroupPolicy and DeleteRolePolicy."""
     entity, name = request.entity(kind), request.text("PolicyName")
 
     async def given(_found: EntityFound) -> Sequence[Policy]:
-        if (kind, name) == ("user", DISABLED):  # the user gets its own permissions back
+        if (kind, name) == ("user", DISABLED):  # re-enabling a user restores all of the user's permissions
             return await request.services.gate.policies_of(entity, request.call)
         return await _freed(request, entity, name)
 
@@ -50,7 +50,7 @@ async def delete_inline(kind: EntityKind, request: IamRequest) -> None:
 
 
 async def _freed(request: IamRequest, entity: Entity, inline: str = "") -> list[Policy]:
-    """What somebody may get when a policy no longer applies: everything if it denies something."""
+    """Return the permissions that removing a policy may grant: all of them if the policy has a Deny, otherwise none."""
     try:
         found = await request.peek(GetPolicyDocument(entity, inline))
     except Refused as error:
@@ -61,7 +61,7 @@ async def _freed(request: IamRequest, entity: Entity, inline: str = "") -> list[
 
 
 async def get_inline(kind: EntityKind, request: IamRequest) -> str:
-    """Get...Policy."""
+    """Handle GetUserPolicy, GetGroupPolicy and GetRolePolicy."""
     entity, name = request.entity(kind), request.text("PolicyName")
     await request.authorize(entity)
     found = await request.read(GetPolicyDocument(entity, name))
@@ -70,7 +70,7 @@ async def get_inline(kind: EntityKind, request: IamRequest) -> str:
 
 
 async def list_inline(kind: EntityKind, request: IamRequest) -> str:
-    """List...Policies."""
+    """Handle ListUserPolicies, ListGroupPolicies and ListRolePolicies."""
     entity = request.entity(kind)
     await request.authorize(entity)
     names, end = request.page((await request.read(GetEntity(entity))).inline, str)
@@ -81,7 +81,7 @@ async def list_inline(kind: EntityKind, request: IamRequest) -> str:
 
 
 async def attach(kind: EntityKind, request: IamRequest) -> None:
-    """Attach...Policy."""
+    """Handle AttachUserPolicy, AttachGroupPolicy and AttachRolePolicy."""
     entity, policy = request.entity(kind), parse_policy_arn(request.text("PolicyArn"), request.account)
 
     async def given(_found: EntityFound) -> Sequence[Policy]:
@@ -93,7 +93,7 @@ async def attach(kind: EntityKind, request: IamRequest) -> None:
 
 
 async def detach(kind: EntityKind, request: IamRequest) -> None:
-    """Detach...Policy."""
+    """Handle DetachUserPolicy, DetachGroupPolicy and DetachRolePolicy."""
     entity, policy = request.entity(kind), parse_policy_arn(request.text("PolicyArn"), request.account)
 
     async def given(_found: EntityFound) -> Sequence[Policy]:
@@ -104,7 +104,7 @@ async def detach(kind: EntityKind, request: IamRequest) -> None:
 
 
 async def list_attached(kind: EntityKind, request: IamRequest) -> str:
-    """ListAttached...Policies."""
+    """Handle ListAttachedUserPolicies, ListAttachedGroupPolicies and ListAttachedRolePolicies."""
     entity, path = request.entity(kind), request.given.get("PathPrefix", "/")
     await request.authorize(entity)
     found = [policy for policy in (await request.read(GetEntity(entity))).attached if policy.path.startswith(path)]
@@ -116,7 +116,10 @@ async def list_attached(kind: EntityKind, request: IamRequest) -> str:
 
 
 async def put_boundary(kind: EntityKind, request: IamRequest) -> None:
-    """Put...PermissionsBoundary. One that replaces another may allow more."""
+    """Handle PutUserPermissionsBoundary and PutRolePermissionsBoundary.
+
+    Replacing an existing boundary counts as granting permissions, because the new boundary may allow more.
+    """
     entity, policy = request.entity(kind), parse_policy_arn(request.text("PermissionsBoundary"), request.account)
 
     async def given(found: EntityFound) -> Sequence[Policy]:
@@ -131,13 +134,14 @@ async def put_boundary(kind: EntityKind, request: IamRequest) -> None:
 
 
 async def delete_boundary(kind: EntityKind, request: IamRequest) -> None:
-    """Delete...PermissionsBoundary."""
+    """Handle DeleteUserPermissionsBoundary and DeleteRolePermissionsBoundary."""
     entity = request.entity(kind)
 
     async def given(found: EntityFound) -> Sequence[Policy]:
         if found.boundary is None:
             return []
-        return [EVERYTHING, *await request.services.gate.policies_of(entity, request.call)]  # `*` lacks some actions
+        # `*` does not cover the cluster administration actions.
+        return [EVERYTHING, *await request.services.gate.policies_of(entity, request.call)]
 
     await request.authorize(entity, given)
     await request.commit(SetBoundary(entity, None))
@@ -147,14 +151,14 @@ async def delete_boundary(kind: EntityKind, request: IamRequest) -> None:
 
 
 async def tag(kind: EntityKind, request: IamRequest) -> None:
-    """Tag..."""
+    """Handle TagUser, TagRole, TagPolicy and TagInstanceProfile."""
     entity, added = own_policy(request) if kind == "policy" else request.entity(kind), request.tags()
     await request.authorize(entity, facts=request_tag_keys(added))
     await request.commit(TagEntity(entity, added))
 
 
 async def untag(kind: EntityKind, request: IamRequest) -> None:
-    """Untag..."""
+    """Handle UntagUser, UntagRole, UntagPolicy and UntagInstanceProfile."""
     entity = own_policy(request) if kind == "policy" else request.entity(kind)
     removed = tuple(request.listed("TagKeys"))
     await request.authorize(entity, facts=request_tag_keys({}, removed))
@@ -162,17 +166,17 @@ async def untag(kind: EntityKind, request: IamRequest) -> None:
 
 
 async def list_tags(kind: EntityKind, request: IamRequest) -> str:
-    """List...Tags."""
+    """Handle ListUserTags, ListRoleTags, ListPolicyTags and ListInstanceProfileTags."""
     is_policy = kind == "policy"
     entity = parse_policy_arn(request.text("PolicyArn"), request.account) if is_policy else request.entity(kind)
     await request.authorize(entity)
     one = await read_policy(request, entity) if is_policy else (await request.read(GetEntity(entity))).entity
-    assert not isinstance(one, Group), "no action lists the tags of a group"
+    assert not isinstance(one, Group), "IAM has no action that lists the tags of a group"
     pairs, end = request.page(list(one.tags.items()), lambda pair: pair[0])
     return tags(dict(pairs)) + end
 
 
-# ---- the table
+# ---- the table of operations
 
 
 def _operations() -> Operations:

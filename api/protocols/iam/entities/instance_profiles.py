@@ -1,7 +1,7 @@
 """Instance profiles (IAM: CreateInstanceProfile, AddRoleToInstanceProfile, ...).
 
-There are no instances here, so a profile gives nobody any right. Profiles are stored because Ansible creates one with
-each role by default, and reads it back.
+Trilith has no EC2 instances, so a profile grants no permissions. Profiles are stored because Ansible by default creates
+one with each role, and reads it back.
 """
 
 from functools import partial
@@ -20,7 +20,7 @@ from metaraft.protocol.iam.queries import GetEntity, ListEntities
 
 
 async def create_profile(request: IamRequest) -> str:
-    """CreateInstanceProfile."""
+    """Handle the IAM action CreateInstanceProfile."""
     entity, path = request.entity("profile"), check_path(request.given.get("Path", "/"))
     await request.authorize_new(entity, path)
     profile = InstanceProfile(new_id("profile"), request.account, entity.name, path, tags=request.tags())
@@ -29,7 +29,7 @@ async def create_profile(request: IamRequest) -> str:
 
 
 async def get_profile(request: IamRequest) -> str:
-    """GetInstanceProfile."""
+    """Handle the IAM action GetInstanceProfile."""
     entity = request.entity("profile")
     await request.authorize(entity)
     return await _described(request, entity)
@@ -37,19 +37,19 @@ async def get_profile(request: IamRequest) -> str:
 
 async def _described(request: IamRequest, entity: Entity) -> str:
     profile = (await request.read(GetEntity(entity))).profile
-    assert profile is not None, "a query for an instance profile returns one"
+    assert profile is not None, "GetEntity for an instance profile must return an instance profile"
     return group("InstanceProfile", shown.profile(profile, await _role(request, profile.role)))
 
 
 async def _role(request: IamRequest, name: str) -> Role | None:
-    """The role with this name, None if there is none."""
+    """Return the role with this name, or None if it does not exist."""
     with suppress_refused("NoSuchEntity"):
         return (await request.peek(GetEntity(Entity("role", request.account, name)))).role if name else None
     return None
 
 
 async def list_profiles(request: IamRequest) -> str:
-    """ListInstanceProfiles."""
+    """Handle the IAM action ListInstanceProfiles."""
     await request.authorize_arn()
     path = request.given.get("PathPrefix", "/")
     found = await request.read(ListEntities("profile", request.account, path, request.marker, request.items_max))
@@ -58,7 +58,11 @@ async def list_profiles(request: IamRequest) -> str:
 
 
 async def list_profiles_for_role(request: IamRequest) -> str:
-    """ListInstanceProfilesForRole. Released versions accept it without a role, and with parameters of other lists."""
+    """Handle the IAM action ListInstanceProfilesForRole.
+
+    For compatibility with released versions, `RoleName` is optional and the parameters of other list actions are
+    accepted.
+    """
     if "RoleName" not in request.given:
         return await list_nothing("InstanceProfiles", request)
     entity = request.entity("role")
@@ -69,7 +73,7 @@ async def list_profiles_for_role(request: IamRequest) -> str:
 
 
 async def add_role(request: IamRequest) -> None:
-    """AddRoleToInstanceProfile, which also needs iam:PassRole on the role."""
+    """Handle the IAM action AddRoleToInstanceProfile, which also requires iam:PassRole on the role."""
     entity, role = request.entity("profile"), request.entity("role")
 
     await request.decide(
@@ -80,7 +84,7 @@ async def add_role(request: IamRequest) -> None:
 
 
 async def remove_role(request: IamRequest) -> None:
-    """RemoveRoleFromInstanceProfile."""
+    """Handle the IAM action RemoveRoleFromInstanceProfile."""
     entity, role = request.entity("profile"), request.entity("role")
     await request.authorize(entity)
     await request.commit(SetProfileRole(entity, role.name, member=False))

@@ -19,16 +19,17 @@ from metaraft.protocol.iam.queries import EntityFound, GetPolicyDocument, ListEn
 
 _VERSION = re.compile(r"v([1-9][0-9]{0,8})")
 _AWS_MARKER = ":"
-"""Before the name in the marker of a page of AWS_ACCOUNT's policies, which follow those of the account."""
+"""The prefix of a pagination marker that points into the built-in policies, which are listed after the account's
+own."""
 
 _KINDS = ("User", "Group", "Role")
 
 
 async def create_policy(request: IamRequest) -> str:
-    """CreatePolicy."""
+    """Handle the IAM action CreatePolicy."""
     name = check_name("PolicyName", request.text("PolicyName"), "policy")
     path, document = check_path(request.given.get("Path", "/")), await request.policy("PolicyDocument")
-    given = [document] if replaces_built_in(name) else []  # an administrator may attach it in place of the built-in one
+    given = [document] if replaces_built_in(name) else []  # may later be attached instead of the built-in policy
     await request.authorize_new(Entity("policy", request.account, name), path, given)
     description, tags = request.given.get("Description", ""), request.tags()
     policy = ManagedPolicy(new_id("policy"), request.account, name, path, description, tags=tags)
@@ -37,14 +38,14 @@ async def create_policy(request: IamRequest) -> str:
 
 
 async def get_policy(request: IamRequest) -> str:
-    """GetPolicy."""
+    """Handle the IAM action GetPolicy."""
     policy = parse_policy_arn(request.text("PolicyArn"), request.account)
     await request.authorize(policy)
     return group("Policy", shown.policy(await read_policy(request, policy)))
 
 
 async def list_policies(request: IamRequest) -> str:
-    """ListPolicies: those of the account, then those of AWS_ACCOUNT."""
+    """Handle the IAM action ListPolicies. The account's own policies come first, then the built-in policies."""
     scope, path = request.given.get("Scope", "All"), request.given.get("PathPrefix", "/")
     usage, most = request.given.get("PolicyUsageFilter"), request.items_max
     if scope not in ("All", "AWS", "Local"):
@@ -77,14 +78,14 @@ def _policies(request: IamRequest, found: list[ManagedPolicy], usage: str | None
 
 
 async def delete_policy(request: IamRequest) -> None:
-    """DeletePolicy."""
+    """Handle the IAM action DeletePolicy."""
     policy = own_policy(request)
     await request.authorize(policy)
     await request.commit(DeleteEntity(policy))
 
 
 async def list_entities_for_policy(request: IamRequest) -> str:
-    """ListEntitiesForPolicy: only those of the caller's account."""
+    """Handle the IAM action ListEntitiesForPolicy. Only entities in the caller's account are listed."""
     policy = parse_policy_arn(request.text("PolicyArn"), request.account)
     wanted = request.given.get("EntityFilter", "")
     if wanted not in ("", *_KINDS):
@@ -97,7 +98,8 @@ async def list_entities_for_policy(request: IamRequest) -> str:
     except Refused as error:
         if error.code != "NoSuchEntity" or policy.account != AWS_ACCOUNT or policy.name not in DOCUMENTS:
             raise
-        return "".join(members(f"Policy{kind}s", []) for kind in _KINDS) + more(None)  # it was never attached
+        # A built-in policy that was never attached.
+        return "".join(members(f"Policy{kind}s", []) for kind in _KINDS) + more(None)
     used = {
         "User": [(one.name, one.canonical_id) for one in found.users if one.account == request.account],
         "Group": [(one.name, one.group_id) for one in found.groups if one.account == request.account],
@@ -119,7 +121,7 @@ async def list_entities_for_policy(request: IamRequest) -> str:
 
 
 async def create_version(request: IamRequest) -> str:
-    """CreatePolicyVersion."""
+    """Handle the IAM action CreatePolicyVersion."""
     policy, document = own_policy(request), await request.policy("PolicyDocument")
     default = request.flag("SetAsDefault")
 
@@ -133,13 +135,13 @@ async def create_version(request: IamRequest) -> str:
 
 
 async def _replacing(request: IamRequest, policy: Entity, document: Policy) -> list[Policy]:
-    """What those who have a policy may get when another version becomes the default one."""
+    """Return the permissions that the users of a policy may gain when `document` becomes its default version."""
     former = compiled((await request.peek(GetPolicyDocument(policy))).document, "identity")
     return [document, *freed_by(former)]
 
 
 async def set_default_version(request: IamRequest) -> None:
-    """SetDefaultPolicyVersion."""
+    """Handle the IAM action SetDefaultPolicyVersion."""
     policy, number = own_policy(request), _number(request)
 
     async def given(_found: EntityFound) -> Sequence[Policy]:
@@ -151,14 +153,14 @@ async def set_default_version(request: IamRequest) -> None:
 
 
 async def delete_version(request: IamRequest) -> None:
-    """DeletePolicyVersion."""
+    """Handle the IAM action DeletePolicyVersion."""
     policy, number = own_policy(request), _number(request)
     await request.authorize(policy)
     await request.commit(ChangePolicyVersion(policy, number, delete=True))
 
 
 async def get_version(request: IamRequest) -> str:
-    """GetPolicyVersion."""
+    """Handle the IAM action GetPolicyVersion."""
     policy, number = parse_policy_arn(request.text("PolicyArn"), request.account), _number(request)
     await request.authorize(policy)
     found = await read_policy(request, policy)
@@ -173,19 +175,19 @@ async def get_version(request: IamRequest) -> str:
 
 
 async def list_versions(request: IamRequest) -> str:
-    """ListPolicyVersions."""
+    """Handle the IAM action ListPolicyVersions."""
     policy = parse_policy_arn(request.text("PolicyArn"), request.account)
     await request.authorize(policy)
     found = await read_policy(request, policy)
     versions = [shown.version(found, version) for version in reversed(found.versions)]
-    return members("Versions", versions) + more(None)  # there are 5 at most
+    return members("Versions", versions) + more(None)  # no pagination: a policy has at most 5 versions
 
 
 def _number(request: IamRequest) -> int:
     text = request.text("VersionId")
     found = _VERSION.fullmatch(text)
     if found is None:
-        raise invalid(f"VersionId is {text[:40]!r}; it must be v and a number")
+        raise invalid(f"VersionId is {text[:40]!r}; it must be the letter v followed by a number, such as v1")
     return int(found[1])
 
 

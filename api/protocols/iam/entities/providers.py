@@ -1,6 +1,6 @@
-"""The issuers in `cluster.toml` as OpenID Connect providers (IAM: ListOpenIDConnectProviders, ...).
+"""Exposes the issuers in `cluster.toml` as IAM OpenID Connect providers (IAM: ListOpenIDConnectProviders, ...).
 
-Every account has all of them. They can be read through IAM, but only the operator changes them.
+Every account has all of these providers. They are read-only through IAM: only the operator can change them.
 """
 
 from api.core.access.policies.condition_keys import provider_of, request_tag_keys
@@ -23,13 +23,13 @@ _CHANGES = (
 
 
 class ProviderHandlers:
-    """Handlers for the configured issuers."""
+    """Handles the IAM actions on OpenID Connect providers, using the issuers in the configuration."""
 
     def __init__(self, issuers: tuple[OidcConfig, ...]) -> None:
         self._issuers = {provider_of(config.issuer): config for config in issuers}
 
     def table(self) -> Operations:
-        """The operations by action."""
+        """Return the operations, keyed by action name."""
         return {
             "ListOpenIDConnectProviders": operation(self.list),
             "GetOpenIDConnectProvider": operation(self.get, _ARN),
@@ -39,43 +39,50 @@ class ProviderHandlers:
         }
 
     async def list(self, request: IamRequest) -> str:
-        """ListOpenIDConnectProviders."""
+        """Handle the IAM action ListOpenIDConnectProviders."""
         await request.authorize_arn()
         arns = [element("Arn", _arn(request, provider)) for provider in sorted(self._issuers)]
         return members("OpenIDConnectProviderList", arns)
 
     async def get(self, request: IamRequest) -> str:
-        """GetOpenIDConnectProvider. As in IAM, the URL is without its scheme."""
+        """Handle the IAM action GetOpenIDConnectProvider. As in AWS, the returned URL has no scheme."""
         provider = await self._find(request)
         audiences = members("ClientIDList", [escape(audience) for audience in self._issuers[provider].audiences])
         return element("Url", provider) + audiences + members("ThumbprintList", []) + tags({})
 
     async def list_tags(self, request: IamRequest) -> str:
-        """ListOpenIDConnectProviderTags."""
+        """Handle the IAM action ListOpenIDConnectProviderTags. Providers never have tags."""
         await self._find(request)
         return tags({}) + more(None)
 
     async def create(self, request: IamRequest) -> None:
-        """Raises Refused (EntityAlreadyExists, NotImplemented)."""
+        """Refuse the IAM action CreateOpenIDConnectProvider.
+
+        Raises Refused: EntityAlreadyExists if the provider is configured, otherwise NotImplemented.
+        """
         provider = provider_of(request.text("Url"))
         await request.authorize_arn(_arn(request, provider), request_tag_keys(request.tags()))
         if provider in self._issuers:
-            raise Refused("EntityAlreadyExists", f"there is a provider {provider!r} already")
+            raise Refused("EntityAlreadyExists", f"the OpenID Connect provider {provider!r} already exists")
         raise _only_configured()
 
     async def change(self, request: IamRequest) -> None:
-        """Raises Refused (NoSuchEntity, NotImplemented)."""
+        """Refuse any action that changes or deletes a provider.
+
+        Raises Refused: NoSuchEntity if the provider is not configured, otherwise NotImplemented.
+        """
         await self._find(request)
         raise _only_configured()
 
     async def _find(self, request: IamRequest) -> str:
-        """The provider that a request names. Raises Refused (AccessDenied, NoSuchEntity)."""
+        """Authorize the request and return the provider whose ARN it specifies. Raises Refused (AccessDenied,
+        NoSuchEntity)."""
         named = request.text(_ARN)
         provider = named.partition(":oidc-provider/")[2]
         facts = request_tag_keys(request.tags(), tuple(request.listed("TagKeys")))
         await request.authorize_arn(_arn(request, provider), facts)
         if provider not in self._issuers or named != _arn(request, provider):
-            raise Refused("NoSuchEntity", f"there is no provider {named[:200]!r}")
+            raise Refused("NoSuchEntity", f"there is no OpenID Connect provider {named[:200]!r}")
         return provider
 
 
@@ -84,4 +91,7 @@ def _arn(request: IamRequest, provider: str) -> str:
 
 
 def _only_configured() -> Refused:
-    return Refused("NotImplemented", "OpenID Connect providers are changed in the [[oidc]] sections of cluster.toml")
+    return Refused(
+        "NotImplemented",
+        "OpenID Connect providers cannot be changed through IAM; edit the [[oidc]] sections of cluster.toml",
+    )

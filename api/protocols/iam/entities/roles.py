@@ -19,7 +19,7 @@ from metaraft.protocol.iam.queries import EntityFound, GetEntity
 
 
 async def create_role(request: IamRequest) -> str:
-    """CreateRole."""
+    """Handle the IAM action CreateRole."""
     entity, path = request.entity("role"), check_path(request.given.get("Path", "/"))
     policy = await request.policy("AssumeRolePolicyDocument", "trust")
     role = Role(
@@ -41,7 +41,10 @@ async def create_role(request: IamRequest) -> str:
 
 
 async def _stored(request: IamRequest, policy: Policy) -> str:
-    """A trust policy as it is stored. Authorize the request first: a refusal reveals who exists."""
+    """Return a trust policy in its stored form, in which each principal is bound to the entity that has that name now.
+
+    Authorize the request first, because an error from this function reveals which principals exist.
+    """
     bound = await Accounts(request.services.meta, request.services.keyring.root).bind(policy, request.call)
     return stored_policy(bound.text, bound.incarnations)
 
@@ -52,19 +55,19 @@ def _session_s_max(request: IamRequest) -> int | None:
 
 async def _role(request: IamRequest, entity: Entity) -> str:
     found = await request.read(GetEntity(entity))
-    assert found.role is not None, "a query for a role returns one"
+    assert found.role is not None, "GetEntity for a role must return a role"
     return shown.role(found.role, found.boundary)
 
 
 async def get_role(request: IamRequest) -> str:
-    """GetRole."""
+    """Handle the IAM action GetRole."""
     entity = request.entity("role")
     await request.authorize(entity)
     return group("Role", await _role(request, entity))
 
 
 async def update_role(request: IamRequest) -> str:
-    """UpdateRole, UpdateRoleDescription."""
+    """Handle the IAM actions UpdateRole and UpdateRoleDescription."""
     entity = request.entity("role")
     await request.authorize(entity)
     description = request.given.get("Description")
@@ -75,7 +78,8 @@ async def update_role(request: IamRequest) -> str:
 
 
 async def update_trust_policy(request: IamRequest) -> None:
-    """UpdateAssumeRolePolicy. Whom it names gets the permissions of the role."""
+    """Handle the IAM action UpdateAssumeRolePolicy. It counts as granting the role's permissions to the trusted
+    principals."""
     entity, policy = request.entity("role"), await request.policy("PolicyDocument", "trust")
 
     async def given(_found: EntityFound) -> Sequence[Policy]:

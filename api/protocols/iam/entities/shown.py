@@ -1,4 +1,4 @@
-"""Users, groups, roles and policies as XML, with the elements that the IAM API Reference documents."""
+"""Renders users, groups, roles and policies as XML, with the elements that the IAM API Reference documents."""
 
 from urllib.parse import quote
 
@@ -19,7 +19,8 @@ from metaraft.protocol.iam.model import (
 
 
 def _identity(kind: str, shown: User | Group | Role | InstanceProfile, entity_id: str) -> str:
-    """The elements with which these entities begin."""
+    """Return the XML elements that users, groups, roles and instance profiles share: path, name, id, ARN and creation
+    date."""
     return (
         element("Path", shown.path)
         + element(f"{kind}Name", shown.name)
@@ -30,17 +31,17 @@ def _identity(kind: str, shown: User | Group | Role | InstanceProfile, entity_id
 
 
 def user(shown: User, boundary: ManagedPolicy | None = None) -> str:
-    """The content of `User`."""
+    """Return the content of the XML element `User`."""
     return _identity("User", shown, shown.canonical_id) + _boundary(boundary) + (tags(shown.tags) if shown.tags else "")
 
 
 def group_(shown: Group) -> str:
-    """The content of `Group`."""
+    """Return the content of the XML element `Group`."""
     return _identity("Group", shown, shown.group_id)
 
 
 def role(shown: Role, boundary: ManagedPolicy | None = None) -> str:
-    """The content of `Role`."""
+    """Return the content of the XML element `Role`."""
     return (
         _identity("Role", shown, shown.role_id)
         + element("AssumeRolePolicyDocument", encoded(document_of(shown.trust_policy)))
@@ -52,7 +53,7 @@ def role(shown: Role, boundary: ManagedPolicy | None = None) -> str:
 
 
 def profile(shown: InstanceProfile, its_role: Role | None) -> str:
-    """The content of `InstanceProfile`."""
+    """Return the content of the XML element `InstanceProfile`."""
     return (
         _identity("InstanceProfile", shown, shown.profile_id)
         + members("Roles", [] if its_role is None else [role(its_role)])
@@ -61,7 +62,10 @@ def profile(shown: InstanceProfile, its_role: Role | None) -> str:
 
 
 def policy(shown: ManagedPolicy) -> str:
-    """The content of `Policy`. How often one of AWS_ACCOUNT is attached is not shown: other accounts do so, too."""
+    """Return the content of the XML element `Policy`.
+
+    The attachment counts of a built-in policy are omitted, because they would include attachments in other accounts.
+    """
     counts = (
         ""
         if shown.account == AWS_ACCOUNT
@@ -85,7 +89,7 @@ def policy(shown: ManagedPolicy) -> str:
 
 
 def version(of: ManagedPolicy, shown: PolicyVersion, document: str | None = None) -> str:
-    """The content of `PolicyVersion`."""
+    """Return the content of the XML element `PolicyVersion`."""
     return (
         ("" if document is None else element("Document", encoded(document)))
         + element("VersionId", f"v{shown.number}")
@@ -95,7 +99,7 @@ def version(of: ManagedPolicy, shown: PolicyVersion, document: str | None = None
 
 
 def access_key(shown: AccessKey, secret: str | None = None) -> str:
-    """The content of `AccessKey` or `AccessKeyMetadata`."""
+    """Return the content of the XML element `AccessKey` or `AccessKeyMetadata`."""
     return (
         element("UserName", shown.user)
         + element("AccessKeyId", shown.access_key)
@@ -106,12 +110,12 @@ def access_key(shown: AccessKey, secret: str | None = None) -> str:
 
 
 def attached(shown: ManagedPolicy) -> str:
-    """A member of `AttachedPolicies`."""
+    """Return the content of one member of the XML list `AttachedPolicies`."""
     return element("PolicyName", shown.name) + element("PolicyArn", arn_of(shown))
 
 
 def encoded(document: str) -> str:
-    """A policy document as IAM returns it: percent-encoded (RFC 3986)."""
+    """Percent-encode a policy document (RFC 3986), which is how IAM returns it."""
     return quote(document, safe="")
 
 

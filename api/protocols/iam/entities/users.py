@@ -29,7 +29,7 @@ from metaraft.protocol.iam.queries import EntityFound, GetEntity, ListEntities, 
 
 
 async def create_user(request: IamRequest) -> str:
-    """CreateUser."""
+    """Handle the IAM action CreateUser."""
     entity, path = request.entity("user"), check_path(request.given.get("Path", "/"))
     await request.authorize_new(entity, path)
     boundary = await first_boundary(request)
@@ -41,8 +41,11 @@ async def create_user(request: IamRequest) -> str:
 
 
 async def first_boundary(request: IamRequest) -> Entity | None:
-    """The permissions boundary that a new user or role is to have. It is set by a second command: until then the user
-    or role has no permissions. Raises Refused (NoSuchEntity)."""
+    """Return the permissions boundary requested for a new user or role, or None.
+
+    A second command sets the boundary after the entity is created. This is safe because a new user or role has no
+    permissions yet. Raises Refused (NoSuchEntity) if the policy does not exist.
+    """
     if "PermissionsBoundary" not in request.given:
         return None
     policy = parse_policy_arn(request.given["PermissionsBoundary"], request.account)
@@ -53,12 +56,12 @@ async def first_boundary(request: IamRequest) -> Entity | None:
 
 async def _user(request: IamRequest, entity: Entity) -> str:
     found = await request.read(GetEntity(entity))
-    assert found.user is not None, "a query for a user returns one"
+    assert found.user is not None, "GetEntity for a user must return a user"
     return shown.user(found.user, found.boundary)
 
 
 async def get_user(request: IamRequest) -> str:
-    """GetUser: by default the one who asks."""
+    """Handle the IAM action GetUser. Without `UserName`, it describes the caller."""
     if "UserName" in request.given:
         entity = request.entity("user")
     elif request.caller.kind == "root":
@@ -71,7 +74,7 @@ async def get_user(request: IamRequest) -> str:
 
 
 async def list_entities(kind: EntityKind, request: IamRequest) -> str:
-    """ListUsers, ListGroups, ListRoles."""
+    """Handle the IAM actions ListUsers, ListGroups and ListRoles."""
     path = request.given.get("PathPrefix", "/")
     await request.authorize_arn()
     query = ListEntities(kind, request.account, path, request.marker, request.items_max)
@@ -81,13 +84,16 @@ async def list_entities(kind: EntityKind, request: IamRequest) -> str:
 
 
 async def rename(kind: EntityKind, request: IamRequest) -> None:
-    """UpdateUser, UpdateGroup."""
+    """Handle the IAM actions UpdateUser and UpdateGroup, which change the name or the path."""
     entity, field = request.entity(kind), f"New{kind.capitalize()}Name"
     name, path = request.given.get(field), request.given.get("NewPath")
     if name is not None:
         check_name(field, name, kind)
         if is_stand_in(name) or is_stand_in(entity.name):
-            raise invalid("a name of this form stands for a user or group of LDAP or an issuer, so it cannot change")
+            raise invalid(
+                "names of this form are reserved for LDAP and OpenID Connect users and groups, "
+                "and cannot be used in a rename"
+            )
     if path is not None:
         check_path(path)
 
@@ -103,18 +109,18 @@ async def rename(kind: EntityKind, request: IamRequest) -> None:
 
 
 async def delete(kind: EntityKind, request: IamRequest) -> None:
-    """DeleteUser, DeleteGroup, DeleteRole, DeleteInstanceProfile."""
+    """Handle the IAM actions DeleteUser, DeleteGroup, DeleteRole and DeleteInstanceProfile."""
     entity = request.entity(kind)
     await request.authorize(entity)
     await request.commit(DeleteEntity(entity))
 
 
 async def delete_user_with_keys(request: IamRequest) -> None:
-    """As DeleteUser, but the user's keys, policies and memberships go with it."""
+    """Delete a user together with the user's access keys, policies and group memberships."""
     entity = request.entity("user")
 
     async def find() -> Resource:
-        await request.peek(GetEntity(entity))  # the command would also find a user of another account
+        await request.peek(GetEntity(entity))  # checks the account, which RemoveUser does not
         return await request.resource(entity)
 
     await request.decide(find)
@@ -126,7 +132,7 @@ async def delete_user_with_keys(request: IamRequest) -> None:
 
 
 async def create_group(request: IamRequest) -> str:
-    """CreateGroup."""
+    """Handle the IAM action CreateGroup."""
     entity, path = request.entity("group"), check_path(request.given.get("Path", "/"))
     await request.authorize_arn(arn("group", request.account, path, entity.name))
     await request.commit(CreateGroup(Group(new_id("group"), request.account, entity.name, path)))
@@ -135,12 +141,12 @@ async def create_group(request: IamRequest) -> str:
 
 async def _group(request: IamRequest, entity: Entity) -> str:
     found = await request.read(GetEntity(entity))
-    assert found.group is not None, "a query for a group returns one"
+    assert found.group is not None, "GetEntity for a group must return a group"
     return shown.group_(found.group)
 
 
 async def get_group(request: IamRequest) -> str:
-    """GetGroup, with the users in it."""
+    """Handle the IAM action GetGroup, which returns the group and its users."""
     entity = request.entity("group")
     await request.authorize(entity)
     found = await request.read(ListMembers(entity, after=request.marker, limit=request.items_max))
@@ -149,7 +155,7 @@ async def get_group(request: IamRequest) -> str:
 
 
 async def set_membership(request: IamRequest, *, member: bool) -> None:
-    """AddUserToGroup, RemoveUserFromGroup."""
+    """Handle the IAM actions AddUserToGroup and RemoveUserFromGroup."""
     entity, user = request.entity("group"), request.entity("user")
 
     async def given(_found: EntityFound) -> Sequence[Policy]:
@@ -161,7 +167,7 @@ async def set_membership(request: IamRequest, *, member: bool) -> None:
 
 
 async def list_groups_for_user(request: IamRequest) -> str:
-    """ListGroupsForUser."""
+    """Handle the IAM action ListGroupsForUser."""
     entity = request.entity("user")
     await request.authorize(entity)
     found = await request.read(GetEntity(entity))

@@ -1,1 +1,1 @@
-"""The permissions of the users of the LDAP directory and of issuers (`api.core.access.external`)."""
+"""Determines the permissions of external users, who sign in by LDAP or OpenID Connect (`api.core.access.external`)."""

@@ -18,8 +18,12 @@ from metaraft.protocol.iam.rates import Rates
 
 @dataclass(slots=True)
 class Rights:
-    """Collects policies of root's `account`, the `subjects` that they rest on, and the user's condition keys. `unknown`
-    has the keys whose values are not at hand. All methods raise Unavailable."""
+    """Collects the policies and condition keys (`facts`) of an external user.
+
+    The policies are read from `account`, which is the root account. `subjects` identifies the entities that the result
+    depends on. `unknown` lists the condition keys whose values are not available. The methods raise Unavailable if the
+    metadata cannot be read.
+    """
 
     meta: Metadata
     account: str
@@ -32,16 +36,21 @@ class Rights:
     rates: Rates | None = None
 
     async def add_named(self, names: Iterable[str], source: str, *, required: bool = True) -> None:
-        """Raises Refused (AccessDenied) for a missing policy that is `required`, because it may be one that denies."""
+        """Add the managed policies with these names. `source` describes where the names come from, for messages.
+
+        If `required` is set, a missing policy raises Refused (AccessDenied), because the policy might have contained a
+        Deny.
+        """
         for name in names:
             self.rest_on("policy", name)
             if (document := await policy_document(self.meta, self.account, name, self.deadline)) is not None:
                 self.policies.append(Attached(f"policy {name} of {source}", compiled(document, "identity")))
             elif required:
-                raise Refused("AccessDenied", f"{source} names the policy {name}, which does not exist")
+                raise Refused("AccessDenied", f"{source} refers to the policy {name}, which does not exist")
 
     async def add_entity(self, kind: EntityKind, name: str) -> None:
-        """Add all that applies to a user or group, if it exists."""
+        """Add the policies, boundary, rate limits and groups of a user or group. Does nothing if the entity does not
+        exist."""
         entity, found = self.rest_on(kind, name), None
         with suppress_refused("NoSuchEntity"):
             found = await self.meta.read(GetEntity(entity), deadline=self.deadline)
@@ -59,7 +68,7 @@ class Rights:
             await self.add_entity("group", group.name)
 
     async def names_of(self, kind: EntityKind) -> set[str]:
-        """The names of all groups or policies of the account."""
+        """Return the names of all groups or all policies in the account."""
         names = set[str]()
         after: str | None = ""
         while after is not None:
@@ -70,12 +79,15 @@ class Rights:
         return names
 
     def rest_on(self, kind: EntityKind, name: str) -> Entity:
-        """Note that a change of an entity, or its creation, voids these permissions."""
+        """Record that creating or changing an entity invalidates these permissions, and return the entity."""
         self.subjects.add(entity_subject(entity := Entity(kind, self.account, name)))
         return entity
 
     async def _document(self, owner: Entity, inline: str = "") -> Policy | None:
-        """None if the policy was deleted meanwhile. Its subject then voids these permissions."""
+        """Read and compile a policy, and record that these permissions depend on it.
+
+        Returns None if the policy has just been deleted. The recorded dependency then invalidates these permissions.
+        """
         self.subjects.add(entity_subject(owner))
         with suppress_refused("NoSuchEntity"):
             found = await self.meta.read(GetPolicyDocument(owner, inline), deadline=self.deadline)
@@ -84,7 +96,7 @@ class Rights:
 
 
 async def policy_document(meta: Metadata, account: str, name: str, deadline: float) -> str | None:
-    """The document of an account's policy, or else of the built-in policy with this name."""
+    """Return the document of the account's policy with this name, or else of the built-in policy, or else None."""
     with suppress_refused("NoSuchEntity"):
         return (await meta.read(GetPolicyDocument(Entity("policy", account, name)), deadline=deadline)).document
     return DOCUMENTS[name][1] if name in DOCUMENTS else None

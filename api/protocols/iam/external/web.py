@@ -1,4 +1,4 @@
-"""The users of an issuer that gives policies instead of a role: by `oidc.policies`, or by a claim of the token."""
+"""Sign-in for OpenID Connect users who get policies instead of a role, from `oidc.policies` or from a token claim."""
 
 from collections.abc import Iterable
 
@@ -14,17 +14,19 @@ from metaraft.protocol.iam.commands import ChangeAccessKey
 from metaraft.protocol.iam.queries import ListAccessKeys
 
 _USUAL_BYTES_MAX = 1200
-"""Of more claims, a session keeps only those that its policies use, so that it fits into a cookie."""
+"""The size of the claims above which a session drops long claims that its policies do not use, to fit into a cookie."""
 
 _USER_BYTES_MAX = 4096
-"""Each request carries the user in its session token."""
+"""The maximum size of an encoded user. It is small because every request carries the user in its session token."""
 
 
 async def sign_in(rights: Rights, config: OidcConfig, claims: tuple[Claim, ...]) -> WebUser:
-    """The user for a new session. Raises Refused (AccessDenied), Unavailable.
+    """Check that the token's user has policies, and return the user for a new session.
 
-    Only a sign-in shows that the issuer has changed a user's permissions. The user's access keys then follow, and after
-    a refusal they have no permissions.
+    A sign-in is the only way to detect that the issuer has changed a user's permissions. So each sign-in also updates
+    the user's access keys. After a refused sign-in, the keys have no permissions.
+
+    Raises Refused (AccessDenied) if the sign-in is refused, and Unavailable.
     """
     try:
         user = await _admit(rights, config, claims)
@@ -46,7 +48,8 @@ async def _admit(rights: Rights, config: OidcConfig, claims: tuple[Claim, ...]) 
         user = msgspec.structs.replace(user, claims=kept, dropped=dropped)
     if len(msgspec.json.encode(user)) > _USER_BYTES_MAX:
         raise Refused(
-            "AccessDenied", f"your policies' names and the claims that they use exceed {_USER_BYTES_MAX} bytes"
+            "AccessDenied",
+            f"the names of your policies and the token claims that they use exceed {_USER_BYTES_MAX} bytes in total",
         )
     return user
 
@@ -66,14 +69,20 @@ async def _update_keys(rights: Rights, user: WebUser) -> None:
 
 
 async def add_rights(rights: Rights, user: WebUser, issuers: Iterable[OidcConfig]) -> None:
-    """Raises Refused (InvalidCredentials, AccessDenied), Unavailable."""
+    """Add the policies and the `jwt:` condition keys of an OpenID Connect user to the collector.
+
+    Raises Refused: InvalidCredentials if the user's issuer is not configured, and AccessDenied if a configured policy
+    is missing or the user's last sign-in was refused. Raises Unavailable if the metadata cannot be read.
+    """
     config = next((one for one in issuers if one.gives_policies and user.audience in one.audiences), None)
     if config is None or not (config.discovery_url or config.issuer == user.issuer):
-        raise Refused("InvalidCredentials", f"the issuer of {user.name} is not configured")
+        raise Refused("InvalidCredentials", f"the OpenID Connect issuer of the user {user.name} is not configured")
     await rights.add_named(config.policies, "oidc.policies")
     if config.policy_claim:
         if not user.policies:
-            raise Refused("AccessDenied", f"the last sign-in of {user.name} was refused, so this key has no rights")
+            raise Refused(
+                "AccessDenied", f"the last sign-in of {user.name} was refused, so this access key has no permissions"
+            )
         await rights.add_named(user.policies, f"the claim {config.policy_claim}", required=False)
     await rights.add_entity("user", stand_in_name(user))
     rights.facts |= {f"jwt:{name}": value for name, value in user.claims}
@@ -81,14 +90,17 @@ async def add_rights(rights: Rights, user: WebUser, issuers: Iterable[OidcConfig
 
 
 async def _claimed_policies(rights: Rights, claim: str, claims: tuple[Claim, ...]) -> list[str]:
-    """The claim often lists all groups of a person. So names must match exactly, and AWS's built-in policies do not
-    count: a company's group AdministratorAccess is meant for AWS."""
+    """Return the names of the existing policies that a claim lists. Raises Refused (AccessDenied) if there are none.
+
+    The claim often lists all groups of a person. So names must match exactly, and AWS's built-in policies are ignored:
+    a company's group AdministratorAccess is meant for AWS.
+    """
     value = dict(claims).get(claim.lower(), "")
     text = value if isinstance(value, str) else ",".join(value)
     own = await rights.names_of("policy")
-    hidden = {name.lower() for name in own}  # IAM would find the policy ReadOnly for the name readonly
+    hidden = {name.lower() for name in own}  # IAM ignores case, so readonly would resolve to ReadOnly
     known = {name.strip() for name in text.split(",")} & {*own, *(one for one in OF_MINIO if one.lower() not in hidden)}
     if not known:
-        found = f"names no policy of this cluster: {text[:500]!r}" if text else "is missing"
+        found = f"does not list any policy of this cluster: {text[:500]!r}" if text else "is missing"
         raise Refused("AccessDenied", f"the token's claim {claim} {found}")
     return sorted(known)

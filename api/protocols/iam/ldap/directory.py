@@ -1,7 +1,7 @@
-"""Finds users in an LDAP directory and checks their passwords (RFC 4511, RFC 4513). Blocking.
+"""Finds users in an LDAP directory and checks their passwords (RFC 4511, RFC 4513). All calls block; use a thread.
 
-Each call has its own connections, which use TLS as `ldap.tls` says. Referrals are not followed, so no password goes to
-a server that the configuration does not name.
+Each call opens its own connections, which use TLS according to `ldap.tls`. Referrals are not followed, so a password is
+only ever sent to the configured servers.
 """
 
 import re
@@ -23,19 +23,23 @@ from cluster.outside_tls import outside_context
 from cluster.typed_files import read_secret
 
 SILENCE_S = 5.0
-"""How long a server may take to connect, and to answer one request."""
+"""The timeout for connecting to an LDAP server, and for each request to it."""
 
 NAME_CHARACTERS_MAX = 256
 PASSWORD_CHARACTERS_MAX = 1024
 
 _BASE, _SUBTREE = 0, 2
 _NO_ATTRIBUTES = "1.1"
-_STEP_MS = 5  # the first steps of a connection make no socket readable
+_STEP_MS = 5  # poll interval: the first steps of connecting do not make the socket readable
 
 
 @dataclass(frozen=True, slots=True)
 class Person:
-    """A user's entry. `login` finds it, `name` is spelled as the directory has it, and `groups` are DNs."""
+    """A user's entry in the directory.
+
+    `login` is the name that the entry was found by, and `name` is the directory's spelling of the user name. `groups`
+    contains DNs.
+    """
 
     login: str
     name: str
@@ -45,7 +49,8 @@ class Person:
 
 
 class Directory:
-    """The directory of `[ldap]`. All methods raise Unavailable (DirectoryUnavailable)."""
+    """A client for the directory configured in `[ldap]`. Its methods raise Unavailable (DirectoryUnavailable) if it
+    fails."""
 
     def __init__(self, config: Config) -> None:
         self._ldap = config.ldap
@@ -54,11 +59,12 @@ class Directory:
         self._last_good = ""
 
     def find(self, login: str) -> Person | None:
-        """The user who signs in with this name. Raises Refused (AccessDenied) if there are several."""
+        """Return the user who signs in with this name, or None. Raises Refused (AccessDenied) if several users
+        match."""
         return self._at_any_server(partial(self._find, login))
 
     def find_by_dn(self, dn: str) -> Person | None:
-        """The user with this DN, if that user can sign in."""
+        """Return the user with this DN, or None if no such user can sign in."""
         _, values = self._at_any_server(partial(self._entry, dn, self._ldap.user_bases))
         for value in values:
             with suppress(Refused):
@@ -67,12 +73,15 @@ class Directory:
         return None
 
     def group_dn(self, dn: str) -> str:
-        """A group's DN as the directory spells it; empty if there is no such entry where groups are searched."""
+        """Return the directory's spelling of a group's DN, or an empty string if the group is not below the search
+        bases."""
         return self._at_any_server(partial(self._entry, dn, self._ldap.group_bases or (dn,)))[0]
 
     def authenticate(self, login: str, password: str) -> Person | None:
-        """As `find`, but None if the password is wrong."""
-        # An empty password is an anonymous bind, which succeeds (RFC 4513, 5.1.2). libldap ends a password at a NUL.
+        """Return the user with this login name and password, or None if the user is unknown or the password is
+        wrong."""
+        # An empty password is an anonymous bind, which succeeds (RFC 4513, 5.1.2). libldap truncates a password at a
+        # NUL.
         if not 0 < len(password) <= PASSWORD_CHARACTERS_MAX or "\0" in password:
             return None
         return self._at_any_server(partial(self._authenticate, login, password))
@@ -80,9 +89,11 @@ class Directory:
     def check(self, url: str) -> None:
         """Check that `bind_dn` can sign in at the server `url`, and can search there for users and for groups."""
         with self._searching(url) as connection:
-            for base in (*self._ldap.user_bases, *self._ldap.group_bases):  # a search below a wrong base finds nothing
+            for base in (*self._ldap.user_bases, *self._ldap.group_bases):  # a wrong base would only give empty results
                 if not connection.search(base, _BASE, attrlist=[_NO_ATTRIBUTES]):
-                    raise unavailable(f"the LDAP server {url} has no {base}, or ldap.bind_dn may not read it")
+                    raise unavailable(
+                        f"the LDAP server {url} has no entry {base}, or ldap.bind_dn is not allowed to read it"
+                    )
             _search(connection, self._ldap.user_bases, filled(self._ldap.user_filter, "-"), _NO_ATTRIBUTES)
             self._groups(connection, "-", "cn=-")
 
@@ -109,28 +120,34 @@ class Directory:
             if not found:
                 return None
             if len(found) > 1:
-                raise Refused("AccessDenied", "ldap.user_filter finds several users with this name")
+                raise Refused("AccessDenied", "ldap.user_filter matches several users with this name")
             [(dn, entry)] = found.items()
             if not (names := _texts(entry, ldap.name_attribute)):
-                raise Refused("AccessDenied", f"ldap.bind_dn cannot read the {ldap.name_attribute} of this user")
+                raise Refused(
+                    "AccessDenied", f"ldap.bind_dn cannot read the attribute {ldap.name_attribute} of this user"
+                )
             name = self._own_name(connection, login, dn, names)
             groups = self._groups(connection, name, dn) if ldap.group_filter else _texts(entry, "memberOf")
         return Person(login, name, dn, tuple(groups), ldap.policies_of([dn, *groups]))
 
     def _own_name(self, connection: Any, login: str, dn: str, values: list[str]) -> str:
-        """A name that no other user can get, by preference the typed one. Policies give folders by this name."""
+        """Return a name for this user that no other user can get, preferring the name that the user typed.
+
+        The name must be unique because policies use it to grant access to per-user folders.
+        """
         ldap = self._ldap
         for value in sorted(values, key=lambda one: ldap.login_in(one).casefold() != login.strip().casefold()):
             name = ldap.login_in(value) if self._like_minio else value
             same = "".join(filled(f"({ldap.name_attribute}=%s)", one) for one in (value, name))
             same += filled(ldap.user_filter, name)
-            is_typed = name.lower() == login.strip().lower()  # the search for it has found only this user
+            is_typed = name.lower() == login.strip().lower()  # the search for the login name matched only this user
             if is_typed or _search(connection, ldap.user_bases, f"(|{same})", _NO_ATTRIBUTES).keys() <= {dn}:
                 return name
-        raise Refused("AccessDenied", f"another user in the directory has the same {ldap.name_attribute}")
+        raise Refused("AccessDenied", f"another user in the LDAP directory has the same value of {ldap.name_attribute}")
 
     def _entry(self, dn: str, bases: Iterable[str], url: str) -> tuple[str, list[str]]:
-        """The DN and the names of an entry below one of the bases; both empty if there is none."""
+        """Return the DN and the name attribute's values of an entry. Both are empty unless the entry exists below a
+        base."""
         attribute = self._ldap.name_attribute
         if "=" in dn and dn.isprintable() and any(comparable(dn)[-len(one) :] == one for one in map(comparable, bases)):
             with self._searching(url) as connection:
@@ -155,7 +172,7 @@ class Directory:
             file = ldap.bind_password_file
             password = read_secret(Path(self._base, file)) if file else ldap.bind_password
         except OSError as error:
-            raise unavailable(f"this host cannot read its ldap.bind_password_file: {error.strerror}") from None
+            raise unavailable(f"this host cannot read the file in ldap.bind_password_file: {error.strerror}") from None
         if ldap.bind_dn and not password:
             raise unavailable("the ldap.bind_password_file of this host is empty")
         with self._bound(url, ldap.bind_dn, password) as connection:
@@ -165,12 +182,12 @@ class Directory:
 
     @contextmanager
     def _bound(self, url: str, dn: str, password: str) -> Iterator[Any]:
-        """A connection as this account, or None if the server refuses the password."""
+        """Yield a connection that is bound as `dn`, or None if the server refuses the password."""
         try:
             import bonsai
         except ImportError:
-            raise unavailable("this host lacks the library for LDAP: install trilith[ldap]") from None
-        bonsai.LDAPDN._dnregex = re.compile("")  # its pattern refuses valid DNs, such as cn=C#
+            raise unavailable("the LDAP library is not installed on this host: install trilith[ldap]") from None
+        bonsai.LDAPDN._dnregex = re.compile("")  # bonsai's own pattern rejects valid DNs, such as cn=C#
         polled = type("Polled", (bonsai.ldapconnection.BaseLDAPConnection,), {"_evaluate": _result})
         try:
             context = outside_context(self._ldap.ca_file and str(Path(self._base, self._ldap.ca_file)))
@@ -182,7 +199,7 @@ class Directory:
             with tunnel(url, None if self._ldap.tls == "off" else context, SILENCE_S) as near_end:
                 client = bonsai.LDAPClient(near_end)
                 client.set_server_chase_referrals(False)
-                client.set_raw_attributes([self._ldap.name_attribute])  # or the name 007 becomes the number 7
+                client.set_raw_attributes([self._ldap.name_attribute])  # otherwise the name 007 becomes the number 7
                 if dn:
                     client.set_credentials("SIMPLE", user=dn, password=password)
                 with closing(polled(client, is_async=True)) as connection:
@@ -191,7 +208,7 @@ class Directory:
                         is_bound = connection.open() is not None
                     yield connection if is_bound else None
         except ssl.SSLCertVerificationError as error:
-            reason = f"{error.verify_message}; ldap.ca_file names a private authority"
+            reason = f"{error.verify_message}; to trust a private CA, set ldap.ca_file"
             raise unavailable(f"the certificate of the LDAP server {url} is not valid: {reason}") from None
         except OSError as error:
             raise unavailable(f"the LDAP server {url} cannot be reached: {error}") from None
@@ -200,7 +217,7 @@ class Directory:
 
 
 def filled(template: str, name: str, dn: str = "") -> str:
-    """A filter with a name for `%s` and a DN for `%d`. Both stay text (RFC 4515, 3)."""
+    """Fill in an LDAP filter template with a name for `%s` and a DN for `%d`. Both values are escaped (RFC 4515, 3)."""
 
     def escaped(found: re.Match[str]) -> str:
         return re.sub(r"[\\*()\x00]", lambda special: f"\\{ord(special[0]):02x}", name if found[0] == "%s" else dn)
@@ -209,16 +226,19 @@ def filled(template: str, name: str, dn: str = "") -> str:
 
 
 def unavailable(reason: str) -> Unavailable:
-    """The error for a directory that cannot be used."""
+    """Return the error that reports that the LDAP directory cannot be used."""
     return Unavailable("DirectoryUnavailable", reason)
 
 
 def _result(connection: Any, message_id: int, _timeout_s: float | None = None) -> Any:
-    """Wait for a response. bonsai's own wait for a bind holds the interpreter's lock."""
+    """Poll for the response to an LDAP request, and return it.
+
+    This replaces bonsai's own wait, which holds the GIL during a bind.
+    """
     until = time.monotonic() + SILENCE_S
     while (found := connection.get_result(message_id)) is None:
         if time.monotonic() >= until:
-            raise TimeoutError("it did not respond in time")
+            raise TimeoutError("the request timed out")
         poll = select.poll()
         if (descriptor := connection.fileno()) >= 0:
             poll.register(descriptor, select.POLLIN)
@@ -227,7 +247,7 @@ def _result(connection: Any, message_id: int, _timeout_s: float | None = None) -
 
 
 def _search(connection: Any, bases: Iterable[str], condition: str, *attributes: str) -> dict[str, Any]:
-    """The entries by their DNs."""
+    """Search the subtree of each base, and return the matching entries by DN."""
     searches = (connection.search(base, _SUBTREE, condition, [*attributes]) for base in bases)
     return {str(entry.dn): entry for entries in searches for entry in entries}
 

@@ -1,8 +1,10 @@
-"""The sessions of the directory's users (STS: AssumeRoleWithLDAPIdentity, as MinIO's clients send it).
+"""Sessions for LDAP users (STS: AssumeRoleWithLDAPIdentity, in the form that MinIO's clients send).
 
-Such a user has the policies that `ldap.policies` gives to the user's DN and groups, and the policies of their stand-ins
-(`api.core.access.external`). A process looks each active user up again after `RECHECK_S`. While the directory fails, a
-user keeps the groups that this process knew last, or else the groups of a recent sign-in.
+An LDAP user has the policies that `ldap.policies` assigns to the user's DN and groups. The user also has the policies
+of the stand-ins, which are placeholder IAM entities for the user and the groups (`api.core.access.external`).
+
+Each process looks up an active user again after `RECHECK_S`. While the directory is unavailable, a user keeps the
+groups that this process last read, or else the groups from a recent sign-in.
 """
 
 import re
@@ -33,13 +35,16 @@ RECHECK_S = 300.0
 """How long a user's groups are used before they are read again."""
 
 CALLS_MAX = 8
-"""Sign-ins at a time, and as many look-ups. Anybody can cause sign-ins, so the two have separate limits."""
+"""The maximum number of concurrent sign-ins, and also of concurrent lookups.
+
+The two have separate limiters because unauthenticated clients can cause sign-ins.
+"""
 
 _SIGN_IN_S = 4 * SILENCE_S
-_LOOK_UP_S = 2.0  # how long a request waits for a look-up; a later answer counts for later requests
-_RETRY_S = 15.0  # between look-ups of a user about whom the directory has not answered yet
-_WATCHED_GROUPS_MAX = 32  # a new stand-in for an additional group takes effect when the keyring's cache expires
-_UNUSABLE = "the LDAP directory cannot be used; the log has the reason as ldap_unavailable"
+_LOOK_UP_S = 2.0  # how long a request waits for a lookup; a late result is used by later requests
+_RETRY_S = 15.0  # interval between lookups of a user until the first lookup succeeds
+_WATCHED_GROUPS_MAX = 32  # for groups beyond this limit, a new stand-in applies when the keyring's cache expires
+_UNUSABLE = "the LDAP directory is unavailable; see the event ldap_unavailable in the log for the reason"
 _DURATION_S = 3600
 
 _log = get_logger("access")
@@ -47,7 +52,10 @@ _log = get_logger("access")
 
 @dataclass(slots=True)
 class _Known:
-    """The directory's last answer about a user, if it `has_answered`; `person` is None for a user who is gone."""
+    """The cached result of looking up a user in the directory.
+
+    `has_answered` is false until a lookup succeeds. After that, `person` is None if the user is not in the directory.
+    """
 
     asked_s: float = 0.0
     has_answered: bool = False
@@ -56,7 +64,8 @@ class _Known:
 
 
 class LdapUsers:
-    """Signs users in, and finds the permissions of their sessions. `account` is root's."""
+    """Signs in LDAP users, and determines the permissions of their sessions. `account` is the root account's canonical
+    id."""
 
     def __init__(self, config: Config, meta: AccessMetadata, account: str) -> None:
         self.is_configured = bool(config.ldap.urls)
@@ -68,12 +77,16 @@ class LdapUsers:
         self._sign_ins, self._look_ups = trio.CapacityLimiter(CALLS_MAX), trio.CapacityLimiter(CALLS_MAX)
 
     def table(self) -> Operations:
-        """The operation of STS."""
+        """Return the STS operation AssumeRoleWithLDAPIdentity, keyed by action name."""
         parameters = "LDAPUsername LDAPPassword DurationSeconds Policy PolicyArns"
         return {ACTION: operation(self._assume, parameters, "sts", public=True)}
 
     async def ask[T](self, question: Callable[[Directory], T]) -> T:
-        """Call the directory in a thread. Raises Refused (AccessDenied, LevelTooLow), Unavailable."""
+        """Call a blocking function with the directory in a thread, and return its result.
+
+        Raises Refused: AccessDenied if LDAP is not configured, and LevelTooLow. Raises Unavailable if the directory
+        fails or times out.
+        """
         if not self.is_configured:
             raise Refused("AccessDenied", "this cluster has no LDAP directory: ldap.urls is not set")
         await self._meta.require_level(4, "Sign-in by LDAP")
@@ -84,20 +97,27 @@ class LdapUsers:
                 )
         except trio.TooSlowError:
             raise unavailable("the LDAP directory did not respond in time") from None
-        except Unavailable as error:  # the reason names servers and files, and the caller may be anybody
+        except Unavailable as error:  # hides server and file names from unauthenticated callers
             _log.warning("ldap_unavailable", reason=error.message)
             raise unavailable(_UNUSABLE) from None
 
     async def sign_in(self, login: str, password: str, notes: Notes) -> LdapUser:
-        """Check a password. Raises as `ask`."""
+        """Check a user's password, and return the user for a new session.
+
+        Raises Refused (AccessDenied) if the name or password is wrong or the user has no policy, and the errors of
+        `ask`.
+        """
         person = await self.ask(lambda directory: directory.authenticate(login, password))
-        if person is None:  # the name is not logged, because people type passwords there
-            raise Refused("AccessDenied", "the password is wrong, or the directory has no such user")
+        if person is None:  # the login name is not logged, because people mistakenly type passwords as names
+            raise Refused("AccessDenied", "the password is wrong, or the LDAP directory has no such user")
         notes.user = f"ldap:{person.name}"
         return await self.admit(person)
 
     async def admit(self, person: Person) -> LdapUser:
-        """The user for a new session or key. Raises Refused (AccessDenied) if there is no policy; Unavailable."""
+        """Check that a directory entry has at least one policy, and return its user for a new session or access key.
+
+        Raises Refused (AccessDenied) if there is no policy, and Unavailable if the metadata cannot be read.
+        """
         rights = Rights(self._meta, self._account, trio.current_time() + SILENCE_S)
         user = await _with_groups(rights, person)
         await _add_policies(rights, user)
@@ -108,9 +128,11 @@ class LdapUsers:
         return user
 
     async def add_rights(self, rights: Rights, user: LdapUser, issued_s: int) -> None:
-        """The present permissions of a user who has signed in at `issued_s`, which is 0 for an access key.
+        """Add the current policies and `ldap:` condition keys of a user to the collector.
 
-        Raises Refused (InvalidCredentials, AccessDenied), Unavailable.
+        `issued_s` is the time of the sign-in, or 0 for an access key. Raises Refused: InvalidCredentials if the user
+        has left the directory, and AccessDenied if a configured policy is missing. Raises Unavailable if the user's
+        groups cannot be determined.
         """
         known = await self._present(user, issued_s) if self.is_configured else _Known(has_answered=True)
         rights.facts |= {"ldap:username": user.name, "ldap:user": user.dn}
@@ -141,7 +163,7 @@ class LdapUsers:
 
     async def _present(self, user: LdapUser, issued_s: int) -> _Known:
         known = self._known.get((user.login, user.dn))
-        if known is None or 0 < known.asked_s < issued_s - 1:  # a later sign-in at another process knows better
+        if known is None or 0 < known.asked_s < issued_s - 1:  # a sign-in at another process is newer than the cache
             known = _Known()
         self._remember(user, known)
         with trio.move_on_after(_LOOK_UP_S):
@@ -154,7 +176,7 @@ class LdapUsers:
         return known
 
     def _look_up(self, user: LdapUser, known: _Known) -> None:
-        known.asked_s = time.time()  # set by the thread, so that a look-up that got no thread stays due
+        known.asked_s = time.time()  # set in the thread, so that a lookup that never started is retried
         person = None
         try:
             with suppress(Refused):
@@ -182,5 +204,5 @@ async def _add_policies(rights: Rights, user: LdapUser) -> None:
 
 
 def _with_lower_attributes(dn: str) -> str:
-    """Active Directory writes `CN=`, and policies for MinIO have `cn=`."""
+    """Return a DN with lowercase attribute names. Active Directory writes `CN=`, but policies for MinIO use `cn=`."""
     return re.sub(r"(^|(?<!\\),)[A-Za-z]+=", lambda found: found[0].lower(), dn)

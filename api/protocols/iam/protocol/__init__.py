@@ -1,1 +1,1 @@
-"""What all actions of IAM and STS share: parameters, ARNs, responses, and who may do what."""
+"""Code that all IAM and STS actions share: parameters, ARNs, responses and authorization."""

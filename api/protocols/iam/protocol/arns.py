@@ -27,44 +27,48 @@ _ID_ALPHABET = "ABCDEFGHIJKLMNOPQRSTUVWXYZ234567"
 
 
 def word_for(kind: EntityKind) -> str:
-    """A kind as the names of actions and parameters have it."""
+    """Return an entity kind as it is spelled in the names of IAM actions and parameters, such as `InstanceProfile`."""
     return "InstanceProfile" if kind == "profile" else kind.capitalize()
 
 
 def check_name(field: str, name: str, kind: EntityKind) -> str:
-    """The name, if IAM allows it. Raises Refused (ValidationError)."""
+    """Check that a name is valid in IAM, and return it. Raises Refused (ValidationError) otherwise."""
     most = NAME_CHARACTERS_MAX[kind]
     if len(name) > most or not _NAME.fullmatch(name):
-        raise invalid(f"{field} {name[:140]!r} is not valid: 1 to {most} letters, digits and any of _+=,.@-")
+        raise invalid(
+            f"{field} {name[:140]!r} is not valid: it must consist of 1 to {most} letters, digits and any of _+=,.@-"
+        )
     return name
 
 
 def check_path(path: str) -> str:
-    """The path, if IAM allows it. Raises Refused (ValidationError)."""
+    """Check that a path is valid in IAM, and return it. Raises Refused (ValidationError) otherwise."""
     if len(path) > PATH_CHARACTERS_MAX or not _PATH.fullmatch(path):
-        raise invalid(f"Path {path[:140]!r} is not valid: / or /NAME/, at most {PATH_CHARACTERS_MAX} characters")
+        raise invalid(
+            f"Path {path[:140]!r} is not valid: it must be / or /NAME/, with at most {PATH_CHARACTERS_MAX} characters"
+        )
     return path
 
 
 def invalid(message: str) -> Refused:
-    """The error for a parameter with an invalid value."""
+    """Return the error for a parameter with an invalid value."""
     return Refused("ValidationError", message)
 
 
 def new_id(kind: EntityKind) -> str:
-    """A random unique id, in which one sees what it is of."""
+    """Return a random unique id whose prefix shows the kind of entity, such as `AIDA` for a user."""
     return _PREFIXES[kind] + "".join(secrets.choice(_ID_ALPHABET) for _ in range(17))
 
 
 def arn(kind: EntityKind, account: str, path: str, name: str) -> str:
-    """The ARN of an entity in an account (a canonical id)."""
+    """Return the ARN of an entity. `account` is the canonical id of its account."""
     number = AWS_ACCOUNT if account == AWS_ACCOUNT else account_id(account)
     resource = "instance-profile" if kind == "profile" else kind
     return f"arn:aws:iam::{number}:{resource}{path}{name}"
 
 
 def arn_of(entity: User | Group | Role | ManagedPolicy | InstanceProfile) -> str:
-    """The ARN of an entity."""
+    """Return the ARN of an entity."""
     match entity:
         case User():
             return user_arn(entity)
@@ -79,8 +83,11 @@ def arn_of(entity: User | Group | Role | ManagedPolicy | InstanceProfile) -> str
 
 
 def parse_policy_arn(text: str, account: str) -> Entity:
-    """The managed policy with an ARN, in an account or in AWS_ACCOUNT. Raises Refused (ValidationError, NoSuchEntity).
-    The path is not compared."""
+    """Return the managed policy that an ARN refers to. The path in the ARN is ignored.
+
+    Raises Refused: ValidationError if the text is not a policy ARN, and NoSuchEntity if the policy is neither built in
+    nor in `account`.
+    """
     found = _ARN.fullmatch(text)
     if found is None or found[2] != "policy":
         raise invalid(f"{text[:200]!r} is not the ARN of a policy")
@@ -92,7 +99,8 @@ def parse_policy_arn(text: str, account: str) -> Entity:
 
 
 def parse_role_arn(text: str) -> tuple[str, str]:
-    """Account number and name of a role. Raises Refused (ValidationError)."""
+    """Return the account number and the role name in a role ARN. Raises Refused (ValidationError) for any other
+    text."""
     found = _ARN.fullmatch(text)
     if found is None or found[2] != "role" or found[1] == AWS_ACCOUNT:
         raise invalid(f"{text[:200]!r} is not the ARN of a role")

@@ -1,9 +1,9 @@
-"""Decides who may do what in IAM.
+"""Authorizes IAM actions.
 
-Each action is decided by the policies in force, for the ARN of the entity that it is about, and in the caller's own
-account alone. What gives permissions to somebody is refused if the caller does not have them itself (`rights`), unless
-it was delegated within a permissions boundary. The call's reads and commits confirm a decision, as for buckets
-(`api.core.access.authorization_state`).
+Each action is evaluated against the current policies, for the ARN of the entity that it targets, and only within the
+caller's own account. An action that grants permissions is refused if the caller does not have those permissions (see
+the module `permissions`), unless granting them was delegated within a permissions boundary. The call's later reads and
+commits confirm that the decision is still valid, as they do for buckets (`api.core.access.authorization_state`).
 """
 
 from collections.abc import Awaitable, Callable, Iterable
@@ -33,13 +33,15 @@ from metaraft.protocol.iam.queries import (
 )
 
 BOUNDARY = "iam:permissionsboundary"
-"""The condition key for the boundary that a request sets. Without one, it has the target's present boundary."""
+"""The condition key for the permissions boundary that a request sets, or else for the target's current boundary."""
 
 
 @dataclass(frozen=True, slots=True)
 class Resource:
-    """What an action is about: its ARN, and the condition keys that it has. `given`: policies whose permissions
-    somebody gets by the action."""
+    """The target of an IAM action: its ARN and its condition keys (`facts`).
+
+    `given` contains the policies whose permissions the action grants to somebody.
+    """
 
     arn: str
     facts: Facts
@@ -47,11 +49,12 @@ class Resource:
 
 
 type FindResource = Callable[[], Awaitable[Resource]]
-"""Reads the resource as it is now, with `Gate.read`. Raises Refused if there is none."""
+"""A callback that reads the current state of a resource with `Gate.read`. It raises Refused if the resource is
+missing."""
 
 
 class Gate:
-    """Decides by the rules in force."""
+    """Authorizes IAM and STS actions against the current policies."""
 
     def __init__(self, meta: AccessMetadata, keyring: Keyring, *, like_minio: bool = False) -> None:
         self.like_minio = like_minio
@@ -59,7 +62,11 @@ class Gate:
         self._keyring = keyring
 
     async def require(self, action: str, find: FindResource, call: Call, facts: Facts) -> None:
-        """Raises Refused (AccessDenied, InvalidCredentials, and what `find` raises), Unavailable."""
+        """Check that the caller may perform an action on the resource that `find` returns.
+
+        The check is registered with the call, and is repeated if the policies or the resource change before the call
+        finishes. Raises Refused (AccessDenied, InvalidCredentials), Unavailable, and the errors of `find`.
+        """
 
         async def decide_again(call: Call) -> int:
             while True:
@@ -75,13 +82,15 @@ class Gate:
         call.authority.add(self._meta, decide_again, revision)
 
     async def caller(self, call: Call) -> Principal:
-        """The principal of a call, with its policies as they are now. Raises Refused (InvalidCredentials)."""
+        """Return the principal of a call with its current policies. Raises Refused (InvalidCredentials) if it was
+        revoked."""
         found = await self._keyring.in_force(call.principal, deadline=call.deadline, trace_id=call.trace_id, fresh=True)
         call.authority.subjects.update(found.subjects)
         return found
 
     async def read[A](self, query: Query[A], call: Call) -> A:
-        """Run a query for a decision, which then rests on the result or on its absence."""
+        """Run a query for an authorization decision, and record that the decision depends on the result, even a missing
+        one."""
         subjects = call.authority.subjects
         subjects.add(_subject_of(query))
         found = await call.read(self._meta, query)
@@ -97,7 +106,7 @@ class Gate:
         return found
 
     async def policies_of(self, entity: Entity, call: Call) -> list[Policy]:
-        """All policies that allow something to a user, group or role. Its permissions boundary is not considered."""
+        """Return all policies that apply to a user, group or role. The permissions boundary is ignored."""
 
         async def document(of: Entity, inline: str = "") -> Policy:
             found = await self.read(GetPolicyDocument(of, inline), call)
@@ -114,7 +123,10 @@ class Gate:
 
 
 def _subject_of(query: object) -> Subject:
-    """The subject that a query names. A decision about an access key that a user lacks must also ask for that key."""
+    """Return the subject (the entity or access key to watch for changes) that a query reads.
+
+    A decision that depends on a user not having an access key must also query that key itself.
+    """
     match query:
         case GetEntity(entity) | GetPolicyDocument(entity) | ListAccessKeys(entity):
             return entity_subject(entity)
@@ -131,17 +143,18 @@ def _require(caller: Caller, action: str, resource: Resource, facts: Facts, call
     if not decision.allowed:
         raise refusal(caller, action, resource.arn, str(decision))
     if exceeds(caller, resource.given, delegated=_is_delegated(caller, action, resource.arn, facts)):
-        reason = "it would give rights that the caller does not have itself"
+        reason = "it would grant permissions that the caller does not have"
         call.notes.refuse(reason)
         raise refusal(caller, action, resource.arn, reason)
 
 
 def _is_delegated(caller: Caller, action: str, arn: str, facts: Facts) -> bool:
-    """Whether the caller may give permissions to a user or role because of that particular permissions boundary.
+    """Return whether a condition on this exact permissions boundary lets the caller grant permissions to a user or
+    role.
 
-    Whoever wrote that condition has chosen the boundary as the limit of what the caller may give (IAM User Guide,
-    'Delegating responsibility to others using permissions boundaries'). A condition that similar names meet too is no
-    such limit, because the caller could create a policy of that name.
+    The author of such a condition has chosen the boundary as the limit of what the caller may grant (IAM User Guide,
+    'Delegating responsibility to others using permissions boundaries'). A condition that also matches similar names is
+    not such a limit, because the caller could create a policy with a similar name.
     """
     boundary = facts.get(BOUNDARY)
     if not isinstance(boundary, str) or (action.startswith("iam:Delete") and action.endswith("PermissionsBoundary")):
@@ -156,7 +169,7 @@ def _is_delegated(caller: Caller, action: str, arn: str, facts: Facts) -> bool:
 
 
 def refusal(caller: Caller, action: str, arn: str, reason: str) -> Refused:
-    """AccessDenied in the words of AWS."""
+    """Return an AccessDenied error with the same wording as AWS."""
     return Refused(
         "AccessDenied", f"User: {caller.arn} is not authorized to perform: {action} on resource: {arn} ({reason})"
     )

@@ -1,7 +1,7 @@
-"""What every user may do with its own keys under `s3.like_minio`. Pure.
+"""The permissions that every user has on their own access keys if `s3.like_minio` is set. Does no I/O.
 
-These permissions count as one more identity policy. So a Deny, a permissions boundary and the policy of a key limit
-them.
+These permissions count as an additional identity policy. So a Deny, a permissions boundary and the policy of an access
+key still limit them.
 """
 
 import json
@@ -21,23 +21,29 @@ _DOCUMENT = json.dumps(
 
 _OF_EVERY_KEY = {"admin:CreateServiceAccount", "admin:ListServiceAccounts", "admin:RemoveServiceAccount"}
 _OF_MAIN_KEY = _OF_EVERY_KEY | {"admin:CreateUser", "admin:GetUser"}
-"""The key with the user's name may also change its secret. That key has these permissions in IAM and the console
-too."""
+"""The MinIO admin actions allowed for a user's main key, whose access key id is the user's name.
+
+Unlike other keys, the main key may change its own secret. It also has these permissions in IAM and in the console.
+"""
 
 
 def with_own_keys(principal: Principal, facts: Facts) -> Caller:
-    """The caller with these permissions, if they cover the request. As in MinIO, a user without any policy lacks
-    them."""
+    """Return the caller with an additional policy for managing their own access keys, if that policy covers the
+    request.
+
+    As in MinIO, a user without any policy does not get these permissions.
+    """
     caller, calls = principal.caller, {*facts.get(CALL, ())}
     is_main_key = principal.access_key == caller.facts.get("aws:username")
     is_covered = calls <= _OF_MAIN_KEY if is_main_key else calls & _OF_EVERY_KEY
-    if principal.external and principal.session and not calls:  # a sign-in, as to the console
+    # An external user who signed in, for example to the console.
+    if principal.external and principal.session and not calls:
         is_covered = True
-    elif principal.session and not principal.external:  # credentials that a user has lent out must not become lasting
+    elif principal.session and not principal.external:  # temporary credentials must not create permanent keys
         is_covered = False
-    is_evading = not calls and "svc:durationseconds" in caller.condition_keys  # a key of IAM never expires
+    is_evading = not calls and "svc:durationseconds" in caller.condition_keys  # IAM keys would evade an expiry limit
     if is_evading or not (is_covered and caller.identity_policies):
         return caller
     document = _DOCUMENT.replace("${aws:username}", principal.user_name) if principal.external else _DOCUMENT
-    own = Attached("the rights of every user", compiled(document, "identity"))
+    own = Attached("the default permissions of every user", compiled(document, "identity"))
     return replace(caller, identity_policies=(*caller.identity_policies, own))

@@ -1,8 +1,9 @@
-"""Whether policies allow something that a caller may not do itself. Pure.
+"""Prevents privilege escalation by checking whether policies allow more than the caller may do. Does no I/O.
 
-Who may change policies or keys of others could otherwise give himself any right. The answer is exact where policies are
-simple and errs towards refusing: a right of the caller counts if one statement without conditions and variables allows
-it, and a Deny counts for all that it could match. What bucket policies and ACLs allow the caller is not considered.
+Without this check, a caller who may change the policies or keys of others could obtain any permission. The result is
+exact for simple policies, and otherwise errs on the side of refusing. The caller has a permission only if a single
+statement without conditions and variables allows it, and a Deny applies to everything that it could match. Permissions
+from bucket policies and ACLs are ignored.
 """
 
 import re
@@ -18,10 +19,11 @@ from api.core.access.policies.patterns import Glob, Wildcard, split_arn, tokens
 from api.core.access.policies.statements import Statement, resource_types
 
 COMPARISONS_MAX = 10_000
-"""Patterns that are compared in full for one decision, about 0.1 s. Beyond that it is a refusal."""
+"""The maximum number of full pattern comparisons for one decision, about 0.1 s. A request that needs more is
+refused."""
 
 _VARIABLE = re.compile(r"\$\{[^}]*\}")
-_MANY, _ONE = "\x00", "\x01"  # the wildcards of a pattern that another one is compared with
+_MANY, _ONE = "\x00", "\x01"  # placeholders for `*` and `?` when one pattern is matched against another
 
 _DECIDED_BY_CALLS = frozenset(action for action in ACTIONS if action.startswith("iam:")) | CLUSTER_ACTIONS
 
@@ -31,8 +33,11 @@ ALL_RIGHTS = (EVERYTHING, _ADMINISTRATION)
 
 
 def freed_by(*policies: Policy) -> list[Policy]:
-    """What somebody may get when these policies no longer apply: everything if one denies something, and the actions of
-    administrators too if a Deny is aimed at those."""
+    """Return the permissions that somebody may gain when these policies stop applying.
+
+    The result is empty if the policies have no Deny. Otherwise it allows everything, and it includes the cluster
+    administration actions if a Deny targets those.
+    """
     denials = [statement for policy in policies for statement in policy.statements if not statement.allows]
     is_aimed = any(
         cluster_actions_in(each.written_actions) or each.actions <= CLUSTER_ACTIONS for each in denials if each.actions
@@ -41,9 +46,11 @@ def freed_by(*policies: Policy) -> list[Policy]:
 
 
 def exceeds(caller: Caller, given: Iterable[Policy], *, delegated: bool = False) -> bool:
-    """Whether the policies allow what the caller may not do. `delegated`: the caller may give permissions that its user
-    or role lacks, so only the limits of its access key and its session count. The actions of administrators are never
-    delegated."""
+    """Return whether the policies allow anything that the caller may not do.
+
+    If `delegated` is set, the caller may grant permissions that the caller's user or role lacks, so only the policies
+    of the caller's access key and session are limits. Cluster administration actions are never delegated.
+    """
     given = list(given)
     if delegated and any(each.allows and each.actions & CLUSTER_ACTIONS for one in given for each in one.statements):
         delegated = False
@@ -64,7 +71,7 @@ def exceeds(caller: Caller, given: Iterable[Policy], *, delegated: bool = False)
 
 
 class _Rights:
-    """What some policies allow together."""
+    """The combined permissions of several policies."""
 
     def __init__(self, policies: Sequence[Policy]) -> None:
         pairs = [pair for policy in policies for pair in zip(policy.statements, _resources(policy), strict=True)]
@@ -82,7 +89,7 @@ class _Rights:
         self._comparisons_left = COMPARISONS_MAX
 
     def lack(self, statement: Statement, resources: tuple[str, ...]) -> bool:
-        """Whether they do not allow all that a statement allows on the resources."""
+        """Return whether `statement` allows anything on the resources that these policies do not allow."""
         denied_calls = set[str]().union(*(_calls(one) for one in self._of_calls if not one.allows))
         if calls := _calls(statement):
             if calls & denied_calls:
@@ -110,20 +117,21 @@ class _Rights:
         return False
 
     def _cover(self, patterns: "_Patterns", resource: str) -> bool:
-        """Whether a pattern matches all that the resource does; False after too many comparisons."""
+        """Return whether one of the patterns matches everything that `resource` matches. False after too many
+        comparisons."""
         possible = patterns.possible(resource)
         self._comparisons_left -= len(possible)
         return self._comparisons_left >= 0 and any(_covers(pattern, resource) for pattern in possible)
 
 
 def _applying(statement: Statement, resources: Iterable[str]) -> set[str]:
-    """The actions of a statement that can apply to one of the resources."""
+    """Return the actions of a statement that can apply to at least one of the resources."""
     types = frozenset[str]().union(*(resource_types(_VARIABLE.sub("*", one)) for one in resources))
     return {action for action in statement.actions if ACTIONS[action] in types}
 
 
 def _calls(statement: Statement) -> set[str]:
-    """The `admin:` and `kms:` actions of MinIO that a statement is the translation of."""
+    """Return the MinIO `admin:` and `kms:` actions that a statement was translated from, if any."""
     is_general = len(statement.actions) == len(ACTIONS) and statement.written_resources == ("*",)
     for one in statement.conditions if is_general and not statement.except_resources else ():
         is_plain = one.key == CALL and one.operator == "StringLike" and one.restricts
@@ -133,32 +141,39 @@ def _calls(statement: Statement) -> set[str]:
 
 
 def _is_outside_calls(statement: Statement) -> bool:
-    """Whether its only condition is that the request is no call of MinIO's, which the caller can choose."""
+    """Return whether a statement's only condition is that the request is not a MinIO admin call.
+
+    The caller can always choose to meet that condition.
+    """
     return [(one.operator, one.key, one.values) for one in statement.conditions] == [("Null", CALL, ("true",))]
 
 
 class _Patterns:
-    """Patterns of resources, each with the text before its first wildcard or variable, which decides most cases."""
+    """A set of resource patterns. Each is stored with its literal prefix, which is enough to decide most
+    comparisons."""
 
     def __init__(self, patterns: Iterable[str]) -> None:
         self._patterns = [(_start(pattern), pattern) for pattern in patterns]
 
     def possible(self, resource: str) -> list[str]:
-        """Those that could match all that the resource does. One with a variable does not: it depends on the caller."""
+        """Return the patterns that might match everything that `resource` matches.
+
+        Patterns with a variable are excluded, because their value depends on the caller.
+        """
         return [text for start, text in self._patterns if resource.startswith(start) and "$" not in text]
 
     def may_meet(self, resource: str) -> bool:
-        """Whether one could match something that the resource does."""
+        """Return whether any of the patterns could match something that `resource` matches."""
         begin = _start(resource)
         return any(start.startswith(begin) or begin.startswith(start) for start, _ in self._patterns)
 
 
 type _Place = tuple[tuple[str, ...], bool]
-"""Patterns of resources, and whether they are those of `NotResource`."""
+"""The resource patterns of a statement, and whether they come from `NotResource`."""
 
 
 def _resources(policy: Policy) -> tuple[_Place, ...]:
-    """The resources of each statement. For `NotResource` in an Allow see `exceeds`: all are meant."""
+    """Return the resource patterns of each statement. An Allow with `NotResource` counts as allowing all resources."""
     return tuple(
         (("*",) if each.except_resources and each.allows else each.written_resources, each.except_resources)
         for each in policy.statements
@@ -166,12 +181,12 @@ def _resources(policy: Policy) -> tuple[_Place, ...]:
 
 
 def _start(pattern: str) -> str:
-    """What stands before the first wildcard or variable."""
+    """Return the part of a pattern before its first wildcard or variable."""
     return re.split(r"[*?$]", pattern, maxsplit=1)[0]
 
 
 def _covers(pattern: str, other: str) -> bool:
-    """Whether a pattern matches all that another one matches."""
+    """Return whether `pattern` matches everything that the pattern `other` matches."""
     if pattern in ("*", other):
         return True
     if other == "*":
@@ -183,7 +198,7 @@ def _covers_part(pattern: str, other: str) -> bool:
     if pattern == other:
         return True
     if "?" in pattern and "*" in other:
-        return False  # `?` is one character, `*` may be none or several
+        return False  # `?` matches exactly one character, but `*` matches any number
     return _glob(pattern).matches(other.replace("*", _MANY).replace("?", _ONE))
 
 

@@ -43,7 +43,7 @@ _STATUS: dict[str, int] = {
     "Throttling": 400,
     "ValidationError": 400,
 }
-"""HTTP status by code."""
+"""The HTTP status for each IAM error code."""
 
 _CODES: dict[str, str] = {
     "AuthorizationHeaderMalformed": "IncompleteSignature",
@@ -64,7 +64,7 @@ _CODES: dict[str, str] = {
     "Unauthorized": "MissingAuthenticationToken",
     "UserExists": "EntityAlreadyExists",
 }
-"""Code of IAM by domain code, where they differ."""
+"""The IAM error code for each internal error code, where the two differ."""
 
 _OF_KIND: dict[Kind, str] = {
     "refused": "ValidationError",
@@ -75,14 +75,14 @@ _OF_KIND: dict[Kind, str] = {
 
 
 def result_response(service: Service, action: str, result: str | None, request_id: str) -> Response:
-    """200 with the result of an action, None if it has none."""
+    """Return a 200 response with the XML result of an action. `result` is None if the action has no result."""
     inner = "" if result is None else xml.group(f"{action}Result", result)
     metadata = xml.group("ResponseMetadata", xml.element("RequestId", request_id))
     return _response(200, service, f"{action}Response", inner + metadata, request_id)
 
 
 def error_response(service: Service, error: TrilithError, request_id: str) -> Response:
-    """The response for an error."""
+    """Return the XML error response for an error, with the error code that AWS would use."""
     code = _CODES.get(error.code, error.code)
     if error.kind != "refused" or code not in _STATUS:
         code = _OF_KIND["unavailable" if code == "WrongClusterKey" else error.kind]
@@ -108,16 +108,16 @@ def _response(status: int, service: Service, root: str, inner: str, request_id: 
 
 
 def members(name: str, items: list[str]) -> str:
-    """A list, each item of which is the content of a `member`."""
+    """Return an XML list in which each item is wrapped in a `member` element."""
     return xml.group(name, *(xml.group("member", item) for item in items))
 
 
 def time(name: str, time_ms: int) -> str:
-    """An element with a time."""
+    """Return an XML element that contains a timestamp in ISO 8601 format."""
     return xml.element(name, iso_second(time_ms).replace(".000", ""))
 
 
 def tags(given: dict[str, str]) -> str:
-    """The element `Tags`."""
+    """Return the XML element `Tags`, sorted by key."""
     pairs = sorted(given.items(), key=lambda pair: name_order(pair[0]))
     return members("Tags", [xml.element("Key", key) + xml.element("Value", value) for key, value in pairs])

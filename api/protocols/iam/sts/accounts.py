@@ -1,7 +1,7 @@
-"""Finds accounts by the 12 digits that ARNs have.
+"""Looks up accounts by the 12-digit account number in an ARN.
 
-The digits are a hash of the canonical id, so all accounts are read once, and again when a number is not among them: an
-account is never removed and made again under the same canonical id.
+The number is a hash of the canonical id and cannot be reversed. So all accounts are read once, and again when a number
+is not among them. The cache is safe because an account is never removed and recreated with the same canonical id.
 """
 
 from api.core.access.call import Call
@@ -13,19 +13,23 @@ from metaraft.protocol.queries.chunks import GetSpace
 
 
 class Accounts:
-    """Canonical ids by number."""
+    """A cache that maps account numbers to canonical ids."""
 
     def __init__(self, meta: AccessMetadata, operator: str) -> None:
-        """`operator`: the canonical id of the operator's account, which is no user's."""
+        """Create the cache. `operator` is the canonical id of the operator's account, which does not belong to any
+        user."""
         self._meta = meta
         self._known = {account_id(operator): operator}
         self._revision = 0
 
     async def find(self, number: str, call: Call) -> str:
-        """The canonical id of an account. Raises Refused (NoSuchEntity), Unavailable."""
+        """Return the canonical id of the account with this number.
+
+        Raises Refused (NoSuchEntity) if there is no such account, and Unavailable if the metadata cannot be read.
+        """
         if number not in self._known:
-            await call.read(self._meta, GetSpace())  # any read returns the access revision
-            if (revision := self._meta.access_revision) != self._revision:  # each new account raises it
+            await call.read(self._meta, GetSpace())  # any read updates `access_revision`
+            if (revision := self._meta.access_revision) != self._revision:  # creating an account raises this revision
                 self._known |= await all_accounts(self._meta, call)
                 self._revision = revision
         if number not in self._known:

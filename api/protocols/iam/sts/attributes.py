@@ -1,6 +1,6 @@
-"""Session tags and the source identity: what a request or a token says about a new session. Pure.
+"""Session tags and the source identity, which a request or a token sets for a new session. Does no I/O.
 
-Policies see them as `aws:PrincipalTag/KEY` and `aws:SourceIdentity`, so setting each needs an action of its own.
+Policies can test them as `aws:PrincipalTag/KEY` and `aws:SourceIdentity`, so setting each requires its own permission.
 Sources: IAM User Guide, 'Pass session tags in AWS STS' and 'Monitor and control actions taken with assumed roles'.
 """
 
@@ -19,7 +19,8 @@ KEY_CHARACTERS_MAX = 128
 VALUE_CHARACTERS_MAX = 256
 
 TAGS_BYTES_MAX = 4096
-"""Keys and values together (the session token has them, and proxies limit a header to 8 KiB)."""
+"""The maximum total size of the tag keys and values. The session token contains them, and proxies limit headers to 8
+KiB."""
 
 _SOURCE_IDENTITY = re.compile(r"[A-Za-z0-9_+=,.@-]{2,256}")
 _TAGS_CLAIM = "https://aws.amazon.com/tags"
@@ -28,9 +29,10 @@ _SOURCE_IDENTITY_CLAIM = "https://aws.amazon.com/source_identity"
 
 @dataclass(frozen=True, slots=True)
 class Attributes:
-    """The tags and the source identity of one session. `transitive` names the tags that pass on to later sessions.
+    """The tags and the source identity of one session. `transitive` lists the keys of the tags that chained sessions
+    inherit.
 
-    Raises Refused (ValidationError, PackedPolicyTooLarge).
+    The constructor raises Refused (ValidationError, PackedPolicyTooLarge) if a value is invalid or too large.
     """
 
     tags: tuple[tuple[str, str], ...] = ()
@@ -40,33 +42,40 @@ class Attributes:
     def __post_init__(self) -> None:
         keys = {key.lower() for key, _ in self.tags}
         if len(keys) != len(self.tags) or len(keys) > TAGS_MAX:
-            raise invalid(f"a session has at most {TAGS_MAX} tags, with inherited ones, and no key twice in any case")
+            raise invalid(
+                f"a session can have at most {TAGS_MAX} tags, including inherited tags, "
+                "and their keys must be unique regardless of letter case"
+            )
         for key, value in self.tags:
             if not 0 < len(key) <= KEY_CHARACTERS_MAX or len(value) > VALUE_CHARACTERS_MAX:
                 limits = f"1 to {KEY_CHARACTERS_MAX} characters, and its value at most {VALUE_CHARACTERS_MAX}"
-                raise invalid(f"session tag {key[:140]!r}: a key has {limits}")
+                raise invalid(f"session tag {key[:140]!r}: a key must have {limits}")
         if (size := sum(len((key + value).encode()) for key, value in self.tags)) > TAGS_BYTES_MAX:
-            raise Refused("PackedPolicyTooLarge", f"the session tags have {size} bytes; at most {TAGS_BYTES_MAX}")
+            raise Refused(
+                "PackedPolicyTooLarge", f"the session tags have {size} bytes; the maximum is {TAGS_BYTES_MAX}"
+            )
         if len(self.transitive) > TAGS_MAX or not keys >= {key.lower() for key in self.transitive}:
-            raise invalid("each transitive key must be that of a session tag")
+            raise invalid("each transitive tag key must be the key of a session tag")
         if self.source_identity and not _SOURCE_IDENTITY.fullmatch(self.source_identity):
-            raise invalid("a source identity has 2 to 256 letters, digits and any of _+=,.@-")
+            raise invalid("a source identity must consist of 2 to 256 letters, digits and any of _+=,.@-")
 
     @property
     def actions(self) -> list[str]:
-        """The actions that setting them needs."""
+        """The STS actions that the caller must be allowed in order to set these attributes."""
         needed = {"sts:TagSession": self.tags, "sts:SetSourceIdentity": self.source_identity}
         return [action for action, given in needed.items() if given]
 
     @property
     def facts(self) -> Facts:
-        """The condition keys of the request that sets them."""
+        """The policy condition keys of a request that sets these attributes."""
         others: Facts = {"sts:transitivetagkeys": self.transitive, "sts:sourceidentity": self.source_identity}
         return request_tag_keys(dict(self.tags)) | {key: value for key, value in others.items() if value}
 
     def after(self, session: Session | None) -> "Attributes":
-        """With what passes on from the session that asks for the new one. Raises Refused (ValidationError) if they
-        would change that."""
+        """Return these attributes plus the transitive tags and the source identity inherited from the calling session.
+
+        Raises Refused (ValidationError) if these attributes would override an inherited value.
+        """
         if session is None:
             return self
         if session.source_identity and self.source_identity not in ("", session.source_identity):
@@ -80,7 +89,10 @@ class Attributes:
 
 
 def attributes_in(claims: Mapping[str, object]) -> Attributes:
-    """Those in the claims of a token, nested or flat. Raises Refused as `Attributes`."""
+    """Return the session tags and the source identity in a token's claims, which may use the nested or the flat format.
+
+    Raises Refused (ValidationError, PackedPolicyTooLarge) if they are invalid or too large.
+    """
     nested = _object(claims.get(_TAGS_CLAIM, {}))
     flat = f"{_TAGS_CLAIM}/principal_tags/"
     tags = [*_object(nested.get("principal_tags", {})).items()]
@@ -95,7 +107,7 @@ def attributes_in(claims: Mapping[str, object]) -> Attributes:
 
 def _object(value: object) -> dict[str, object]:
     if not isinstance(value, dict):
-        raise invalid(f"the claim {_TAGS_CLAIM} and its principal_tags must be objects")
+        raise invalid(f"the token claim {_TAGS_CLAIM} and its field principal_tags must be JSON objects")
     return value
 
 
@@ -104,4 +116,4 @@ def _text(value: object) -> str:
         case str(text) | [str(text)]:
             return text
         case _:
-            raise invalid("a session tag or source identity must be one string")
+            raise invalid("the value of a session tag or source identity must be a single string")

@@ -1,4 +1,5 @@
-"""AssumeRoleWithWebIdentity without a role, for the issuers that give policies, as MinIO's clients send it."""
+"""AssumeRoleWithWebIdentity without a role, as MinIO's clients send it, for issuers whose users get policies
+directly."""
 
 import trio
 
@@ -18,9 +19,12 @@ from cluster.oidc import OidcConfig, role_name
 
 
 async def assume_policies(request: IamRequest, issuers: Issuers, *, like_minio: bool) -> str:
-    """The result of the action. By default, the credentials end with the token."""
+    """Verify the token, and return the XML result with credentials that have the user's policies.
+
+    By default, the credentials expire together with the token.
+    """
     services, began = request.services, trio.current_time()
-    await services.meta.require_level(LEVEL, "Policies from an issuer")
+    await services.meta.require_level(LEVEL, "Assigning policies to OpenID Connect users")
     config, identity = await _verified(request, issuers)
     claims = identity.claims + await _further_claims(request, config, identity)
     request.call.note_answered(began)
@@ -34,7 +38,11 @@ async def assume_policies(request: IamRequest, issuers: Issuers, *, like_minio: 
 
 
 async def _verified(request: IamRequest, issuers: Issuers) -> tuple[OidcConfig, Identity]:
-    """No two of these issuers have the same audience, so the token decides unless `RoleArn` names an issuer."""
+    """Verify the request's token, and return the configuration of its issuer and the identity in the token.
+
+    Issuers that assign policies never share an audience, so the token determines the issuer unless `RoleArn` selects
+    one.
+    """
     token = request.text("WebIdentityToken" if request.action.endswith("WebIdentity") else "Token")
     role = request.given.get("RoleArn", "").rpartition("/")[2]
     named = [one for one in issuers.giving_policies if one.policies and role in map(role_name, one.audiences)]
@@ -44,7 +52,9 @@ async def _verified(request: IamRequest, issuers: Issuers) -> tuple[OidcConfig, 
             return config, await issuers.verify(token, request.services.now(), config)
         except Refused as error:
             refusals.append(error)
-    no_issuer = invalid("no issuer has oidc.policy_claim or oidc.policies")
+    no_issuer = invalid(
+        "sign-in without a role requires an issuer with oidc.policy_claim or oidc.policies, but none is configured"
+    )
     raise min(refusals, key=lambda error: error.code == "InvalidIdentityToken", default=no_issuer)
 
 
@@ -56,4 +66,6 @@ async def _further_claims(request: IamRequest, config: OidcConfig, identity: Ide
         with trio.fail_after(2 * FETCH_S):
             return await user_info(config, await discover(fetch, config), access_token, identity)
     except (OSError, ValueError, RecursionError, trio.TooSlowError) as error:
-        raise Refused("IDPCommunicationError", f"the issuer's UserInfo gave no claims: {error}") from None
+        raise Refused(
+            "IDPCommunicationError", f"cannot get claims from the issuer's UserInfo endpoint: {error}"
+        ) from None

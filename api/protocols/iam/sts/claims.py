@@ -1,7 +1,8 @@
-"""The claims of a web identity before a trust policy: those from UserInfo, and why a policy refuses them. Pure.
+"""Passes UserInfo claims to STS, and analyzes how a policy treats the claims of a web identity. Does no I/O.
 
-For a role, only the console asks UserInfo, because only there the access token is known to belong to this client. It
-passes the claims to AssumeRoleWithWebIdentity in the parameter `USER_INFO`, sealed and bound to the ID token.
+When a role is assumed, only the console queries the UserInfo endpoint, because only the console knows that the access
+token belongs to this client. It passes the claims to AssumeRoleWithWebIdentity in the parameter `USER_INFO`, encrypted
+and bound to the ID token.
 """
 
 import base64
@@ -18,21 +19,27 @@ USER_INFO = "TrilithUserInfo"
 
 
 def seal_claims(sealer: Sealer, token: str, claims: tuple[Claim, ...]) -> str:
-    """The value of `USER_INFO`."""
+    """Encrypt claims and bind them to an ID token. Return the value for the parameter `USER_INFO`."""
     return base64.urlsafe_b64encode(sealer.seal(msgspec.json.encode(claims).decode(), f"claims {token}")).decode()
 
 
 def open_claims(sealer: Sealer, token: str, sealed: str) -> tuple[Claim, ...]:
-    """The claims in `USER_INFO`. Raises Refused (ValidationError)."""
+    """Decrypt and return the claims in the parameter `USER_INFO`.
+
+    Raises Refused (ValidationError) if this cluster did not seal them for this token.
+    """
     try:
         text = sealer.unseal(base64.urlsafe_b64decode(sealed), f"claims {token}")
     except (ValueError, Corrupt):
-        raise invalid(f"only the console can set {USER_INFO}") from None
+        raise invalid(f"only the web console can set the parameter {USER_INFO}") from None
     return msgspec.json.decode(text, type=tuple[Claim, ...])
 
 
 def why_not_trusted(trust: Policy, provider: str, claims: tuple[Claim, ...]) -> str:
-    """What the closest statement lacks in these claims of `provider`. Empty if the claims are not the cause."""
+    """Explain which claims fail the conditions of the trust policy's closest matching statement.
+
+    Returns an empty string if the claims are not the cause of the refusal.
+    """
     facts, prefix = claim_keys(provider, claims), f"{provider.lower()}:"
     unmet = [
         [one.key for one in statement.conditions if one.key.startswith(prefix) and not one.holds(facts)]
@@ -40,7 +47,7 @@ def why_not_trusted(trust: Policy, provider: str, claims: tuple[Claim, ...]) -> 
         if any(name.endswith(f":oidc-provider/{provider}") for name in statement.principals)
     ]
     if not unmet:
-        return f"its trust policy does not name the issuer {provider}"
+        return f"the role's trust policy does not list the issuer {provider}"
     return " and ".join(
         f"the claim {key.removeprefix(prefix)} {'has no accepted value' if key in facts else 'is missing'}"
         for key in min(unmet, key=len)
@@ -48,7 +55,7 @@ def why_not_trusted(trust: Policy, provider: str, claims: tuple[Claim, ...]) -> 
 
 
 def restricting_claims(policy: Policy, provider: str, claims: tuple[Claim, ...]) -> set[str]:
-    """The names of the missing claims with which a policy might allow less than it does without them."""
+    """Return the names of the missing claims that could make a policy allow less if they were present."""
     facts, prefix = claim_keys(provider, claims), f"{provider.lower()}:"
     found = set[str]()
     for statement in policy.statements:

@@ -17,7 +17,7 @@ from api.protocols.s3.protocol.xml import element, group
 DURATION_S_MIN = 900
 USER_SESSION_S_MAX = 129_600
 ROOT_SESSION_S_MAX = 3600
-"""Longest session of an account itself (STS: GetSessionToken)."""
+"""The maximum session duration for an account's root user (STS: GetSessionToken)."""
 
 _DURATION_S = 43_200
 _NO_ATTRIBUTES = Attributes()
@@ -27,14 +27,17 @@ NOTHING = '{"Version":"2012-10-17","Statement":[{"Effect":"Deny","Action":"*","R
 
 
 async def get_caller_identity(request: IamRequest) -> str:
-    """GetCallerIdentity, which everybody may call."""
+    """Handle the STS action GetCallerIdentity, which requires no permission."""
     caller = request.caller
     user_id = caller.account_id if caller.kind == "root" else str(caller.facts["aws:userid"])
     return element("Arn", caller.arn) + element("UserId", user_id) + element("Account", caller.account_id)
 
 
 async def get_session_token(request: IamRequest) -> str:
-    """GetSessionToken: credentials with the same permissions. No policy need allow it, but one may deny it."""
+    """Handle the STS action GetSessionToken, which returns temporary credentials with the caller's permissions.
+
+    The action needs no Allow, but a policy can deny it.
+    """
     most = ROOT_SESSION_S_MAX if request.caller.kind == "root" else USER_SESSION_S_MAX
     duration_s = request.number("DurationSeconds", min(_DURATION_S, most), DURATION_S_MIN, USER_SESSION_S_MAX)
     require_own_session(request, "sts:GetSessionToken")
@@ -42,8 +45,10 @@ async def get_session_token(request: IamRequest) -> str:
 
 
 async def get_federation_token(request: IamRequest) -> str:
-    """GetFederationToken: credentials for somebody else, with the permissions that the request names and the caller
-    has."""
+    """Handle the STS action GetFederationToken, which returns temporary credentials for a federated user.
+
+    The credentials have only the permissions that both the request's policies and the caller's policies allow.
+    """
     name = session_name("Name", request.text("Name"))
     duration_s = request.number("DurationSeconds", _DURATION_S, DURATION_S_MIN, USER_SESSION_S_MAX)
     _require_long_term(request)
@@ -61,23 +66,31 @@ async def get_federation_token(request: IamRequest) -> str:
 
 
 def session_name(field: str, name: str) -> str:
-    """The name of a session. Raises Refused (ValidationError)."""
+    """Check that a session name is valid, and return it. Raises Refused (ValidationError) otherwise."""
     if not _SESSION_NAME.fullmatch(name):
-        raise invalid(f"{field} {name[:80]!r} is not valid: 2 to 64 letters, digits and any of _+=,.@-")
+        raise invalid(
+            f"{field} {name[:80]!r} is not valid: it must consist of 2 to 64 letters, digits and any of _+=,.@-"
+        )
     return name
 
 
 async def requested_attributes(request: IamRequest) -> Attributes:
-    """The session tags and source identity in the parameters. Raises Refused (as `Attributes`; LevelTooLow)."""
+    """Return the session tags and the source identity in the request's parameters.
+
+    Raises Refused: ValidationError or PackedPolicyTooLarge if they are invalid or too large, and LevelTooLow.
+    """
     tags, transitive = tuple(request.tags().items()), tuple(request.listed("TransitiveTagKeys"))
     attributes = Attributes(tags, transitive, request.given.get("SourceIdentity", ""))
-    if attributes.actions:  # older API processes would ignore them, and a Deny that rests on them
+    if attributes.actions:  # older API processes would ignore the attributes, and so miss a Deny that tests them
         await request.services.meta.require_level(3, "A session with tags or a source identity")
     return attributes
 
 
 def require_own_session(request: IamRequest, *actions: str) -> None:
-    """Raises Refused (AccessDenied) if the caller has temporary credentials, or a policy denies one of the actions."""
+    """Check that the caller may create a session with the caller's own permissions.
+
+    Raises Refused (AccessDenied) if the caller has temporary credentials, or if a policy denies one of the actions.
+    """
     _require_long_term(request)
     for action in actions:
         decision = decide(request.caller, action, "*", request.facts)
@@ -87,7 +100,9 @@ def require_own_session(request: IamRequest, *actions: str) -> None:
 
 def _require_long_term(request: IamRequest) -> None:
     if request.call.principal.session is not None:
-        raise refusal(request.caller, f"sts:{request.action}", "*", "it cannot be called with session credentials")
+        raise refusal(
+            request.caller, f"sts:{request.action}", "*", "this action cannot be called with session credentials"
+        )
 
 
 async def credentials(
@@ -103,8 +118,10 @@ async def credentials(
     ldap: LdapUser | None = None,
     web: WebUser | None = None,
 ) -> str:
-    """The element `Credentials` with new ones, which end with the caller's access key. For the arguments see
-    `Session`."""
+    """Create temporary credentials, and return them as the XML element `Credentials`.
+
+    They expire no later than the caller's access key. `Session` describes the arguments.
+    """
     key = await request.key_behind()
     made, now = new_credentials(), int(request.services.now())
     parent, mark, expires_s = "", b"", now + duration_s

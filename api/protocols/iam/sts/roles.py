@@ -1,4 +1,4 @@
-"""Assuming roles (STS: AssumeRole, AssumeRoleWithWebIdentity). The trust policy of the role must allow it."""
+"""Assuming roles (STS: AssumeRole, AssumeRoleWithWebIdentity). The role's trust policy must allow the caller."""
 
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
@@ -26,21 +26,21 @@ from metaraft.protocol.iam.model import SESSION_S_MAX, SESSION_S_MIN, Entity, Ro
 from metaraft.protocol.iam.queries import GetEntity
 
 CHAINED_SESSION_S_MAX = 3600
-"""Longest session of a role that another role assumes (STS: AssumeRole)."""
+"""The maximum session duration for a role that is assumed by another role (STS: AssumeRole)."""
 
 _COMMON = "RoleArn RoleSessionName DurationSeconds Policy PolicyArns"
 
 
 @dataclass(frozen=True, slots=True)
 class RoleHandlers:
-    """Handles both actions."""
+    """Handles the STS actions AssumeRole, AssumeRoleWithWebIdentity and AssumeRoleWithClientGrants."""
 
     accounts: Accounts
     issuers: Issuers
     like_minio: bool
 
     def table(self) -> Operations:
-        """The operations by action."""
+        """Return the operations, keyed by action name."""
         parameters = f"{_COMMON} WebIdentityToken WebIdentityAccessToken ProviderId {USER_INFO}"
         web = operation(self.assume_with_web_identity, parameters, "sts", public=True)
         return {
@@ -50,7 +50,7 @@ class RoleHandlers:
         }
 
     async def assume(self, request: IamRequest) -> str:
-        """AssumeRole."""
+        """Handle the STS action AssumeRole."""
         if await names_no_role(request, self.accounts, like_minio=self.like_minio):
             return await assume_own_rights(request)
         facts = {"sts:externalid": request.given["ExternalId"]} if "ExternalId" in request.given else {}
@@ -64,7 +64,8 @@ class RoleHandlers:
         return await _session(request, role, name, attributes)
 
     async def assume_with_web_identity(self, request: IamRequest) -> str:
-        """AssumeRoleWithWebIdentity: the token of a configured issuer stands for a signature."""
+        """Handle the STS action AssumeRoleWithWebIdentity. A token from a configured issuer replaces the request
+        signature."""
         if self.issuers.giving_policies and not await names_account(request, self.accounts):
             return await self._assume_policies(request)
         name = session_name("RoleSessionName", request.text("RoleSessionName"))
@@ -91,7 +92,7 @@ class RoleHandlers:
         return await _session(request, role, name, identity.attributes, provider, kept) + described
 
     async def _assume_policies(self, request: IamRequest) -> str:
-        from api.protocols.iam.sts.by_policies import assume_policies  # slow to import
+        from api.protocols.iam.sts.by_policies import assume_policies  # imported lazily because it is slow
 
         return await assume_policies(request, self.issuers, like_minio=self.like_minio)
 
@@ -103,8 +104,11 @@ class RoleHandlers:
         attributes: Attributes,
         explain: Callable[[Policy], str] | None = None,
     ) -> Role:
-        """The role, if the caller may assume it with these attributes. A missing one is not distinguished, so only
-        the audit log has what `explain` finds in the trust policy. Raises Refused (AccessDenied)."""
+        """Check that the caller may assume the requested role with these session attributes, and return the role.
+
+        Raises Refused (AccessDenied) otherwise. The error does not reveal whether the role exists, so the reason that
+        `explain` finds in the trust policy goes only to the audit log.
+        """
         given = request.text("RoleArn")
         number, name = parse_role_arn(given)
         meta, action = request.services.meta, f"sts:{request.action}"
@@ -119,7 +123,7 @@ class RoleHandlers:
                 if error.code != "NoSuchEntity":
                     raise
                 raise refusal(sender, action, given, "there is no such role, or it does not trust the caller") from None
-            assert role is not None, "a query for a role returns one"
+            assert role is not None, "GetEntity for a role must return a role"
             if request.call.authority.is_unchanged(meta, revision):
                 break
         trusted = Assumed(arn_of(role), role.account, account_id(role.account), compiled(role.trust_policy, "trust"))
@@ -151,7 +155,9 @@ async def _session(
         most = min(most, CHAINED_SESSION_S_MAX)
     duration_s = request.number("DurationSeconds", SESSION_S_MIN, DURATION_S_MIN, SESSION_S_MAX)
     if duration_s > most:
-        raise invalid(f"the requested DurationSeconds {duration_s} exceeds {most}, the longest session of this role")
+        raise invalid(
+            f"the requested DurationSeconds {duration_s} exceeds {most}, the maximum session duration for this role"
+        )
     policies = await session_policies(request, role.account)
     made = await credentials(
         request,

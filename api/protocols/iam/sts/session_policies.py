@@ -1,4 +1,4 @@
-"""The policies that a request for temporary credentials limits them by: `Policy` and `PolicyArns`."""
+"""Session policies, which limit the permissions of temporary credentials (the parameters `Policy` and `PolicyArns`)."""
 
 import json
 
@@ -9,44 +9,46 @@ from api.protocols.iam.protocol.request import IamRequest
 from cluster.errors import Refused
 
 SESSION_POLICIES_MAX = 10
-"""Managed policies of a session (STS: PolicyArns)."""
+"""The maximum number of managed policies for one session (STS: PolicyArns)."""
 
 SESSION_CHARACTERS_MAX = 2048
-"""All policies of a session together (STS: Policy). The session token has them, and is sent with each request."""
+"""The maximum total length of a session's policies (STS: Policy). They are in the session token, which every request
+carries."""
 
 _VERSION = "2012-10-17"
 
 
 async def session_policies(request: IamRequest, account: str) -> tuple[str, ...]:
-    """One document that allows what one of the policies does, or none. `account`: that of the managed policies.
+    """Merge the request's session policies into one document, and return it as a tuple that is empty if there are none.
 
-    Raises Refused: MalformedPolicy, PackedPolicyTooLarge, NoSuchEntity, ValidationError, LevelTooLow.
+    Managed policies are looked up in `account`. Raises Refused (MalformedPolicy, PackedPolicyTooLarge, NoSuchEntity,
+    ValidationError, LevelTooLow).
     """
     arns = request.listed("PolicyArns", "arn")
     if len(arns) > SESSION_POLICIES_MAX:
-        raise invalid(f"PolicyArns has {len(arns)} policies; at most {SESSION_POLICIES_MAX} are possible")
+        raise invalid(f"PolicyArns has {len(arns)} policies; the maximum is {SESSION_POLICIES_MAX}")
     policies = [await request.policy("Policy")] if "Policy" in request.given else []
     policies += [await managed_policy(request, parse_policy_arn(arn, account)) for arn in arns]
     if not policies:
         return ()
     if len(policies) == 1 and policies[0].translation and len(policies[0].text) <= SESSION_CHARACTERS_MAX:
-        return (policies[0].text,)  # a translation may be much longer
+        return (policies[0].text,)  # the translation of a MinIO policy may be much longer
     found = [json.loads(policy.translation or policy.text) for policy in policies]
     if len(found) > 1 and any(each.get("Version") != _VERSION for each in found):
-        raise invalid(f"several policies of a session must all have the Version {_VERSION}")
+        raise invalid(f"if a session has several policies, they must all have the Version {_VERSION}")
     statements = [statement for each in found for statement in _statements(each["Statement"])]
     version = {"Version": found[0]["Version"]} if "Version" in found[0] else {}
     text = json.dumps({**version, "Statement": statements}, separators=(",", ":"), ensure_ascii=False)
     if len(text) > SESSION_CHARACTERS_MAX:
         raise Refused(
             "PackedPolicyTooLarge",
-            f"the policies of the session have {len(text)} characters; at most {SESSION_CHARACTERS_MAX} are possible",
+            f"the policies of the session have {len(text)} characters; the maximum is {SESSION_CHARACTERS_MAX}",
         )
     await parse_new(request.services.meta, text, "identity")  # a built-in policy may be too new for other processes
     return (text,)
 
 
 def _statements(given: dict[str, object] | list[dict[str, object]]) -> list[dict[str, object]]:
-    """The statements without their ids, which must differ in a document."""
+    """Return the statements without their `Sid`, because ids must be unique in the merged document."""
     listed = given if isinstance(given, list) else [given]
     return [{name: value for name, value in statement.items() if name != "Sid"} for statement in listed]

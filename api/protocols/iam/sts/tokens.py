@@ -1,8 +1,8 @@
-"""Verifies the signature and the claims of a token of an OpenID Connect issuer (OpenID Connect Core 1.0, 3.1.3.7; RFC
-8725). Pure.
+"""Verifies the signature and claims of an OpenID Connect token (OpenID Connect Core 1.0, 3.1.3.7; RFC 8725). Does no
+I/O.
 
-The signature is RSA or ECDSA, by a key of the issuer. Issuer, subject and expiry are required, and a configured
-audience in `azp` or `aud`. Unknown header parameters are ignored unless `crit` lists them (RFC 7515, 4).
+The token must be signed with an RSA or ECDSA key of the issuer. It must have an issuer, a subject, an expiry, and a
+configured audience in `azp` or `aud`. Unknown header parameters are ignored unless `crit` lists them (RFC 7515, 4).
 """
 
 from dataclasses import dataclass
@@ -21,16 +21,19 @@ from cluster.oidc import OidcConfig
 
 _ALGORITHMS = tuple(f"{family}{bits}" for family in ("RS", "PS", "ES") for bits in (256, 384, 512))
 _SIGNATURES = JWSRegistry(algorithms=_ALGORITHMS, strict_check_header=False)
-_SIGNATURES.max_header_length = _SIGNATURES.max_payload_length  # a chain in `x5c` exceeds the library's 512 bytes
+_SIGNATURES.max_header_length = _SIGNATURES.max_payload_length  # an `x5c` chain exceeds the default of 512 bytes
 
 _LEEWAY_S = 60
-"""Largest difference between the clocks of issuer and server."""
+"""The maximum tolerated clock skew between the issuer and this server."""
 
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """Whom a verified token is about. `provider`: the issuer without its scheme, as ARNs and condition keys have it.
-    `claims`: those that conditions can test, by their names in lower case."""
+    """The user that a verified token identifies.
+
+    `provider` is the issuer's URL without its scheme, as used in ARNs and condition keys. `claims` contains the claims
+    that policy conditions can test, with lowercase names.
+    """
 
     provider: str
     subject: str
@@ -40,13 +43,14 @@ class Identity:
 
 
 class UnknownKeyError(Exception):
-    """The token names a key that is not among those of the issuer."""
+    """The token is signed with a key id that is not in the issuer's key set."""
 
 
 def verify_token(token: str, keys: bytes, issuer: OidcConfig, now: float) -> Identity:
-    """Whom a token is about. `keys`: the issuer's, as JWK Set (RFC 7517).
+    """Verify a token, and return the identity in it. `keys` contains the issuer's keys as a JWK Set (RFC 7517).
 
-    Raises UnknownKeyError, and Refused (InvalidIdentityToken, ExpiredTokenException).
+    Raises UnknownKeyError if the token's key is not in `keys`, and Refused (InvalidIdentityToken,
+    ExpiredTokenException) if the token is invalid or has expired.
     """
     registry = jwt.JWTClaimsRegistry(
         now=int(now),
@@ -58,7 +62,7 @@ def verify_token(token: str, keys: bytes, issuer: OidcConfig, now: float) -> Ide
     try:
         claims = jwt.decode(token, _key_set(keys), registry=_SIGNATURES).claims
         registry.validate(claims)
-        msgspec.json.encode(claims)  # raises for half of a character, which no response could contain
+        msgspec.json.encode(claims)  # rejects lone surrogates, which a response cannot encode
     except InvalidKeyIdError:
         raise UnknownKeyError from None
     except ExpiredTokenError:
@@ -69,10 +73,13 @@ def verify_token(token: str, keys: bytes, issuer: OidcConfig, now: float) -> Ide
 
 
 def _identity(claims: dict[str, object], issuer: OidcConfig) -> Identity:
-    """As in AWS, the condition key `aud` is the client that the token was issued to, and `oaud` the claim `aud`."""
+    """Check the subject and the audience in verified claims, and return the identity.
+
+    As in AWS, the condition key `aud` is the client that the token was issued to, and `oaud` is the claim `aud`.
+    """
     subject, named = claims["sub"], claims.get("aud")
     if not isinstance(subject, str) or not subject:
-        raise invalid_token("its subject is empty or no string")
+        raise invalid_token("its subject is empty or not a string")
     candidates = [claims.get("azp"), *(named if isinstance(named, list) else [named])]
     accepted = [each for each in issuer.audiences if each in candidates]
     if not accepted:
@@ -87,14 +94,14 @@ def _identity(claims: dict[str, object], issuer: OidcConfig) -> Identity:
 
 
 def testable_claims(claims: dict[str, object]) -> tuple[Claim, ...]:
-    """The claims that conditions can test, by their names in lower case."""
-    # A name in lower case wins over another spelling, so that no claim `Email` can stand in for `email`.
+    """Return the claims that policy conditions can test, with lowercase names."""
+    # A lowercase name takes precedence over other spellings, so that a claim `Email` cannot override `email`.
     values = {name.lower(): claims.get(name.lower(), value) for name, value in claims.items()}
     return tuple((name, value) for name, each in values.items() if (value := _value(each)) is not None)
 
 
 def _value(claim: object) -> str | tuple[str, ...] | None:
-    """A claim as the value of a condition key. Objects have none."""
+    """Convert a claim to the value of a condition key. Returns None for a JSON object."""
     if isinstance(claim, list):
         return tuple(text for each in claim if (text := _text(each)) is not None)
     return _text(claim)
@@ -112,13 +119,13 @@ def _key_set(keys: bytes) -> KeySet:
 
 
 def check_keys(keys: bytes) -> None:
-    """Raises ValueError if they are no JWK Set."""
+    """Check that the bytes are a valid JWK Set. Raises ValueError otherwise."""
     try:
         _key_set(keys)
     except (JoseError, KeyError, TypeError, RecursionError) as error:
-        raise ValueError(f"not a set of keys: {error}") from error
+        raise ValueError(f"not a valid JSON Web Key Set: {error}") from error
 
 
 def invalid_token(why: str) -> Refused:
-    """The error for a token that proves nothing."""
+    """Return the error for a web identity token that fails verification."""
     return Refused("InvalidIdentityToken", f"the web identity token is not valid: {why}")

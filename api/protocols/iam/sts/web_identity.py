@@ -1,7 +1,8 @@
-"""The OpenID Connect issuers in `cluster.toml`, and their keys.
+"""The OpenID Connect issuers in `cluster.toml`, and their signing keys.
 
-Keys come from the configured address, or else from the one that the issuer publishes (OpenID Connect Discovery 1.0);
-never from one in a token, and without redirects. They are cached, and read again when a token names an unknown one.
+Keys are fetched from the configured URL, or else from the URL that the issuer publishes (OpenID Connect Discovery 1.0).
+A URL in a token is never used, and redirects are not followed. Keys are cached, and are fetched again when a token has
+an unknown key id.
 """
 
 import base64
@@ -28,50 +29,58 @@ if TYPE_CHECKING:
     from api.protocols.iam.sts.tokens import Identity
 
 TOKEN_CHARACTERS_MAX = 100_000
-"""AWS allows 20,000, which is too little for the ids of 400 groups. This has room for as many DNs."""
+"""The maximum length of a web identity token.
+
+AWS allows 20,000 characters, which is too few for the ids of 400 groups. This limit is enough for the DNs of 400
+groups.
+"""
 
 KEYS_S = 3600.0
 """How long an issuer's keys are used before they are read again."""
 
 NEW_KEYS_S = 60.0
-"""Between two reads because of tokens with unknown keys, and after one that failed."""
+"""The minimum interval between fetches of an issuer's keys after a failure, or for tokens with unknown key ids."""
 
 FETCH_S = 5.0
-"""How long an issuer may be silent."""
+"""The timeout for a request to an issuer that sends no data."""
 
 _BEARER_TOKEN = re.compile(rb"[!-~]+")
 
 _log = get_logger("api")
 
 type Fetch = Callable[[str, str, str], Awaitable[bytes]]
-"""As `fetch`."""
+"""A function with the signature and the errors of `fetch`. Tests supply their own."""
 
 
 async def fetch(url: str, ca_file: str = "", token_file: str = "") -> bytes:
-    """GET a small document. Redirects are refused. Raises OSError, ValueError.
+    """Download a small document with GET. Raises OSError if the request fails, and ValueError for any status except
+    200.
 
-    Both files are read each time, because Kubernetes replaces them while a program runs.
+    Redirects are not followed. Both files are read on every call, because Kubernetes replaces them while the process
+    runs.
     """
     headers = {"Accept": "application/json, application/jwk-set+json, */*"}
     if token_file:
         token = (await trio.to_thread.run_sync(read_text, token_file)).strip().encode()
         if not _BEARER_TOKEN.fullmatch(token):
-            raise ValueError(f"{token_file} does not contain one token")
+            raise ValueError(f"{token_file} must contain exactly one bearer token")
         headers["Authorization"] = f"Bearer {token.decode()}"
     status, body = await exchange(url, ca_file, headers)
     if status != 200:
-        raise ValueError(f"status {status} with {len(body)} bytes; wanted 200")
+        raise ValueError(f"the response has status {status} ({len(body)} bytes); expected status 200")
     return body
 
 
 async def exchange(url: str, ca_file: str, headers: Mapping[str, str], form: bytes | None = None) -> tuple[int, bytes]:
-    """Status and body of the response to a GET, or to the POST of a form. Raises as `fetch`."""
+    """Send a GET, or a POST if there is a form, and return the response's status and body. Raises OSError,
+    ValueError."""
     async with Service(FETCH_S, partial(outside_context, ca_file if url.startswith("https:") else "")) as service:
         return await service.call(url, headers, form)
 
 
 class Discovery(msgspec.Struct, frozen=True):
-    """What an issuer publishes. One that only signs tokens, such as Kubernetes, has no endpoints."""
+    """An issuer's OpenID Connect discovery document. An issuer that only signs tokens, such as Kubernetes, has no
+    endpoints."""
 
     issuer: str
     jwks_uri: str = ""
@@ -83,17 +92,20 @@ class Discovery(msgspec.Struct, frozen=True):
 
 
 async def discover(get: Fetch, config: OidcConfig) -> Discovery:
-    """The discovery document of an issuer. Raises as `fetch`."""
+    """Fetch and return an issuer's discovery document. Raises OSError if the request fails, and ValueError if it is
+    invalid."""
     url = config.discovery_url or f"{config.issuer.rstrip('/')}/.well-known/openid-configuration"
     found = msgspec.json.decode(await get(url, config.ca_file, config.token_file), type=Discovery)
     if found.issuer != config.issuer and not config.discovery_url:
-        raise ValueError(f"the discovery document is that of the issuer {found.issuer[:200]!r}")
+        raise ValueError(f"the discovery document belongs to a different issuer, {found.issuer[:200]!r}")
     return found
 
 
 def secure_url(config: OidcConfig, field: str, url: str) -> str:
-    """An address from a discovery document. Raises ValueError unless it has TLS, or is on this host like the issuer,
-    or `discovery_url` has no TLS either."""
+    """Check that a URL from a discovery document uses TLS, and return it. Raises ValueError otherwise.
+
+    Plain HTTP is accepted if the URL and the issuer are both on this host, or if `discovery_url` also uses plain HTTP.
+    """
     if config.discovery_url.startswith("http://") and url.startswith("http://"):
         return url
     if not (url.startswith("https://") or (config.issuer.startswith("http://") and JWKS_URL.fullmatch(url))):
@@ -102,8 +114,11 @@ def secure_url(config: OidcConfig, field: str, url: str) -> str:
 
 
 async def user_info(config: OidcConfig, found: Discovery, access_token: str, identity: "Identity") -> tuple[Claim, ...]:
-    """The claims of UserInfo that the ID token lacks (OpenID Connect Core 1.0, 5.3). Raises as `fetch`."""
-    from api.protocols.iam.sts.tokens import testable_claims  # slow to import
+    """Fetch the UserInfo claims, and return those that the ID token lacks (OpenID Connect Core 1.0, 5.3).
+
+    Raises OSError if the request fails, and ValueError if the response is not acceptable.
+    """
+    from api.protocols.iam.sts.tokens import testable_claims  # imported lazily because it is slow
 
     if not found.userinfo_endpoint or not re.fullmatch("[!-~]+", access_token):
         return ()
@@ -111,20 +126,20 @@ async def user_info(config: OidcConfig, found: Discovery, access_token: str, ide
     headers = {"Accept": "application/json", "Authorization": f"Bearer {access_token}"}
     status, body = await exchange(url, config.ca_file, headers)
     if status != 200:
-        raise ValueError(f"it answered with status {status}")
+        raise ValueError(f"the UserInfo endpoint responded with status {status}")
     claims, signed = dict(testable_claims(decode_json(body, dict[str, object]))), dict(identity.claims)
     if claims.get("sub") != identity.subject:
-        raise ValueError("its response is about another user")
+        raise ValueError("the UserInfo response is about another user")
     if "email" in signed and signed["email"] != claims.get("email"):
-        claims.pop("email_verified", None)  # it is about another address
+        claims.pop("email_verified", None)  # the flag refers to a different email address
     more = tuple(claim for claim in claims.items() if claim[0] not in signed)
     if len(msgspec.json.encode(more)) > TOKEN_CHARACTERS_MAX:
-        raise ValueError(f"its claims have more than {TOKEN_CHARACTERS_MAX} bytes")
+        raise ValueError(f"the UserInfo claims exceed {TOKEN_CHARACTERS_MAX} bytes")
     return more
 
 
 async def _read_keys(get: Fetch, config: OidcConfig) -> tuple[str, bytes]:
-    """The name and the key set of an issuer. Raises as `fetch`."""
+    """Fetch an issuer's key set, and return the issuer's published name and the keys. Raises OSError, ValueError."""
     name, url = config.issuer, config.jwks_url
     if not url:
         found = await discover(get, config)
@@ -133,8 +148,11 @@ async def _read_keys(get: Fetch, config: OidcConfig) -> tuple[str, bytes]:
 
 
 def is_named(config: OidcConfig, published: str, named: str) -> bool:
-    """Whether a token or a response names the issuer. An issuer with an inner address calls itself by the host that it
-    was reached at. Then only the path counts, which tells apart the tenants that share a key."""
+    """Return whether the issuer name in a token or response, `named`, refers to the configured issuer.
+
+    An issuer with an internal `discovery_url` builds its name from whichever host name it was reached by. In that case
+    only the path is compared, which distinguishes tenants that share a key.
+    """
     return named.split("/")[3:] == published.split("/")[3:] if config.discovery_url else named == config.issuer
 
 
@@ -152,7 +170,7 @@ class _Issuer:
 
 
 class Issuers:
-    """Verifies tokens by the keys of their issuers."""
+    """Verifies web identity tokens with the cached keys of the configured issuers."""
 
     def __init__(self, configs: tuple[OidcConfig, ...], get: Fetch = fetch) -> None:
         self._issuers = {config: _Issuer(config) for config in configs}
@@ -161,13 +179,17 @@ class Issuers:
         self._fetch = get
 
     async def verify(self, token: str, now: float, config: OidcConfig | None = None) -> "Identity":
-        """Whom a token is about, by default according to the issuer that it names. Raises Refused
-        (InvalidIdentityToken, ExpiredTokenException, IDPCommunicationError)."""
+        """Verify a token and return the identity in it. Without `config`, the token's `iss` claim selects the issuer.
+
+        Raises Refused: InvalidIdentityToken, ExpiredTokenException, or IDPCommunicationError if the keys cannot be
+        fetched.
+        """
         named = _named_issuer(token)
         if (config := config or self._for_roles.get(named)) is None:
             message = f"the issuer of the web identity token is not configured: no oidc.issuer is {named[:200]!r}"
             raise Refused("InvalidIdentityToken", message)
-        from api.protocols.iam.sts.tokens import UnknownKeyError, invalid_token, verify_token  # slow to import
+        # Imported lazily because it is slow.
+        from api.protocols.iam.sts.tokens import UnknownKeyError, invalid_token, verify_token
 
         issuer = self._issuers[config]
         for age_s in (KEYS_S, NEW_KEYS_S):
@@ -177,15 +199,18 @@ class Issuers:
             try:
                 return verify_token(token, keys, msgspec.structs.replace(config, issuer=named), now)
             except UnknownKeyError:
-                continue  # the issuer may have a new one
-        raise invalid_token("its issuer has no such key")
+                continue  # retry with fresher keys: the issuer may have rotated them
+        raise invalid_token("it is signed with a key that its issuer does not publish")
 
     async def _keys(self, issuer: _Issuer, age_s: float) -> bytes:
-        """The issuer's keys, not older than `age_s` unless they are being read or cannot be."""
+        """Return the issuer's keys, and fetch them first if they are older than `age_s`.
+
+        Older keys are returned if another request is fetching the keys, or if the fetch fails.
+        """
         from api.protocols.iam.sts.tokens import check_keys
 
         if issuer.keys is not None and issuer.lock.locked() and age_s == KEYS_S:
-            return issuer.keys  # a slow issuer delays only the request that reads, and tokens with unknown keys
+            return issuer.keys  # a slow issuer delays only the fetching request and tokens with unknown keys
         async with issuer.lock:
             now = trio.current_time()
             if now - issuer.read_at >= (age_s if issuer.keys else NEW_KEYS_S):
@@ -197,18 +222,21 @@ class Issuers:
                 except (OSError, ValueError, msgspec.DecodeError, RecursionError) as error:
                     _log.warning("oidc_keys_unavailable", issuer=issuer.config.issuer, reason=str(error))
             if issuer.keys is None:
-                raise Refused("IDPCommunicationError", "the keys of the identity provider cannot be read; try again")
+                raise Refused(
+                    "IDPCommunicationError", "the signing keys of the identity provider cannot be fetched; try again"
+                )
             return issuer.keys
 
 
 def _named_issuer(token: str) -> str:
-    """The issuer that a token names, before anything of it is verified. Raises Refused (InvalidIdentityToken)."""
+    """Return the `iss` claim of a token without verifying it. Raises Refused (InvalidIdentityToken) if it is
+    malformed."""
     if len(token) > TOKEN_CHARACTERS_MAX:
-        message = f"the web identity token has {len(token)} characters; at most {TOKEN_CHARACTERS_MAX} are possible"
+        message = f"the web identity token has {len(token)} characters; the maximum is {TOKEN_CHARACTERS_MAX}"
         raise Refused("InvalidIdentityToken", message)
     try:
         _, claims, _ = token.split(".")
         return decode_json(base64.urlsafe_b64decode(claims + "=" * (-len(claims) % 4)), _Claims).iss
     except ValueError:
-        message = "the web identity token is no signed JWT; opaque and encrypted tokens are not supported"
+        message = "the web identity token is not a signed JWT; opaque and encrypted tokens are not supported"
         raise Refused("InvalidIdentityToken", message) from None

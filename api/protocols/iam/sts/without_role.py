@@ -1,7 +1,6 @@
-"""AssumeRole as MinIO has it: temporary credentials with the caller's own permissions, limited by the session's
-policies.
+"""MinIO's variant of AssumeRole: temporary credentials with the caller's own permissions, limited by session policies.
 
-MinIO's SDKs send no role. AWS's SDKs need one, so their users make one up.
+MinIO's SDKs send no role. AWS's SDKs require a role ARN, so their users send a dummy value.
 """
 
 import re
@@ -25,14 +24,17 @@ from metaraft.protocol.iam.model import SESSION_S_MIN, Entity
 from metaraft.protocol.iam.queries import GetEntity
 
 DURATION_S_MAX = 365 * 86_400
-"""As in MinIO. A session also ends with its access key."""
+"""The maximum session duration, as in MinIO. A session also expires together with its access key."""
 
 
 async def names_no_role(request: IamRequest, accounts: Accounts, *, like_minio: bool) -> bool:
-    """Whether `RoleArn` is missing or made up. An ARN with the number of an account or the name of one of the caller's
-    roles is mistyped instead. Without `like_minio`, only an ARN that mentions neither IAM nor a role is made up."""
+    """Return whether `RoleArn` is missing or is a dummy value.
+
+    An ARN with the number of an existing account, or the name of one of the caller's roles, counts as mistyped rather
+    than as a dummy. Without `like_minio`, an ARN is a dummy only if it mentions neither IAM nor a role.
+    """
     given = request.given.get("RoleArn", "").strip()
-    if not given:  # without a policy, a forgotten role would give all permissions of the caller
+    if not given:  # without a session policy, a forgotten RoleArn would grant all the caller's permissions
         return like_minio or bool(request.given.get("Policy"))
     if not like_minio and (not given.startswith("arn:") or ":iam:" in given or "role/" in given):
         return False
@@ -45,7 +47,7 @@ async def names_no_role(request: IamRequest, accounts: Accounts, *, like_minio: 
 
 
 async def names_account(request: IamRequest, accounts: Accounts) -> bool:
-    """Whether `RoleArn` has the number of an account of this cluster."""
+    """Return whether `RoleArn` contains the number of an account in this cluster."""
     if number := re.search(r"[0-9]{12}", request.given.get("RoleArn", "")):
         with suppress_refused("NoSuchEntity"):
             await accounts.find(number[0], request.call)
@@ -54,26 +56,30 @@ async def names_account(request: IamRequest, accounts: Accounts) -> bool:
 
 
 async def assume_own_rights(request: IamRequest) -> str:
-    """The result of the action. No policy need allow it, but one may deny it."""
+    """Handle AssumeRole without a role, and return the XML result. The action needs no Allow, but a policy can deny
+    it."""
     duration_s = request.number("DurationSeconds", SESSION_S_MIN, DURATION_S_MIN, DURATION_S_MAX)
     require_own_session(request, "sts:AssumeRole", "sts:GetSessionToken")
-    if (await requested_attributes(request)).actions:  # a session's tag would override a tag of the user
-        raise invalid("Tags and SourceIdentity need a role")
+    if (await requested_attributes(request)).actions:  # a session tag would override the user's tag
+        raise invalid("the parameters Tags and SourceIdentity require a role; set RoleArn")
     policies = await own_session_policies(request, request.account, like_minio=True)
-    # Some permissions of a root rest on no policy. So its limited session is a federated user, which lacks those
-    # permissions.
+    # A root user has some permissions that do not come from a policy. So a root session with a session policy is issued
+    # as a federated user, which lacks those permissions.
     name = "root" if policies and request.caller.kind == "root" else ""
     user = element("AssumedRoleId", str(request.caller.facts["aws:userid"])) + element("Arn", request.caller.arn)
     return await credentials(request, duration_s, name=name, policies=policies) + group("AssumedRoleUser", user)
 
 
 def longest_session_s(*, like_minio: bool) -> int:
-    """The longest session of a user of the directory or of an issuer."""
+    """Return the maximum session duration for an LDAP or OpenID Connect user."""
     return DURATION_S_MAX if like_minio else USER_SESSION_S_MAX
 
 
 async def own_session_policies(request: IamRequest, account: str, *, like_minio: bool) -> tuple[str, ...]:
-    """As `session_policies`. With `like_minio`, the parameter `Policy` has MinIO's meaning."""
+    """Return the merged session policies of a request without a role.
+
+    With `like_minio`, the parameter `Policy` is first translated from MinIO's policy language.
+    """
     if not like_minio:
         return await session_policies(request, account)
     given = dict(request.given)

@@ -224,7 +224,7 @@ async def test_warm_fetches_objects_and_purge_drops_their_responses(tmp_path):
         assert "detail=hit" in (await edge.get("/objects/a")).headers["cache-status"]
         assert "not an edge" in (await trilith("edge", "warm", edge.hosts[0].url, "default", code=5)).stderr
 
-        assert "keep no responses" in (await trilith("edge", "purge", "default")).stderr
+        assert "do not cache responses" in (await trilith("edge", "purge", "default")).stderr
         options = ("--access", "public-read", "--cache-control", "max-age=3600", "--edge-responses")
         await trilith("bucket", "set", "default", *options)
         assert "max-age=3600; edges answer" in (await trilith("bucket", "show", "default")).stdout

@@ -150,6 +150,6 @@ def test_settings_that_leave_the_rights_in_doubt_are_refused():
     assert invalid_oidc(found := sections(url, CLIENT_SECRET="hush")) is None
     assert "hush" not in repr(found)
     assert len(sections(url, ENABLE_CI="off")) == 1
-    assert "one audience" in invalid_oidc(sections(url, CLIENT_ID_CI="files"))
+    assert "the same audience" in invalid_oidc(sections(url, CLIENT_ID_CI="files"))
     with pytest.raises(Refused, match="exclude each other"):
         sections(url, CLAIM_NAME_CI="groups")

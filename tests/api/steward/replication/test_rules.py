@@ -59,7 +59,7 @@ def test_the_empty_elements_of_mc_mean_nothing():
         (OLD.format("a") * 2, "InvalidArgument", "unique"),
         (OLD.format("a") + OLD.format("ab"), "InvalidRequest", "overlapping"),
         (rule(scope=TAG), "InvalidRequest", "Tag filter"),
-        (rule(scope=f"<Prefix>a</Prefix>{TAG}"), "MalformedXML", "into And"),
+        (rule(scope=f"<Prefix>a</Prefix>{TAG}"), "MalformedXML", "conditions with And"),
         (rule(scope=f"<And>{TAG * 2}</And>"), "InvalidRequest", "Duplicate Tag"),
         (rule(markers="On"), "MalformedXML", "'On'"),
         (rule(priority=-1), "InvalidRequest", "Priority"),

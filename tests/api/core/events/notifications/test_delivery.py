@@ -136,7 +136,10 @@ async def test_a_rejected_event_holds_back_only_its_key_until_it_is_skipped_and_
         ids = {posted.headers["webhook-id"] for posted in inbox.taken[1:]}
         inbox.rejects.clear()
         inbox.taken.clear()
-        assert "where its feed begins" in (await site.trilith("target", "replay", "hook", "--since", "1h")).stdout
+        assert (
+            "the time of the oldest retained event"
+            in (await site.trilith("target", "replay", "hook", "--since", "1h")).stdout
+        )
         await site.until(lambda: len(inbox.keys) == 3)
         assert [one["s3"]["object"]["size"] for one in inbox.records if one["s3"]["object"]["key"] == "bad"] == [6, 4]
         assert ids < {posted.headers["webhook-id"] for posted in inbox.taken}
